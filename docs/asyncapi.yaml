@@ -969,29 +969,6 @@ components:
       - attempt
       title: AttemptClaim
       type: object
-    AttemptMessagePart:
-      description: The base class of message parts that refer to one attempt.
-      properties:
-        run:
-          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
-          title: Run
-          type: string
-        n:
-          maximum: 2147483647
-          minimum: 0
-          title: N
-          type: integer
-        attempt:
-          maximum: 2147483647
-          minimum: 1
-          title: Attempt
-          type: integer
-      required:
-      - run
-      - n
-      - attempt
-      title: AttemptMessagePart
-      type: object
     AttemptOutcome:
       description: The outcome of an attempt, as reported by its worker.
       enum:
@@ -1078,6 +1055,29 @@ components:
       - token
       - outcome
       title: AttemptReport
+      type: object
+    AttemptScopedModel:
+      description: The base class of message parts that refer to one attempt.
+      properties:
+        run:
+          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+          title: Run
+          type: string
+        n:
+          maximum: 2147483647
+          minimum: 0
+          title: N
+          type: integer
+        attempt:
+          maximum: 2147483647
+          minimum: 1
+          title: Attempt
+          type: integer
+      required:
+      - run
+      - n
+      - attempt
+      title: AttemptScopedModel
       type: object
     AutoscalerStatus:
       description: 'An autoscaler''s status for one worker pool: its decision, the reason, and its last action.
@@ -2348,7 +2348,7 @@ components:
           type: integer
         attempts:
           items:
-            $ref: '#/components/schemas/AttemptMessagePart'
+            $ref: '#/components/schemas/AttemptScopedModel'
           maxItems: 5000
           title: Attempts
           type: array
@@ -2515,6 +2515,44 @@ components:
       - kind
       - members
       title: MembershipUpdate
+      type: object
+    PeerWorkerReservationNotice:
+      description: 'Tells other schedulers that a worker''s resources are being kept free for one waiting task.
+
+
+        The task is expected to start in `within_s` seconds, if that is known. Other tasks may use the resources in `spare`.'
+      properties:
+        run:
+          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+          title: Run
+          type: string
+        n:
+          maximum: 2147483647
+          minimum: 0
+          title: N
+          type: integer
+        within_s:
+          anyOf:
+          - maximum: 1000000000.0
+            minimum: 0
+            type: number
+          - type: 'null'
+          default: null
+          title: Within S
+        spare:
+          items:
+            maximum: 1125899906842624
+            minimum: 0
+            type: integer
+          maxItems: 4
+          minItems: 4
+          title: Spare
+          type: array
+      required:
+      - run
+      - n
+      - spare
+      title: PeerWorkerReservationNotice
       type: object
     ProgressReport:
       description: 'The progress of an attempt: the completed fraction from 0 to 1, if it is known, and a status message.'
@@ -3152,7 +3190,7 @@ components:
           maxProperties: 10000
           patternProperties:
             ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
-              $ref: '#/components/schemas/WorkerReservationHint'
+              $ref: '#/components/schemas/PeerWorkerReservationNotice'
           title: Reserved
           type: object
       required:
@@ -3824,44 +3862,6 @@ components:
       - approve
       title: TaskKind
       type: string
-    WorkerReservationHint:
-      description: 'Tells other schedulers that a worker''s resources are being kept free for one waiting task.
-
-
-        The task is expected to start in `within_s` seconds, if that is known. Other tasks may use the resources in `spare`.'
-      properties:
-        run:
-          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
-          title: Run
-          type: string
-        n:
-          maximum: 2147483647
-          minimum: 0
-          title: N
-          type: integer
-        within_s:
-          anyOf:
-          - maximum: 1000000000.0
-            minimum: 0
-            type: number
-          - type: 'null'
-          default: null
-          title: Within S
-        spare:
-          items:
-            maximum: 1125899906842624
-            minimum: 0
-            type: integer
-          maxItems: 4
-          minItems: 4
-          title: Spare
-          type: array
-      required:
-      - run
-      - n
-      - spare
-      title: WorkerReservationHint
-      type: object
     WorkerSlotLimit:
       description: The number of slots that a worker may use from now on, or `None` for all. Running attempts continue.
       properties:

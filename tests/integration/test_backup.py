@@ -19,7 +19,7 @@ from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.retention import ArchiveRow
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.store import open_store
-from warrener.maintenance.archive import ArchiveReader, ArchiveWriter
+from warrener.maintenance.archive import ArchiveWriter, RunArchiveReader
 from warrener.messages.signing import create_keys
 from warrener_services.cli.backup import create_backup, restore_backup, verify_backup
 
@@ -75,7 +75,7 @@ async def test_restore_returns_installation_to_backed_up_state(settings: Setting
     assert keys == ["before"]
     assert [(item.number, item.last_run) for item in installation.restore_points] == [(numbers[1], last)]
     assert (settings.keys_dir / "claims.key").stat().st_mode & 0o777 == 0o600
-    assert [run for run, _ in ArchiveReader(settings.archive_dir).iter_runs()] == ["x"]
+    assert [run for run, _ in RunArchiveReader(settings.archive_dir).iter_runs()] == ["x"]
 
 
 async def test_damaged_backup_is_rejected_and_changes_nothing(tmp_path: Path) -> None:

@@ -21,6 +21,7 @@ from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, get_shared_slurm, make_batch_target
 from tests.support.waiting import wait_until
 from warrener.core.ids import AttemptRef
+from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import (
     DISK_FULL,
     Job,
@@ -31,7 +32,6 @@ from warrener.targets.base import (
     JobPostponed,
     JobStatusUnknown,
 )
-from warrener.targets.failover import FailoverLeaseDirectory
 from warrener.targets.host_checks import HostCommandResult
 from warrener.targets.local import LocalTarget
 from warrener_plugins.hpc.batch import compute_node_script

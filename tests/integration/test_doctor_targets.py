@@ -18,9 +18,9 @@ from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
 from warrener.core.doctor_findings import DoctorFinding
 from warrener.ssh.connections import SshConnectionPool
-from warrener.targets.failover import FailoverLeaseDirectory
+from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.host_checks import HostDiagnostics, evaluate_host
-from warrener.worker.failover import FailoverCoordinator
+from warrener.worker.standby_takeover import WorkerFailoverCoordinator
 from warrener_plugins.hpc.slurm_checks import evaluate_slurm_config
 from warrener_services.cli.doctor import targets as checks
 
@@ -86,7 +86,7 @@ async def test_active_worker_of_target_is_reported(
     by_ssh = make_ssh_settings(tmp_path, worker="hpc")
     by_slurm = Settings(state=tmp_path, site_root=tmp_path / "there", batch_system="slurm", worker="hpc")
     assert "no worker hpc has used this target yet" in await check_host(by_ssh)
-    active_worker = FailoverCoordinator(
+    active_worker = WorkerFailoverCoordinator(
         FailoverLeaseDirectory(tmp_path / "there/failover/hpc"), SystemClock(), name="hpc", host="one", lease_s=30
     )
     async with active_worker.hold_active_role():

@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import WorkerName
 from warrener.fs.site_layout import SiteLayout
-from warrener_plugins.hpc.remote.rpc_channel import RpcChannel
+from warrener_plugins.hpc.remote.rpc_channel import RemoteHelperRpcChannel
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.file_stager import JobFileStager
 
@@ -54,14 +54,14 @@ async def worker(sshd: SshServer, tmp_path: Path) -> AsyncIterator[JobExecutorHa
 @pytest.fixture
 def transferred(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """Provide a counter of the file chunks that are uploaded ("write") and downloaded ("fetch")."""
-    count, make_request = Counter[str](), RpcChannel.call
+    count, make_request = Counter[str](), RemoteHelperRpcChannel.call
 
-    async def counted(channel: RpcChannel, method: str, **params: Any) -> Any:
+    async def counted(channel: RemoteHelperRpcChannel, method: str, **params: Any) -> Any:
         if method in ("write", "fetch"):
             count[method] += 1
         return await make_request(channel, method, **params)
 
-    monkeypatch.setattr(RpcChannel, "call", counted)
+    monkeypatch.setattr(RemoteHelperRpcChannel, "call", counted)
     return count
 
 
@@ -120,15 +120,15 @@ async def test_transfer_resumes_after_disconnect(worker: JobExecutorHarness, tra
 async def test_job_survives_host_outage_while_its_output_is_read(
     sshd: SshServer, worker: JobExecutorHarness, query: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    server, make_request = sshd, RpcChannel.call
+    server, make_request = sshd, RemoteHelperRpcChannel.call
 
-    async def dropping(channel: RpcChannel, method: str, **params: Any) -> Any:
+    async def dropping(channel: RemoteHelperRpcChannel, method: str, **params: Any) -> Any:
         if method == query:
-            monkeypatch.setattr(RpcChannel, "call", make_request)
+            monkeypatch.setattr(RemoteHelperRpcChannel, "call", make_request)
             server.drop_connections()
         return await make_request(channel, method, **params)
 
-    monkeypatch.setattr(RpcChannel, "call", dropping)
+    monkeypatch.setattr(RemoteHelperRpcChannel, "call", dropping)
     job = worker.make_assignment('echo half > "$WARRENER_PROGRESS"; sleep 0.5; echo last; echo 7 > "$WARRENER_OUTPUT"')
     execution = asyncio.create_task(worker.executor.execute(job))
     try:
@@ -225,18 +225,18 @@ async def test_output_readers_do_not_occupy_threads_needed_to_reconnect(
     sshd: SshServer, worker: JobExecutorHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
-    server, make_request = sshd, RpcChannel.call
+    server, make_request = sshd, RemoteHelperRpcChannel.call
 
-    async def cutting(channel: RpcChannel, method: str, **params: Any) -> Any:
+    async def cutting(channel: RemoteHelperRpcChannel, method: str, **params: Any) -> Any:
         answer = await make_request(channel, method, **params)
         if method == "skip_to_tail":  # The same thread then calls `read`.
-            monkeypatch.setattr(RpcChannel, "call", make_request)
+            monkeypatch.setattr(RemoteHelperRpcChannel, "call", make_request)
             server.drop_connections()
             server.start()
             await wait_until(lambda: channel.is_closed)
         return answer
 
-    monkeypatch.setattr(RpcChannel, "call", cutting)
+    monkeypatch.setattr(RemoteHelperRpcChannel, "call", cutting)
     assert await asyncio.wait_for(worker.executor.execute(worker.make_assignment()), 45) == {"exit_code": 0}
 
 

@@ -38,8 +38,8 @@ from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunFilter
 from warrener.db.store import open_store
 from warrener.fs.site_layout import SiteLayout
-from warrener.maintenance.archive import ArchiveReader, ArchiveWriter
-from warrener.messages.base import AttemptMessagePart, MessageBody, decode, encode
+from warrener.maintenance.archive import ArchiveWriter, RunArchiveReader
+from warrener.messages.base import AttemptScopedModel, MessageBody, decode, encode
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.events import StateChangeEventBatch
 from warrener.messages.reports import ClaimBatch, LogBatch, LogChunk
@@ -51,7 +51,7 @@ from warrener.messages.signing import (
     SubmissionSigningKey,
 )
 from warrener.messages.submissions import RunSubmission, SubmitMessage, SubmitReply
-from warrener.worker.instance import WorkerConfig, WorkerDependencies
+from warrener.worker.instance_context import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.service import WorkerService
 from warrener_services.scheduler import engine
@@ -338,7 +338,7 @@ async def test_failing_message_is_dead_lettered_and_others_are_applied(
     monkeypatch.setitem(engine._MESSAGE_HANDLERS, ClaimBatch, fail)
     await testbed.submit("a")
     await testbed.broker.declare([topology.get_report_queue(0)])
-    await testbed.send("0", FakeWorker("w").claim(AttemptMessagePart(run="0" * 16, n=0, attempt=1)))
+    await testbed.send("0", FakeWorker("w").claim(AttemptScopedModel(run="0" * 16, n=0, attempt=1)))
     await testbed.submit("b")
     async with testbed.scheduler():
         runs = await testbed.wait_until_accepted("a", "b")
@@ -424,10 +424,10 @@ async def test_finished_runs_are_deleted_by_retention_policy(
         await wait_for_runs(testbed, {open_run})
         await testbed.complete_run("a")  # The idempotency key can be used again.
         await wait_for_runs(testbed, {open_run})
-    archived = {run for run, _ in ArchiveReader(directory).iter_runs()}
+    archived = {run for run, _ in RunArchiveReader(directory).iter_runs()}
     assert len(archived) == (2 if archiving else 0)
     for run in archived:
-        assert [row["table"] for row in ArchiveReader(directory).read_run(run)] == ["tasks", "runs", "workflows"]
+        assert [row["table"] for row in RunArchiveReader(directory).read_run(run)] == ["tasks", "runs", "workflows"]
 
 
 async def test_runs_are_kept_if_archiving_fails(

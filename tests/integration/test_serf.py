@@ -34,8 +34,8 @@ from warrener.membership.serf.rpc.models import (
 from warrener.membership.serf.rpc.protocol import (
     SerfCommandRejectedError,
     SerfConnectionError,
-    SerfKeyRejectedError,
     SerfProtocolError,
+    SerfRpcAuthError,
     SerfStreamOverflowError,
     SerfTimeoutError,
 )
@@ -165,7 +165,7 @@ async def test_unknown_command_raises_error_instead_of_hanging(serf):
 
 @pytest.mark.parametrize("key", ["wrong", "", None])
 async def test_wrong_key_is_rejected_and_not_shown(serf_agent, key):
-    with pytest.raises(SerfKeyRejectedError) as caught:
+    with pytest.raises(SerfRpcAuthError) as caught:
         async with await SerfClient.connect("127.0.0.1", serf_agent.rpc_port, auth_key=key) as client:
             await client.list_members()
     assert "wrong" not in str(caught.value)

@@ -22,7 +22,7 @@ from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener.db.store import open_store
-from warrener.fs.cleanup_policy import RetentionPolicy, select_removals
+from warrener.fs.cleanup_policy import SiteCleanupPolicy, select_removals
 from warrener.fs.safe_io import get_filesystem_time_s
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import decode, encode
@@ -176,7 +176,7 @@ async def test_run_retried_after_scan_keeps_its_remote_directory(tmp_path: Path)
     await make_old_run_dir(there, run)
     answers, retention = (
         iter([RunCompletionStatus(run=run, finished_ago_s=1000), RunCompletionStatus(run=run)]),
-        RetentionPolicy(older_than_s=0),
+        SiteCleanupPolicy(older_than_s=0),
     )
     async with (
         create_provider(make_ssh_settings(tmp_path)) as provider,

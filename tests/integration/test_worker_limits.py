@@ -22,7 +22,7 @@ from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.messages.reports import AttemptOutcome, AttemptReport, LogBatch, LogChunk, ReportBatch
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
-from warrener.worker.instance import WorkerDependencies, WorkerInstanceContext
+from warrener.worker.instance_context import WorkerDependencies, WorkerInstanceContext
 from warrener.worker.models import ActiveAttempt, WorkerIdentity
 from warrener.worker.persistence.spool import DirectoryWorkerStorage, SpooledReport
 from warrener.worker.protocol import log_sender as printed

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.gateway import TOKEN
 from warrener.core.errors import InvalidRequestError
-from warrener_services.gateway.events.callbacks import validate_output_json
+from warrener_services.gateway.events.deferred_task_callbacks import validate_output_json
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.request_guard import AsgiMessage, RequestGuardMiddleware
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger

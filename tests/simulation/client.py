@@ -32,7 +32,7 @@ from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
-from warrener.db.rows.suspensions import PauseOrDrainRow
+from warrener.db.rows.suspensions import SuspensionRow
 from warrener.messages.base import MessageBody, decode, encode
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.signing import SIGNATURE_HEADER, SubmissionSigningKey
@@ -238,7 +238,7 @@ class SimClient:
         await producers.send_events(self._gateway, self._rng)
 
     async def drain(self, worker: str) -> None:
-        await self._write(lambda tx: tx.suspensions.set(PauseOrDrainRow("worker", worker, "somebody", "", self._now())))
+        await self._write(lambda tx: tx.suspensions.set(SuspensionRow("worker", worker, "somebody", "", self._now())))
 
     async def undrain(self, worker: str) -> None:
         await self._write(lambda tx: tx.suspensions.delete("worker", worker))

@@ -16,7 +16,7 @@ from warrener.messages.reports import ReportBatch
 from warrener.scheduling.run_throttle import RunThrottle
 from warrener.worker import results
 from warrener.worker.protocol.leases import AttemptLeaseTracker
-from warrener_services.gateway.events import callbacks
+from warrener_services.gateway.events import deferred_task_callbacks
 from warrener_services.scheduler import config, engine
 from warrener_services.scheduler.events import consumer, processor
 from warrener_services.scheduler.events.conditions import run_windows
@@ -226,14 +226,14 @@ def _meet_every_window() -> Sequence[Patch]:
 
 def _ignore_callbacks() -> Sequence[Patch]:
     """Store a callback without waking the task that waits for it."""
-    original = callbacks._store_callback
+    original = deferred_task_callbacks._store_callback
 
     def keep(token: str, body: str, journal: EventJournal) -> Any:
         view = original(token, body, journal)
         journal.changed_keys.clear()
         return view
 
-    return [(callbacks, "_store_callback", keep)]
+    return [(deferred_task_callbacks, "_store_callback", keep)]
 
 
 MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {

@@ -49,7 +49,7 @@ from warrener.messages.base import encode
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.signing import ClaimTokenKey, DispatchSigner, SchedulerKeys, SubmissionSigningKey
 from warrener.worker.host.load_throttle import HostLoadSample, LoadThresholds
-from warrener.worker.instance import WorkerConfig, WorkerDependencies
+from warrener.worker.instance_context import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.service import WorkerService
 from warrener_services.gateway.submissions import validation

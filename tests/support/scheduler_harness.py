@@ -29,11 +29,11 @@ from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.runs import RunFilter, RunRow
-from warrener.db.rows.suspensions import PauseOrDrainRow
+from warrener.db.rows.suspensions import SuspensionRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.db.sqlite import InlineSqliteDriver, enable_explicit_transactions
 from warrener.db.store import SqlStore
-from warrener.messages.base import AttemptMessagePart, MessageBody, decode, encode
+from warrener.messages.base import AttemptScopedModel, MessageBody, decode, encode
 from warrener.messages.control import MembershipUpdate, SchedulerDemand, SchedulerWakeupMessage
 from warrener.messages.dispatches import (
     ClaimGrant,
@@ -208,7 +208,7 @@ class FakeWorker:
         )
         return message.model_copy(update=more)
 
-    def claim(self, *dispatches: AttemptMessagePart) -> ClaimBatch:
+    def claim(self, *dispatches: AttemptScopedModel) -> ClaimBatch:
         claims = [AttemptClaim(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt) for dispatch in dispatches]
         return ClaimBatch(
             worker=self.name, instance_id=self.instance_id, site=self.site, seq=next(self._numbers), claims=claims
@@ -459,7 +459,7 @@ class SchedulerHarness:
             self.deliver(worker.heartbeat())
 
     def drain(self, what: Literal["worker", "host", "target"], name: str, reason: str = "") -> None:
-        self.transact(lambda tx: tx.suspensions.set(PauseOrDrainRow(what, name, "anna", reason, self.now)))
+        self.transact(lambda tx: tx.suspensions.set(SuspensionRow(what, name, "anna", reason, self.now)))
 
     # ── Inspecting the store ─────────────────────────────────────────────────────────────────────────────────
 

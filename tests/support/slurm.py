@@ -10,7 +10,7 @@ from functools import cache
 from pathlib import Path
 
 from tests.support.servers.slurm import SlurmServer
-from warrener.targets.failover import FailoverLeaseDirectory
+from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner, LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import BatchSystemTimings

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from warrener.core.ids import AttemptRef, InstanceId
 from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.messages.heartbeats import EndedWorkerInstance
-from warrener.worker.persistence.attempt_journal import JOURNAL_SIZE_BYTES, JournalBuffer
+from warrener.worker.persistence.attempt_journal import JOURNAL_SIZE_BYTES, SliceableByteBuffer
 from warrener.worker.persistence.spool import SpooledReport
 
 
@@ -40,7 +40,7 @@ class MemorySpool:
         for instance_id in instance_ids:
             self.instances.pop(instance_id, None)
 
-    async def open_journal(self) -> JournalBuffer:
+    async def open_journal(self) -> SliceableByteBuffer:
         return self.journal
 
     async def load_limit(self) -> WorkerSlotLimit | None:

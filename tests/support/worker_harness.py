@@ -22,7 +22,7 @@ from warrener.broker.memory import MemoryBroker, MemoryQueue
 from warrener.core.ids import AttemptRef, RunId, new_instance_id, new_run_id, new_token
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
-from warrener.messages.base import AttemptMessagePart, MessageBody, decode, encode
+from warrener.messages.base import AttemptScopedModel, MessageBody, decode, encode
 from warrener.messages.dispatches import (
     ClaimGrant,
     ClaimRejection,
@@ -37,7 +37,7 @@ from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
 from warrener.messages.reports import AttemptOutcome, AttemptReport, ClaimBatch, LogBatch, ReportBatch
 from warrener.messages.signing import SIGNATURE_HEADER, ClaimTokenKey, DispatchSigner
 from warrener.worker.executor import AssignedAttempt
-from warrener.worker.instance import WorkerConfig, WorkerDependencies
+from warrener.worker.instance_context import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.spool import SpooledReport
 from warrener.worker.service import WorkerService
@@ -239,10 +239,10 @@ class FakeScheduler:
     async def grant(self, claims: ClaimBatch, **more: Any) -> None:
         await self.send_reply(grants=[self.make_grant(claim, claims.seq) for claim in claims.claims], **more)
 
-    def make_grant(self, claim: AttemptMessagePart, seq: int) -> ClaimGrant:
+    def make_grant(self, claim: AttemptScopedModel, seq: int) -> ClaimGrant:
         return ClaimGrant(**_get_ref_fields(claim), token=self.make_token(claim), seq=seq)
 
-    def make_token(self, part: AttemptMessagePart, instance_id: str | None = None) -> str:
+    def make_token(self, part: AttemptScopedModel, instance_id: str | None = None) -> str:
         return self.key.token(part.ref, self.worker, instance_id or self.instance_id)  # type: ignore[arg-type]
 
     async def refuse(self, claims: ClaimBatch, reason: str = "another worker holds it", *, back: bool = False) -> None:
@@ -258,11 +258,11 @@ class FakeScheduler:
             receipts=[ReportReceipt(**_get_ref_fields(report), applied=True) for report in reports],
         )
 
-    async def stop(self, part: AttemptMessagePart, reason: str) -> None:
+    async def stop(self, part: AttemptScopedModel, reason: str) -> None:
         await self.send_reply(stops=[StopAttemptCommand(**_get_ref_fields(part), reason=reason)])  # type: ignore[arg-type]
 
     async def extend(self, heartbeat: Heartbeat) -> None:
-        attempts = [AttemptMessagePart(**_get_ref_fields(held)) for held in heartbeat.attempts]
+        attempts = [AttemptScopedModel(**_get_ref_fields(held)) for held in heartbeat.attempts]
         await self.send_reply(extensions=[LeaseExtension(seq=heartbeat.seq, attempts=attempts)])
 
     async def request_heartbeats(self) -> None:
@@ -277,7 +277,7 @@ class FakeScheduler:
         )
 
 
-def _get_ref_fields(part: AttemptMessagePart) -> dict[str, Any]:
+def _get_ref_fields(part: AttemptScopedModel) -> dict[str, Any]:
     return {"run": part.run, "n": part.n, "attempt": part.attempt}
 
 

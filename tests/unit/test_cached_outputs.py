@@ -11,7 +11,7 @@ import pytest
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
 from warrener.fs.site_layout import SiteLayout
-from warrener_services.job_submission.cache_attempts import ResultCacheAttemptRunner
+from warrener_services.job_submission.cache_attempts import ResultCacheFileHandler
 
 PRODUCER, READER = RunId("01h8xk2m01h8xk2m"), RunId("01h8xk2m01h8xk2n")
 
@@ -24,7 +24,7 @@ def make_dispatch(run: RunId, attempt: int, /, **background_job: Any) -> Any:
 async def test_files_replaced_by_rerun_are_cache_miss(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
     runner, made, read = (
-        ResultCacheAttemptRunner(site),
+        ResultCacheFileHandler(site),
         site.get_run_dir(PRODUCER, "default"),
         site.get_run_dir(READER, "default"),
     )

@@ -30,7 +30,7 @@ from warrener.core.redaction import SecretReference
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.messages.base import KeyText, NameText, NoteText
-from warrener.scheduling.dataset_paths import (
+from warrener.scheduling.dataset_partitions import (
     CheckResult,
     DatasetVersionState,
     validate_partition_path,

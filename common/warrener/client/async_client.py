@@ -24,7 +24,7 @@ from warrener.client.function_calls import FunctionCallManager, RemoteFunction
 from warrener.client.gateway_address import resolve_gateway_address
 from warrener.client.requests import DEFAULT_IN_FLIGHT
 from warrener.client.responses import OVERLOAD_TIMEOUT_S
-from warrener.client.submission_batcher import SubmissionBatcher
+from warrener.client.submission_batcher import RunSubmissionBatcher
 from warrener.core.json_utils import Json
 
 
@@ -55,7 +55,7 @@ class AsyncClient(RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, C
             on_busy: Called before each such retry, with the error and the seconds that the client will wait.
         """
         super().__init__(AsyncGatewayConnection(resolve_gateway_address(gateway, token), overload_timeout_s, on_busy))
-        self._batcher = SubmissionBatcher(self._connection.send)
+        self._batcher = RunSubmissionBatcher(self._connection.send)
         self.calls = FunctionCallManager(
             self._connection.send, self._batcher, owner=self._owner, overload_timeout_s=overload_timeout_s
         )

@@ -20,7 +20,7 @@ from typing import Any
 from warrener.api.runs import MAX_BULK_RUNS, RunRequest, SingleTaskRunResult, SubmittedRun
 from warrener.client import requests, responses
 from warrener.client.requests import HttpRequest
-from warrener.client.submission_batcher import SubmissionBatcher
+from warrener.client.submission_batcher import RunSubmissionBatcher
 from warrener.client.workflow_builder import Workflow
 from warrener.core.errors import FailureCause, GatewayUnavailableError, NotFoundError, TaskFailedError, UnavailableError
 from warrener.core.json_utils import Json
@@ -106,7 +106,7 @@ class FunctionCallManager:
     def __init__(
         self,
         send: Callable[[HttpRequest], Awaitable[Json]],
-        batcher: SubmissionBatcher,
+        batcher: RunSubmissionBatcher,
         *,
         owner: str,
         overload_timeout_s: float,

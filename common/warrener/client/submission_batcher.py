@@ -31,7 +31,7 @@ class _QueuedRunSubmission:
     future: asyncio.Future[SubmittedRun] = field(default_factory=asyncio.Future)
 
 
-class SubmissionBatcher:
+class RunSubmissionBatcher:
     """Batches the runs that an `AsyncClient` submits individually."""
 
     def __init__(self, send_request: Callable[[HttpRequest], Awaitable[Json]]) -> None:

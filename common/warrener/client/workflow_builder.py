@@ -26,7 +26,7 @@ import yaml
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
-from warrener.core.run_states import InterimRunResult
+from warrener.core.run_states import RunResultBeforeFinally
 from warrener.workflow.loader import load_workflow, parse_plain_scalar
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.templates.compiler import RUN_FIELDS
@@ -300,7 +300,7 @@ class Workflow:
         self.name = name
         self.params = _TemplateReferenceMap("params", params or {})
         """References to the workflow's parameters, by name."""
-        self.run = _TemplateReferenceMap("run", (*RUN_FIELDS, *InterimRunResult._fields))
+        self.run = _TemplateReferenceMap("run", (*RUN_FIELDS, *RunResultBeforeFinally._fields))
         """References to the attributes of the run, such as `id` and `logical_time`."""
         self.item = TemplateReference("item")
         """A reference to the current item of a `for_each` task, unless the task renames the item with `as`."""

@@ -1,7 +1,7 @@
 """Limits on measured CPU time, for work whose cost depends on a user's input.
 
 Cost estimates (`TemplateCostBudget`) reject most expensive inputs, and do so in the same way on every host. A
-`CpuLimit` is the backstop for inputs that the estimates miss. Like `asyncio.timeout`, it applies to everything that
+`CpuTimeLimit` is the backstop for inputs that the estimates miss. Like `asyncio.timeout`, it applies to everything that
 runs inside its `with` block, so it also covers code that forgets to count its cost. The code that parses and evaluates
 templates polls `get_cpu_limit_error`.
 """
@@ -63,11 +63,11 @@ def get_thread_cpu_s() -> float:
 
 
 def stopped_cpu_clock() -> float:
-    """Return 0 as the CPU time used, so that a `CpuLimit` with this clock is never reached."""
+    """Return 0 as the CPU time used, so that a `CpuTimeLimit` with this clock is never reached."""
     return 0.0
 
 
-class CpuLimit:
+class CpuTimeLimit:
     """A limit on the CPU time of the synchronous code inside a `with` block. The innermost limit applies.
 
     Attributes:
@@ -76,7 +76,7 @@ class CpuLimit:
     """
 
     __slots__ = ("_clock", "_polls", "_started_s", "_token", "exceeded", "limit_s")
-    _token: Token[CpuLimit | None]
+    _token: Token[CpuTimeLimit | None]
 
     def __init__(self, clock: CpuClock, limit_s: float = MAX_STEP_S) -> None:
         self._clock, self.limit_s = clock, limit_s
@@ -106,10 +106,10 @@ class CpuLimit:
         return _MESSAGE if self.exceeded else None
 
 
-_current: ContextVar[CpuLimit | None] = ContextVar("cpu_limit", default=None)
+_current: ContextVar[CpuTimeLimit | None] = ContextVar("cpu_limit", default=None)
 
 
 def get_cpu_limit_error() -> str | None:
-    """Return an error message if the enclosing `CpuLimit` is exceeded; None if it is not, or if there is none."""
+    """Return an error message if the enclosing `CpuTimeLimit` is exceeded; None if it is not, or if there is none."""
     limit = _current.get()
     return None if limit is None else limit.poll()

@@ -102,7 +102,7 @@ def choose_final_transition(*, failed: int, cancelled: int, outcome: str | None 
     return RunTransition.CONFIRM_CANCEL if cancelled else RunTransition.SUCCEED
 
 
-class InterimRunResult(NamedTuple):
+class RunResultBeforeFinally(NamedTuple):
     """The result of a run before its `finally` tasks start. They read these fields as `run.state` and so on."""
 
     state: str
@@ -111,9 +111,9 @@ class InterimRunResult(NamedTuple):
     aborted: bool
 
 
-def compute_interim_result(*, failed: int, cancelled: int, outcome: str | None) -> InterimRunResult:
+def compute_interim_result(*, failed: int, cancelled: int, outcome: str | None) -> RunResultBeforeFinally:
     """Return the result that a run would have if it ended now. `outcome` is the state set by `abort_on`, if any."""
     state = apply_run_transition(
         RunState.RUNNING, choose_final_transition(failed=failed, cancelled=cancelled, outcome=outcome)
     )
-    return InterimRunResult(state.value, failed, cancelled, aborted=outcome is not None)
+    return RunResultBeforeFinally(state.value, failed, cancelled, aborted=outcome is not None)

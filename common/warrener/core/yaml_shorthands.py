@@ -85,7 +85,7 @@ def accept_boolean(model: type[BaseModel], example: str) -> BeforeValidator:
 
 
 @dataclass(frozen=True, slots=True)
-class SchemaInputType:
+class JsonSchemaTypeHint:
     """An annotation that tells the JSON Schema which type users write in a field that custom code parses."""
 
     input_type: Any

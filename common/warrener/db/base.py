@@ -40,7 +40,7 @@ from warrener.db.queries.run_commands import RunCommandQueries
 from warrener.db.queries.runs import CodePackageQueries, RunQueries
 from warrener.db.queries.schedules import ScheduleOccurrenceQueries, ScheduleQueries
 from warrener.db.queries.shards import SchedulerHeartbeatQueries, ShardLeaseQueries
-from warrener.db.queries.suspensions import PauseOrDrainQueries
+from warrener.db.queries.suspensions import SuspensionQueries
 from warrener.db.queries.tasks import TaskDurationQueries, TaskQueries
 from warrener.db.queries.workers import WorkerQueries
 from warrener.db.tables import scheduling, targets
@@ -72,7 +72,7 @@ class Transaction:
         self.notifications = NotificationQueries(connection)
         self.email_addresses = EmailAddressQueries(connection)
         self.overdue = OverdueWorkQueries(connection)
-        self.suspensions = PauseOrDrainQueries(connection)
+        self.suspensions = SuspensionQueries(connection)
         self.limits = LimitQueries(connection)
         self.schedules = ScheduleQueries(connection)
         self.occurrences = ScheduleOccurrenceQueries(connection)

@@ -57,13 +57,13 @@ from warrener.db.rows.run_commands import RunAuditEntry
 from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow
 from warrener.db.rows.schedules import BackfillRow, ScheduleOccurrenceRow, ScheduleRow, WorkflowDeploymentRow
 from warrener.db.rows.shards import SchedulerHeartbeatRow, ShardLeaseRow
-from warrener.db.rows.suspensions import PauseOrDrainRow
+from warrener.db.rows.suspensions import SuspensionRow
 from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, TaskDurationRow
 from warrener.db.rows.workers import WorkerCrashRow, WorkerRow
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.circuits import Circuit
 from warrener.scheduling.fleet.quarantine import HostQuarantine
-from warrener.scheduling.limits import LimitAllocation
+from warrener.scheduling.limits import SchedulerLimitShare
 from warrener.scheduling.ordering import NEVER, TaskSortKey
 
 log = structlog.get_logger(__name__)
@@ -444,7 +444,7 @@ scheduling = _build_table("scheduling", ConfigFileRow, ["version"])
 
 run_times = _build_table("run_times", TaskDurationRow, ["workflow", "task"], Index("run_times_at", "at"))
 
-suspensions = _build_table("suspensions", PauseOrDrainRow, ["scope", "name"])
+suspensions = _build_table("suspensions", SuspensionRow, ["scope", "name"])
 
 limits = Table(
     "limits",
@@ -472,7 +472,7 @@ limit_allocations = Table(
     metadata,
     Column("name", Text, nullable=False),  # The name of the limit.
     Column("scheduler", Text, nullable=False),
-    *_build_columns(LimitAllocation),
+    *_build_columns(SchedulerLimitShare),
     PrimaryKeyConstraint("name", "scheduler"),
 )
 

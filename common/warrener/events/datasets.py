@@ -17,7 +17,7 @@ from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal, append_subs
 from warrener.events.result_cache import find_derived_results, invalidate_results
 from warrener.events.topics import get_display_name, split_data_path
 from warrener.scheduling.alerts import Alert, AlertKind, Severity
-from warrener.scheduling.dataset_paths import DatasetVersionState, derive_version_state, rank_version_state
+from warrener.scheduling.dataset_partitions import DatasetVersionState, derive_version_state, rank_version_state
 from warrener.scheduling.retries import format_duration
 
 _MAX_SCANNED_VERSIONS = 1_000

@@ -19,7 +19,7 @@ from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import NamedTuple
 
-from warrener.core.cpu_limit import CpuClock, CpuLimit, stopped_cpu_clock
+from warrener.core.cpu_limit import CpuClock, CpuTimeLimit, stopped_cpu_clock
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.timezones import DAY
 from warrener.db.base import Transaction
@@ -70,7 +70,7 @@ class EventJournal:
         """Provide a cost and CPU limit for evaluating expressions, and add what they use to this transaction's cost."""
         eval_budget = TemplateCostBudget(EXPRESSION_BUDGET)
         try:
-            with CpuLimit(self.cpu_clock):
+            with CpuTimeLimit(self.cpu_clock):
                 yield eval_budget
         finally:
             self.cost += eval_budget.cost

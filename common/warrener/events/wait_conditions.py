@@ -19,7 +19,7 @@ from pydantic import Field, TypeAdapter
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
 from warrener.db.rows.events import TaskWaitRow
-from warrener.scheduling.dataset_paths import RequiredQuality
+from warrener.scheduling.dataset_partitions import RequiredQuality
 from warrener.scheduling.wait_state import CacheOutcome
 
 

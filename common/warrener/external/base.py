@@ -21,7 +21,7 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.validation_messages import describe_value, find_non_json, format_path
 from warrener.messages.sensors import SensorResult
 from warrener.plugins import PluginGroup
-from warrener.scheduling.dataset_paths import validate_partition_path
+from warrener.scheduling.dataset_partitions import validate_partition_path
 
 
 def _validate_line(text: str) -> str:

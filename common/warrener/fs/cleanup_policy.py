@@ -31,7 +31,7 @@ class CleanupCandidate:
 
 
 @dataclass(frozen=True, slots=True)
-class RetentionPolicy:
+class SiteCleanupPolicy:
     """The rules that select which files a site cleanup removes: by age, by total size, or by free disk space.
 
     Each of these three rules is independent, and `None` disables it.
@@ -47,15 +47,15 @@ class RetentionPolicy:
     """Never remove an item for size or free space if it was needed within this time."""
 
 
-def get_default_retention(retention_s: float | None, disk_bytes: int) -> RetentionPolicy:
+def get_default_retention(retention_s: float | None, disk_bytes: int) -> SiteCleanupPolicy:
     """Return the cleanup policy that a site uses by default.
 
     If `retention_s` is set, items are removed at that age. Otherwise old items are removed only when the disk is nearly
     full.
     """
     if retention_s is not None:
-        return RetentionPolicy(older_than_s=retention_s)
-    return RetentionPolicy(free_bytes=min(disk_bytes // 10, _MAX_FREE_TARGET_BYTES), min_age_s=DEFAULT_RETENTION_S)
+        return SiteCleanupPolicy(older_than_s=retention_s)
+    return SiteCleanupPolicy(free_bytes=min(disk_bytes // 10, _MAX_FREE_TARGET_BYTES), min_age_s=DEFAULT_RETENTION_S)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +67,7 @@ class SelectedRemoval:
 
 
 def select_removals(
-    found: Iterable[CleanupCandidate], retention: RetentionPolicy, free_bytes: int
+    found: Iterable[CleanupCandidate], retention: SiteCleanupPolicy, free_bytes: int
 ) -> Sequence[SelectedRemoval]:
     """Return the cleanup candidates that the policy says to remove, longest unused first.
 
@@ -134,7 +134,7 @@ class Cleaner(Protocol):
         """Return the size of the site's disk."""
         ...
 
-    def scan(self, retention: RetentionPolicy) -> Sequence[CleanupCandidate]:
+    def scan(self, retention: SiteCleanupPolicy) -> Sequence[CleanupCandidate]:
         """Return the site's run directories, environments and cached files as candidates for removal.
 
         Those that cannot affect the result of `select_removals` may be omitted.

@@ -212,7 +212,7 @@ class ArchiveCorruption:
         return f"{self.path}: {self.description}"
 
 
-class ArchiveReader:
+class RunArchiveReader:
     """Reads runs from an archive. `corruptions` collects the unreadable parts encountered so far."""
 
     def __init__(self, directory: Path) -> None:

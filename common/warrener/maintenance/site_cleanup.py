@@ -1,6 +1,6 @@
 """Removes the run directories, environments and cached input files that a site no longer needs.
 
-A cleanup scans the site, looks up which runs have finished, selects candidates by a `RetentionPolicy`, and removes
+A cleanup scans the site, looks up which runs have finished, selects candidates by a `SiteCleanupPolicy`, and removes
 them. The candidate that has been idle the longest is removed first. Anything that is still in use is never removed.
 """
 
@@ -21,10 +21,10 @@ from warrener.fs.cache_eviction import is_in_use
 from warrener.fs.cleanup_policy import (
     CleanupCandidate,
     CleanupResult,
-    RetentionPolicy,
     RunStatusLike,
     RunStatusLookup,
     SelectedRemoval,
+    SiteCleanupPolicy,
 )
 from warrener.fs.safe_io import get_filesystem_time_s, open_directory, open_for_append
 from warrener.fs.site_layout import SiteLayout
@@ -152,7 +152,7 @@ class LocalSiteCleaner:
         disk = os.statvfs(self._site.root)
         return disk.f_blocks * disk.f_frsize
 
-    def scan(self, retention: RetentionPolicy) -> Sequence[CleanupCandidate]:
+    def scan(self, retention: SiteCleanupPolicy) -> Sequence[CleanupCandidate]:
         """Return the site's cleanup candidates.
 
         Items that the policy cannot remove are measured only if their size matters to the policy.
@@ -357,7 +357,7 @@ def fetch_run_statuses(get_statuses: RunStatusLookup, runs: Collection[RunId]) -
     return found
 
 
-def _get_min_age_s(retention: RetentionPolicy) -> float | None:
+def _get_min_age_s(retention: SiteCleanupPolicy) -> float | None:
     """Return the shortest idle time at which the policy can remove an item, so that newer ones need not be measured.
 
     The result is `None` if the policy limits the total size, because every item must then be measured.

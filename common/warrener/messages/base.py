@@ -73,7 +73,7 @@ class MessageBody(MessageModel):
         cls.KIND = cls.model_fields["kind"].default
 
 
-class AttemptMessagePart(MessageModel):
+class AttemptScopedModel(MessageModel):
     """The base class of message parts that refer to one attempt."""
 
     run: RunIdText

@@ -40,7 +40,7 @@ ResourceVector = Annotated[list[_Amount], Field(min_length=4, max_length=4)]
 """A list of four amounts: slots, millicores, memory in MiB, and GPUs."""
 
 
-class WorkerReservationHint(MessageModel):
+class PeerWorkerReservationNotice(MessageModel):
     """Tells other schedulers that a worker's resources are being kept free for one waiting task.
 
     The task is expected to start in `within_s` seconds, if that is known. Other tasks may use the resources in `spare`.
@@ -113,7 +113,9 @@ class SchedulerDemand(MessageBody):
     """The total slots of the workers from which this scheduler receives heartbeats, by task queue."""
     resources: dict[WorkerNameText, ResourceVector] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
     """The resources, other than slots, that this scheduler's jobs use on each worker."""
-    reserved: dict[WorkerNameText, WorkerReservationHint] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
+    reserved: dict[WorkerNameText, PeerWorkerReservationNotice] = Field(
+        default_factory=dict, max_length=MAX_NAMED_ITEMS
+    )
 
 
 class AutoscalerStatus(MessageBody):

@@ -14,7 +14,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.messages.base import (
     MAX_HELD_ATTEMPTS,
     MAX_REPLY_ITEMS,
-    AttemptMessagePart,
+    AttemptScopedModel,
     InstanceIdText,
     MessageBody,
     MessageModel,
@@ -51,7 +51,7 @@ class CodePackageDownloadLink(MessageModel):
     signature: Token
 
 
-class Dispatch(AttemptMessagePart):
+class Dispatch(AttemptScopedModel):
     """An instruction to a worker to run one attempt of a task.
 
     `body` is the rendered task spec for the task's kind (see `warrener.workflow.planning.definition`).
@@ -113,7 +113,7 @@ class DispatchBatch(MessageBody):
     """
 
 
-class ClaimGrant(AttemptMessagePart):
+class ClaimGrant(AttemptScopedModel):
     """A scheduler's permission for a worker to run an attempt, in reply to the worker's request (claim).
 
     `seq` is the sequence number of the claim message. The lease starts at the time when that message was sent.
@@ -128,7 +128,7 @@ class ClaimGrant(AttemptMessagePart):
     """
 
 
-class ClaimRejection(AttemptMessagePart):
+class ClaimRejection(AttemptScopedModel):
     """A scheduler's refusal of a worker's request (claim) to run an attempt.
 
     The worker discards the dispatch or, if `requeue` is true, returns it to the queue for another worker.
@@ -139,7 +139,7 @@ class ClaimRejection(AttemptMessagePart):
     requeue: bool = False
 
 
-class ReportReceipt(AttemptMessagePart):
+class ReportReceipt(AttemptScopedModel):
     """A scheduler's confirmation that it has stored an attempt's result, so that the worker can delete its copy.
 
     `applied` is false if the report was late or did not come from the attempt's worker.
@@ -148,7 +148,7 @@ class ReportReceipt(AttemptMessagePart):
     applied: bool
 
 
-class StopAttemptCommand(AttemptMessagePart):
+class StopAttemptCommand(AttemptScopedModel):
     """An instruction to stop an attempt, because it was cancelled or no longer belongs to this worker."""
 
     reason: Literal["cancelled", "revoked"]
@@ -158,7 +158,7 @@ class LeaseExtension(MessageModel):
     """The reply to a heartbeat. The leases of these attempts restart at the time when heartbeat `seq` was sent."""
 
     seq: SequenceNumber
-    attempts: list[AttemptMessagePart] = Field(max_length=MAX_HELD_ATTEMPTS)
+    attempts: list[AttemptScopedModel] = Field(max_length=MAX_HELD_ATTEMPTS)
 
 
 class WorkerSlotLimit(MessageModel):

@@ -15,7 +15,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.messages.base import (
     MAX_HELD_ATTEMPTS,
     MAX_REPLY_ITEMS,
-    AttemptMessagePart,
+    AttemptScopedModel,
     InstanceIdText,
     MessageBody,
     MessageModel,
@@ -49,7 +49,7 @@ class HeartbeatRequest(MessageBody):
     describe: list[WorkerNameText] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
 
 
-class HeartbeatAttempt(AttemptMessagePart):
+class HeartbeatAttempt(AttemptScopedModel):
     """A heartbeat's entry for an attempt that the worker is running, or whose result is not yet acknowledged.
 
     `token` proves that a scheduler granted the attempt to this worker.
@@ -61,7 +61,7 @@ class HeartbeatAttempt(AttemptMessagePart):
     progress: ProgressReport | None = None
 
 
-class EndedWorkerInstance(AttemptMessagePart):
+class EndedWorkerInstance(AttemptScopedModel):
     """A notice that one process (instance) of a worker has exited.
 
     As proof, it carries the secret token that the process received when a scheduler granted it an attempt.

@@ -14,7 +14,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.field_types import Count, ExitCode, SanitizeForStorage, Seconds, SequenceNumber
 from warrener.core.json_utils import Json
 from warrener.messages.base import (
-    AttemptMessagePart,
+    AttemptScopedModel,
     InstanceIdText,
     MessageBody,
     MessageModel,
@@ -28,7 +28,7 @@ MAX_REPORT_BATCH_SIZE = 500
 """The maximum number of claims or reports in one message."""
 
 
-class AttemptClaim(AttemptMessagePart):
+class AttemptClaim(AttemptScopedModel):
     """A worker's request for a scheduler's permission to run an attempt that it has received.
 
     `token` is set if the attempt was dispatched to run without such permission, but was delayed or redelivered.
@@ -59,7 +59,7 @@ class AttemptOutcome(StrEnum):
     CANCELLED = "cancelled"
 
 
-class AttemptReport(AttemptMessagePart):
+class AttemptReport(AttemptScopedModel):
     """The result of one attempt.
 
     `token` is the claim token, or the token from the direct dispatch if the attempt was never claimed.
@@ -97,7 +97,7 @@ MAX_LOG_CHUNK_CHARS = 64 * 1024
 """The maximum number of characters in a log chunk."""
 
 
-class LogChunk(AttemptMessagePart):
+class LogChunk(AttemptScopedModel):
     """A chunk of an attempt's log. Late and duplicate chunks are harmless.
 
     `offset` is the position in the chunk's own stream, in characters. `at` is the position in both streams combined, in
@@ -127,7 +127,7 @@ class FullLogChunk(MessageModel):
     text: str = Field(max_length=MAX_LOG_CHUNK_CHARS)
 
 
-class FullLogRequest(MessageBody, AttemptMessagePart):
+class FullLogRequest(MessageBody, AttemptScopedModel):
     """A gateway's request to a worker for one page of an attempt's full log.
 
     The response is published to the topic `full-log.<token>`.

@@ -12,7 +12,7 @@
 - `maps.py`: when a map starts more items, and whether it succeeds.
 - `retries.py`: whether and when a failed task is retried.
 - `circuits.py`: circuit breakers for unavailable targets.
-- `dataset_paths.py`: data set paths and version states.
+- `dataset_partitions.py`: data set paths and version states.
 - `attempt_progress.py`: progress reports and estimates of the remaining time.
 - `alerts.py`: alert kinds, and the sanitizing of alert text.
 - `timetables/`: cron expressions, intervals and time windows.

@@ -84,7 +84,7 @@ def parse_rate(text: str, burst: int | None = None) -> StartRateLimit:
     return StartRateLimit(starts, per_s, burst or math.ceil(starts / per_s))
 
 
-class LimitAllocation(NamedTuple):
+class SchedulerLimitShare(NamedTuple):
     """One scheduler's allocation of a limit.
 
     Attributes:
@@ -154,7 +154,12 @@ def check_limit_uses(uses: Iterable[LimitUse], maximums: Mapping[str, int]) -> l
 
 
 def compute_limit_share(
-    maximum: int, own: LimitAllocation, in_use: int, others: Sequence[LimitAllocation], *, keep_idle_share: bool = False
+    maximum: int,
+    own: SchedulerLimitShare,
+    in_use: int,
+    others: Sequence[SchedulerLimitShare],
+    *,
+    keep_idle_share: bool = False,
 ) -> LimitShare:
     """Compute a scheduler's new allocation of a limit.
 

@@ -30,7 +30,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.validation_messages import format_name, suggest_name
-from warrener.core.yaml_shorthands import SchemaInputType, ShortForm, ShortFormModel
+from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ShortForm, ShortFormModel
 
 if TYPE_CHECKING:
     from random import Random
@@ -215,7 +215,7 @@ class RetryResourceGrowth(BaseModel):
     """How the memory grows after an out-of-memory failure."""
     timeout: _TimeoutGrowth | None = None
     """How the timeout grows after a timeout."""
-    max: Annotated[RetryResourceCaps, SchemaInputType(RetryResourceCaps | Duration | _MemoryBytes)] = (
+    max: Annotated[RetryResourceCaps, JsonSchemaTypeHint(RetryResourceCaps | Duration | _MemoryBytes)] = (
         RetryResourceCaps()
     )
     """The upper bounds. If only one resource grows, this may be a plain value instead of a mapping."""

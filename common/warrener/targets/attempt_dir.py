@@ -39,8 +39,8 @@ from warrener.fs.safe_io import (
     write_atomically,
 )
 from warrener.fs.tree_removal import empty_trash, move_to_trash
+from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobResourceUsage, JobStepResult
-from warrener.targets.failover import FailoverLeaseDirectory
 from warrener.targets.processes import (
     NO_PROCESS,
     ProcessIdentity,

@@ -383,7 +383,7 @@ class TargetFileStore(Protocol):
         ...
 
 
-class ActiveWorkerRecord(NamedTuple):
+class FailoverHeartbeatRecord(NamedTuple):
     """The latest heartbeat record that the active one of several workers with the same name wrote at their target.
 
     `token` is a fencing token that counts how often a worker with this name has become active. It is 0 if none has.
@@ -402,7 +402,7 @@ class FailoverStore(Protocol):
     The other workers are standbys. All methods may raise `OSError`.
     """
 
-    async def read_active_record(self, host: str) -> ActiveWorkerRecord:
+    async def read_active_record(self, host: str) -> FailoverHeartbeatRecord:
         """Return the active worker's latest record, and register a standby on `host` unless `host` is empty."""
         ...
 

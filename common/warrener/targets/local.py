@@ -37,6 +37,7 @@ from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import is_disk_full
 from warrener.targets import attempt_dir as disk
+from warrener.targets.active_worker_lease import FENCED_RETRY_S, FailoverLeaseDirectory
 from warrener.targets.base import (
     DISK_FULL,
     Job,
@@ -51,7 +52,6 @@ from warrener.targets.base import (
     reject_target_config,
 )
 from warrener.targets.cgroups import CgroupManager
-from warrener.targets.failover import FENCED_RETRY_S, FailoverLeaseDirectory
 from warrener.targets.output_reader import LocalOutputReader
 from warrener.targets.processes import NO_PROCESS, ProcessIdentity, is_alive, send_signal, wait_for_exit, wait_readable
 

@@ -33,7 +33,7 @@ from warrener.runtime.crash_points import crash_point
 from warrener.worker import results
 from warrener.worker.attempt_runner import AttemptRunner, discard_log
 from warrener.worker.executor import AssignedAttempt, RecoverableExecutor, TaskExecutor
-from warrener.worker.instance import WorkerInstanceContext
+from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.models import ActiveAttempt, PendingDispatch, ack_finished_deliveries, requeue_deliveries
 from warrener.worker.persistence.attempt_journal import RunningAttemptJournal
 from warrener.worker.protocol.claims import AttemptClaimSender, GrantedClaim

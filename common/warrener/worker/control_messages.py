@@ -23,7 +23,7 @@ from warrener.messages.sensors import (
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.runtime.messaging import decode_deliveries
 from warrener.worker.executor import LogRetainingExecutor, SensorExecutor, TaskExecutor
-from warrener.worker.instance import WorkerInstanceContext
+from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.protocol.heartbeats import HeartbeatSender
 
 MAX_CONCURRENT_LOG_REQUESTS = 4

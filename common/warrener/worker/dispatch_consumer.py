@@ -25,7 +25,7 @@ from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, DispatchBatch
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.runtime.crash_points import crash_point
 from warrener.worker.attempt_manager import AttemptManager
-from warrener.worker.instance import WorkerInstanceContext
+from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.models import DispatchDelivery, requeue_deliveries
 from warrener.worker.slots import SlotPool
 

@@ -24,7 +24,7 @@ from warrener.worker.dispatch_consumer import DispatchConsumer
 from warrener.worker.executor import TaskExecutor
 from warrener.worker.host.site_inventory import get_site_dir_id
 from warrener.worker.host.slot_limiter import SlotLimiter
-from warrener.worker.instance import WorkerConfig, WorkerDependencies, WorkerInstanceContext
+from warrener.worker.instance_context import WorkerConfig, WorkerDependencies, WorkerInstanceContext
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.restart_history import WorkerRestartHistory
 from warrener.worker.persistence.spool import DirectoryWorkerStorage

@@ -33,18 +33,18 @@ from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.service import schedule_forced_exit
 from warrener.scheduling.placement.resources import MIB
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
-from warrener.worker.failover import FailoverCoordinator
 from warrener.worker.host.attributes import detect_host_attributes, list_gpu_devices
 from warrener.worker.host.drain_signal import handle_drain_signal
 from warrener.worker.host.load_throttle import LoadThresholds, sample_host
 from warrener.worker.host.site_cleaner import PeriodicSiteCleaner
 from warrener.worker.host.site_inventory import watch_site
 from warrener.worker.host.tag_publisher import GossipTagPublisher
-from warrener.worker.instance import WorkerConfig, WorkerDependencies
+from warrener.worker.instance_context import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.restart_history import hold_instance_lock
 from warrener.worker.service import WorkerService
 from warrener.worker.slots import JobResourcePool
+from warrener.worker.standby_takeover import WorkerFailoverCoordinator
 
 FINAL_REPORT_RESERVE_S = 4.0
 """The part of the stop timeout that is reserved for sending reports, after the grace period for running work."""
@@ -82,7 +82,7 @@ async def run_worker(
     *,
     apps: Sequence[str] = (),
     slot_group: SlotSharingWorkerGroup | None = None,
-    failover: FailoverCoordinator | None = None,
+    failover: WorkerFailoverCoordinator | None = None,
     open_cleaner: CleanerFactory | None = None,
 ) -> None:
     """Run a worker until it is cancelled.

@@ -1,6 +1,6 @@
 """The autoscaler (`warrener serve autoscaler`), which starts and stops workers according to the task backlog.
 
-* `commands` defines the CLI commands.
+* `cli` defines the CLI commands.
 * `config` parses and validates the configuration file.
 * `demand_tracker` derives each pool's backlog and capacity from the schedulers' demand and the list of workers.
 * `policy` computes how many workers a pool should have, without I/O.
@@ -9,7 +9,7 @@
 
 The package also provides `warrener serve worker`, which scales within one process by shifting slots between kinds:
 
-* `slot_shifting` computes how to divide the slots, without I/O.
+* `queue_slot_shifting` computes how to divide the slots, without I/O.
 * `multi_kind_worker` applies that division to running workers.
 * `multi_kind_service` parses the options and starts the workers.
 """

@@ -19,7 +19,7 @@ from warrener.core.validation_messages import suggest_name
 from warrener.runtime.health import OFF
 from warrener.worker.functions.worker import Worker
 from warrener_plugins.autoscaler.multi_kind_worker import MultiKindWorker
-from warrener_plugins.autoscaler.slot_shifting import SlotBounds
+from warrener_plugins.autoscaler.queue_slot_shifting import SlotBounds
 from warrener_services.cli.launch.app_loader import load_apps
 
 DEFAULT_KINDS = "env,stage,job"

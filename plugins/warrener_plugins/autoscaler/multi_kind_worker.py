@@ -1,8 +1,8 @@
 """Runs workers of several kinds with one budget of slots, and shifts slots to the kind with the most work.
 
 The schedulers see each kind as a separate worker, with its own name and queues. They publish their demand, and
-`warrener_plugins.autoscaler.slot_shifting` divides the slots accordingly. A slot moves only when it is free, so no
-attempt is interrupted. Heartbeats stop offering a slot as soon as it is due to move.
+`warrener_plugins.autoscaler.queue_slot_shifting` divides the slots accordingly. A slot moves only when it is free, so
+no attempt is interrupted. Heartbeats stop offering a slot as soon as it is due to move.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from warrener.messages.control import DEMAND_TTL_S, SchedulerDemand
 from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.worker.service import WorkerService
 from warrener.worker.startup import SlotSharingWorkerGroup
-from warrener_plugins.autoscaler.slot_shifting import (
+from warrener_plugins.autoscaler.queue_slot_shifting import (
     SlotBounds,
     SlotDemand,
     check_slot_bounds,

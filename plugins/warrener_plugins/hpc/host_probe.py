@@ -10,11 +10,11 @@ from typing import Any, Final, TypeVar
 from pydantic import TypeAdapter
 
 from warrener.core.errors import UnavailableError
-from warrener.targets.base import ActiveWorkerRecord
+from warrener.targets.base import FailoverHeartbeatRecord
 from warrener.targets.host_checks import HostCommandResult, HostDiagnostics
 from warrener.targets.provider import CHECK_TIMEOUT_S
 from warrener_plugins.hpc.remote.diagnostics import HostInspector
-from warrener_plugins.hpc.remote.rpc_channel import RpcChannel, translate_protocol_errors
+from warrener_plugins.hpc.remote.rpc_channel import RemoteHelperRpcChannel, translate_protocol_errors
 
 T = TypeVar("T")
 _REPLY_TIMEOUT_S: Final = CHECK_TIMEOUT_S + 5
@@ -26,14 +26,14 @@ class TargetProbe:
     Every query can raise `UnavailableError` or `OSError`.
     """
 
-    def __init__(self, root: Path, channel: RpcChannel | None = None) -> None:
+    def __init__(self, root: Path, channel: RemoteHelperRpcChannel | None = None) -> None:
         self._root, self.channel = root, channel
 
     async def get_host_facts(self) -> HostDiagnostics:
         return await self._call(HostDiagnostics, "inspect_host")
 
-    async def read_active_record(self, worker: str) -> ActiveWorkerRecord:
-        return await self._call(ActiveWorkerRecord, "read_active_record", worker=worker)
+    async def read_active_record(self, worker: str) -> FailoverHeartbeatRecord:
+        return await self._call(FailoverHeartbeatRecord, "read_active_record", worker=worker)
 
     async def run(self, argv: Sequence[str]) -> HostCommandResult:
         return await self._call(HostCommandResult, "run", argv=argv, timeout_s=CHECK_TIMEOUT_S)

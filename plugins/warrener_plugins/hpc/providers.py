@@ -20,11 +20,11 @@ from warrener.fs.cleanup_policy import Cleaner, CoroutineRunner, RunStatusLookup
 from warrener.fs.site_layout import SiteLayout
 from warrener.scheduling.retries import format_duration
 from warrener.ssh.connections import SshConnectionPool
-from warrener.targets.base import ActiveWorkerRecord, FailoverStore, Job, Target
-from warrener.targets.failover import FailoverLeaseDirectory
+from warrener.targets.active_worker_lease import FailoverLeaseDirectory
+from warrener.targets.base import FailoverHeartbeatRecord, FailoverStore, Job, Target
 from warrener.targets.host_checks import HostCommandResult, evaluate_host
 from warrener.targets.provider import HOST_SUBJECT, CrossSiteStager, TargetProvider
-from warrener.worker.failover import FailoverLeaseRecord
+from warrener.worker.standby_takeover import WorkerFailoverLeaseRecord
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.target import STOP_POLL_INTERVAL_S, BatchTarget
@@ -184,12 +184,12 @@ class SshTargetProvider(_HpcTargetProvider):
         return ok("sessions", "the host allows the two SSH sessions per connection that a worker needs")
 
 
-def _evaluate_active_worker(name: str, record: ActiveWorkerRecord) -> DoctorFinding:
+def _evaluate_active_worker(name: str, record: FailoverHeartbeatRecord) -> DoctorFinding:
     """Return a health check finding that says whether a worker is currently monitoring the target's jobs, and where."""
     subject = "active worker"
     if not record.token:
         return skipped(subject, f"no worker {name} has used this target yet")
-    active = FailoverLeaseRecord.parse(record.payload)
+    active = WorkerFailoverLeaseRecord.parse(record.payload)
     if record.age_s < active.lease_s and not active.released:
         return ok(subject, f"worker {name} on {active.host} is monitoring the jobs")
     silent = f"no worker has monitored the jobs of {name} for {format_duration(round(record.age_s))}; they keep running"

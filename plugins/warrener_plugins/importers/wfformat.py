@@ -48,7 +48,7 @@ _MAX_TIME_SCALE = 1e9
 
 
 @dataclass(frozen=True, slots=True)
-class RecordedTask:
+class WfFormatTask:
     """A recorded task, with its duration and dependencies."""
 
     id: str
@@ -61,7 +61,7 @@ class RecordedExecution:
     """A recorded workflow execution. The tasks are in document order, and their dependencies have no cycles."""
 
     name: str
-    tasks: tuple[RecordedTask, ...]
+    tasks: tuple[WfFormatTask, ...]
 
 
 # ── Parsing the document ────────────────────────────────────────────────────────────────────────────────────
@@ -150,7 +150,7 @@ def _parse_document(text: str, problems: list[ValidationProblem]) -> _WfFormatDo
     return None
 
 
-def _build_tasks(workflow: _WfFormatWorkflow, problems: list[ValidationProblem]) -> tuple[RecordedTask, ...]:
+def _build_tasks(workflow: _WfFormatWorkflow, problems: list[ValidationProblem]) -> tuple[WfFormatTask, ...]:
     """Merge the specification and the execution record of each task. Either end of an edge may declare it."""
     specified = workflow.specification.tasks
     seconds = {task.id: task.seconds for task in workflow.execution.tasks if task.seconds is not None}
@@ -160,7 +160,7 @@ def _build_tasks(workflow: _WfFormatWorkflow, problems: list[ValidationProblem])
             if child in needs:
                 needs[child][task.id] = None
     problems.extend(_validate_tasks(specified, seconds, needs))
-    return tuple(RecordedTask(task.id, seconds.get(task.id, 0.0), tuple(needs[task.id])) for task in specified)
+    return tuple(WfFormatTask(task.id, seconds.get(task.id, 0.0), tuple(needs[task.id])) for task in specified)
 
 
 def _validate_tasks(

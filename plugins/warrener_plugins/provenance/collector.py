@@ -25,7 +25,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskFilter, TaskRow
 from warrener.scheduling.alerts import redact_secrets
 from warrener.workflow.templates.compiler import compile_template
-from warrener_services.gateway.events.callbacks import DEFER_TOKEN
+from warrener_services.gateway.events.deferred_task_callbacks import DEFER_TOKEN
 
 _REDACTED = "***"
 _SECRET_NAME_PATTERN = re.compile(

@@ -39,7 +39,7 @@ _SCALAR_TYPES = ("integer", "number", "boolean")
 
 
 @dataclass(frozen=True, slots=True)
-class SweepParamRow:
+class SweepFileEntry:
     """The parameters of one run and the line on which they start. `problems` lists the errors in reading the row."""
 
     line: int
@@ -47,7 +47,7 @@ class SweepParamRow:
     problems: list[str] = field(default_factory=list)
 
 
-def read_param_rows(file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[SweepParamRow]:
+def read_param_rows(file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[SweepFileEntry]:
     """Yield the rows of a parameter file, skipping blank lines.
 
     Raises:
@@ -78,7 +78,7 @@ def _read_lines(text: TextIO, file: Path) -> Iterator[str]:
 # JSON Lines
 
 
-def _read_json_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[SweepParamRow]:
+def _read_json_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[SweepFileEntry]:
     del specs  # JSON values are already typed.
     for number, line in enumerate(_read_lines(text, file), start=1):
         if not line.strip():
@@ -86,12 +86,12 @@ def _read_json_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) ->
         try:
             value = json.loads(line)
         except (ValueError, RecursionError):
-            yield SweepParamRow(number, {}, ['expected a JSON object, such as {"year": 2012}'])
+            yield SweepFileEntry(number, {}, ['expected a JSON object, such as {"year": 2012}'])
             continue
         if isinstance(value, dict):
-            yield SweepParamRow(number, value)
+            yield SweepFileEntry(number, value)
         else:
-            yield SweepParamRow(
+            yield SweepFileEntry(
                 number, {}, [f'expected a JSON object, such as {{"year": 2012}}, got {describe_value(value)}']
             )
 
@@ -99,7 +99,7 @@ def _read_json_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) ->
 # CSV
 
 
-def _read_csv_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[SweepParamRow]:
+def _read_csv_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[SweepFileEntry]:
     """Read a CSV file whose header row names the parameters. An empty cell omits its parameter."""
     table = csv.reader(_read_lines(text, file), strict=True)
     names: list[str] = []
@@ -136,10 +136,10 @@ def _parse_csv_header(cells: list[str], location: str, specs: Mapping[str, Param
     return names
 
 
-def _parse_csv_row(line: int, names: list[str], cells: list[str], specs: Mapping[str, ParamSpec]) -> SweepParamRow:
+def _parse_csv_row(line: int, names: list[str], cells: list[str], specs: Mapping[str, ParamSpec]) -> SweepFileEntry:
     if len(cells) != len(names):
-        return SweepParamRow(line, {}, [f"the row has {len(cells)} cells, but the header has {len(names)}"])
-    row = SweepParamRow(line, {})
+        return SweepFileEntry(line, {}, [f"the row has {len(cells)} cells, but the header has {len(names)}"])
+    row = SweepFileEntry(line, {})
     for name, cell in zip(names, cells, strict=True):
         if cell:
             try:
@@ -216,7 +216,7 @@ class ParameterSweep:
             raise InvalidRequestError(f"{self.file} has no rows, so there is nothing to submit")
         return rows, max(1, min(MAX_PAGE_SIZE, _MAX_BATCH_COST // max_cost))
 
-    def _read_rows(self) -> Iterator[SweepParamRow]:
+    def _read_rows(self) -> Iterator[SweepFileEntry]:
         """Yield each row merged with the shared parameters. The row's own values take precedence."""
         for row in read_param_rows(self.file, self.definition.params):
             yield replace(row, params={**self.run.params, **row.params})

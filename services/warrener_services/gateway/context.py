@@ -56,7 +56,7 @@ class EventSourceRateLimit:
 
 
 @dataclass(slots=True)
-class EventStreamState:
+class EventSourceAndSubscriptionState:
     """The state of the event sources and subscriptions in one gateway.
 
     `changed` is set when sources or subscriptions change. `listeners` counts the requests that are waiting for events.
@@ -122,7 +122,7 @@ class GatewayContext:
     hosts: Sequence[str] = ()
     """The hosts with private addresses that webhooks are allowed to use."""
     cpu_clock: CpuClock = get_thread_cpu_s
-    streams: EventStreamState = field(default_factory=EventStreamState)
+    streams: EventSourceAndSubscriptionState = field(default_factory=EventSourceAndSubscriptionState)
     _journal_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     _wake_event_processor: bool = False
     _shards_to_wake: set[int] = field(default_factory=set)

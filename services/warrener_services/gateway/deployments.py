@@ -27,7 +27,7 @@ from warrener.api.schedules import (
     UpcomingOccurrenceView,
     WorkflowVersionView,
 )
-from warrener.core.cpu_limit import CpuClock, CpuLimit
+from warrener.core.cpu_limit import CpuClock, CpuTimeLimit
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError, StoreRejectedError
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json, dump_json
@@ -348,7 +348,7 @@ def undeploy_workflow(journal: EventJournal, name: str, by: str) -> ScheduleRow:
 
 
 def _parse_with_cpu_limit(workflow: dict[str, Json] | str, cpu_clock: CpuClock) -> WorkflowDefinition:
-    with CpuLimit(cpu_clock):
+    with CpuTimeLimit(cpu_clock):
         return _parse_definition(workflow)
 
 

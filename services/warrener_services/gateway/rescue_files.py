@@ -245,7 +245,7 @@ def _pop_reachable(n: int, edges: Sequence[Sequence[int]], candidates: set[int])
         yield from found
 
 
-class _RunDirectoryAccess(NamedTuple):
+class _TaskRunDirectoryUse(NamedTuple):
     """How a task uses its run's directory. `shares` marks a job that runs there without declaring any files."""
 
     reads: bool = False
@@ -253,14 +253,14 @@ class _RunDirectoryAccess(NamedTuple):
     shares: bool = False
 
 
-def _get_file_access(task: TaskPlan) -> _RunDirectoryAccess:
+def _get_file_access(task: TaskPlan) -> _TaskRunDirectoryUse:
     spec = task.spec["template"] if task.is_unresolved else task.spec
     if task.kind is TaskKind.JOB:
         reads, writes = bool(spec.get("inputs")), bool(spec.get("outputs"))
-        return _RunDirectoryAccess(reads, writes, shares=not (reads or writes))
+        return _TaskRunDirectoryUse(reads, writes, shares=not (reads or writes))
     if task.kind is TaskKind.STAGE:
-        return _RunDirectoryAccess(reads=_is_local(spec["items"], "from"), writes=_is_local(spec["items"], "to"))
-    return _RunDirectoryAccess()
+        return _TaskRunDirectoryUse(reads=_is_local(spec["items"], "from"), writes=_is_local(spec["items"], "to"))
+    return _TaskRunDirectoryUse()
 
 
 def _is_local(items: Json, side: str) -> bool:

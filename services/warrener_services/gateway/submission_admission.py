@@ -11,7 +11,7 @@ from datetime import datetime
 from functools import partial
 
 from warrener.api.runs import SubmitResponse
-from warrener.core.cpu_limit import CpuClock, CpuLimit
+from warrener.core.cpu_limit import CpuClock, CpuTimeLimit
 from warrener.core.errors import ConflictError, InvalidWorkflowError, OverloadedError
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import WorkflowDefinitionRow
@@ -193,7 +193,7 @@ async def validate_submission(gateway: GatewayContext, project: str, body: bytes
     run_check, submission = partial(parse_submission, body, now, shards, project, files), None
     # With YAML anchors, a short text can expand into a very large document.
     if len(body) <= _MAX_INLINE_BYTES and b"&" not in body:
-        submission = _validate_with_cpu_limit(run_check, CpuLimit(gateway.cpu_clock, _INLINE_CPU_LIMIT_S))
+        submission = _validate_with_cpu_limit(run_check, CpuTimeLimit(gateway.cpu_clock, _INLINE_CPU_LIMIT_S))
     submission = submission or await asyncio.to_thread(_validate_in_thread, body, run_check, gateway.cpu_clock)
     return submission or await _validate_in_subprocess(body, now, shards, project, files)
 
@@ -204,11 +204,11 @@ def _validate_in_thread(
     """Validate a submission, or return `None` if that would hold the interpreter lock (GIL) for too long."""
     if len(body) > _MAX_THREAD_BYTES or estimate_parse_time_s(body.decode(errors="replace")) > MAX_INLINE_PARSE_S:
         return None
-    return _validate_with_cpu_limit(run_check, CpuLimit(cpu_clock))
+    return _validate_with_cpu_limit(run_check, CpuTimeLimit(cpu_clock))
 
 
 def _validate_with_cpu_limit(
-    run_check: Callable[[], ValidatedSubmission], limit: CpuLimit
+    run_check: Callable[[], ValidatedSubmission], limit: CpuTimeLimit
 ) -> ValidatedSubmission | None:
     """Validate a submission, or return `None` if the CPU limit interrupts the validation."""
     try:

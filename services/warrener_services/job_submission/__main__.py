@@ -8,7 +8,7 @@ from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
 from warrener.runtime.service import run_service
-from warrener.worker.failover import FailoverCoordinator
+from warrener.worker.standby_takeover import WorkerFailoverCoordinator
 from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
 from warrener_services.job_submission.factory import create_provider, get_served_targets, open_executor
 
@@ -21,7 +21,7 @@ async def run(
         target, failover = await provider.create_target(), None
         if (store := provider.get_failover_store(target)) is not None:
             lease_s = settings.lease.total_seconds()
-            failover = FailoverCoordinator(
+            failover = WorkerFailoverCoordinator(
                 store, SystemClock(), name=provider.worker, host=settings.host, lease_s=lease_s
             )
         open_cleaner = provider.open_cleaner if provider.is_remote else None

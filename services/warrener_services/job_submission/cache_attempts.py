@@ -33,7 +33,7 @@ from warrener.messages.dispatches import Dispatch
 from warrener_services.job_submission.file_stager import copy_in_thread
 
 
-class ResultCacheAttemptRunner:
+class ResultCacheFileHandler:
     """Does the file work for the result cache: hashes a job's inputs, or copies the cached outputs of another run.
 
     A job that runs at a different site than its run's directory cannot see these files, so it never gets a cache hit.

@@ -42,7 +42,7 @@ from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflow.spec.data_fields import CACHED_ENV_VAR
 from warrener.workflow.spec.task_kinds import JobSpec
-from warrener_services.job_submission.cache_attempts import ResultCacheAttemptRunner
+from warrener_services.job_submission.cache_attempts import ResultCacheFileHandler
 from warrener_services.job_submission.file_stager import JobFileStager
 from warrener_services.job_submission.job_builder import build_job, extract_setup_error
 from warrener_services.job_submission.logs import FullLogStore, JobLogFollower
@@ -105,7 +105,7 @@ class JobExecutor:
         remote_site = self._stager.remote_site
         self._secrets_dir = secrets_dir
         self._site, self._remote_site = site, remote_site
-        self._worker, self._cache_attempts = worker, ResultCacheAttemptRunner(site)
+        self._worker, self._cache_attempts = worker, ResultCacheFileHandler(site)
         self._base_env = get_base_env() if remote_site is None else {}
         self._handles: dict[AttemptRef, JobHandle] = {}
         self._redactors: dict[AttemptRef, SecretRedactor] = {}

@@ -90,7 +90,7 @@ from warrener_services.scheduler.lifecycle.requeue import requeue_lost_dispatche
 from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
 from warrener_services.scheduler.lifecycle.site_pinning import unpin_lost_runs
 from warrener_services.scheduler.schedules.polling import request_schedule_refreshes, run_due_schedules
-from warrener_services.scheduler.state.peers import PeerSchedulers
+from warrener_services.scheduler.state.peer_demand import PeerSchedulerDemand
 from warrener_services.scheduler.state.runs import ChunkedRunExpansion
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
@@ -145,7 +145,7 @@ class SchedulerEngine:
         """Discard all state that holds timestamps. Call this after the clock has been adjusted."""
         fleet = WorkerRegistry(self._config.max_workers)
         self.state = SchedulerState(
-            fleet=fleet, history=self.state.history, peers=PeerSchedulers(name=self.state.peers.name)
+            fleet=fleet, history=self.state.history, peers=PeerSchedulerDemand(name=self.state.peers.name)
         )
 
     def reconfigure(self, config: SchedulerConfig) -> None:

@@ -6,15 +6,15 @@ from tests.support.databases import DAY, NOW, RUN, insert_tasks, make_task_row
 from warrener.core.ids import InstanceId, WorkerName
 from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, WorkerFailureChanges
-from warrener.db.rows.suspensions import PauseOrDrainRow
+from warrener.db.rows.suspensions import SuspensionRow
 from warrener.db.rows.workers import WorkerCrashRow
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 
 
 async def test_drains_are_stored_until_deleted(store: Store) -> None:
-    first = PauseOrDrainRow("worker", "w", "anna", "new disk", NOW)
-    replacement = PauseOrDrainRow("worker", "w", "ben", "", NOW + DAY)
-    host = PauseOrDrainRow("host", "w", "anna", "", NOW)
+    first = SuspensionRow("worker", "w", "anna", "new disk", NOW)
+    replacement = SuspensionRow("worker", "w", "ben", "", NOW + DAY)
+    host = SuspensionRow("host", "w", "anna", "", NOW)
     for drain in (first, host, replacement):
         await store.transact(lambda tx, drain=drain: tx.suspensions.set(drain))  # type: ignore[misc]
     assert await store.read(lambda tx: tx.suspensions.list_all()) == [host, replacement]

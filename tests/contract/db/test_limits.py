@@ -18,7 +18,7 @@ from warrener.db.rows.limits import (
     TaskUsingLimit,
     TokenBucketRow,
 )
-from warrener.scheduling.limits import LimitAllocation, LimitUse
+from warrener.scheduling.limits import LimitUse, SchedulerLimitShare
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
 
@@ -60,20 +60,26 @@ async def test_tasks_are_counted_by_their_limits(store: Store) -> None:
 
 async def test_allocations_are_stored_per_scheduler(store: Store) -> None:
     await store.transact(
-        lambda tx: tx.limits.save_allocations("a", {"x": LimitAllocation(2, 1, 0, 0), "y": LimitAllocation(0, 0, 3, 2)})
+        lambda tx: tx.limits.save_allocations(
+            "a", {"x": SchedulerLimitShare(2, 1, 0, 0), "y": SchedulerLimitShare(0, 0, 3, 2)}
+        )
     )
-    await store.transact(lambda tx: tx.limits.save_allocations("b", {"x": LimitAllocation(1, 1, 1, 1)}))
+    await store.transact(lambda tx: tx.limits.save_allocations("b", {"x": SchedulerLimitShare(1, 1, 1, 1)}))
     found = await store.read(lambda tx: tx.limits.get_allocations(["x"]))
-    assert found == {"x": {"a": LimitAllocation(2, 1, 0, 0), "b": LimitAllocation(1, 1, 1, 1)}}
-    await store.transact(lambda tx: tx.limits.save_allocations("a", {"x": LimitAllocation()}))
-    assert await store.read(lambda tx: tx.limits.get_scheduler_allocations("a")) == {"y": LimitAllocation(0, 0, 3, 2)}
+    assert found == {"x": {"a": SchedulerLimitShare(2, 1, 0, 0), "b": SchedulerLimitShare(1, 1, 1, 1)}}
+    await store.transact(lambda tx: tx.limits.save_allocations("a", {"x": SchedulerLimitShare()}))
+    assert await store.read(lambda tx: tx.limits.get_scheduler_allocations("a")) == {
+        "y": SchedulerLimitShare(0, 0, 3, 2)
+    }
     await store.transact(lambda tx: tx.limits.delete_other_allocations(["b"]))
     assert await store.read(lambda tx: tx.limits.get_scheduler_allocations("a")) == {}
-    assert await store.read(lambda tx: tx.limits.get_scheduler_allocations("b")) == {"x": LimitAllocation(1, 1, 1, 1)}
+    assert await store.read(lambda tx: tx.limits.get_scheduler_allocations("b")) == {
+        "x": SchedulerLimitShare(1, 1, 1, 1)
+    }
 
 
 async def test_scheduler_can_have_allocations_for_very_many_limits(store: Store) -> None:
-    allocations = {f"writer:{n}": LimitAllocation(1, 1, 0, 0) for n in range(40_000)}
+    allocations = {f"writer:{n}": SchedulerLimitShare(1, 1, 0, 0) for n in range(40_000)}
     for _ in range(2):
         await store.transact(lambda tx: tx.limits.save_allocations("a", allocations))
     assert len(await store.read(lambda tx: tx.limits.get_allocations(allocations))) == len(allocations)
@@ -83,12 +89,14 @@ async def test_limit_lock_prevents_lost_allocation_updates(store: Store, store_f
     def take_one(tx: Transaction) -> None:
         tx.limits.lock()
         tx.limits.save_allocations(
-            "a", {"x": LimitAllocation(tx.limits.get_scheduler_allocations("a")["x"].size + 1, 0, 0, 0)}
+            "a", {"x": SchedulerLimitShare(tx.limits.get_scheduler_allocations("a")["x"].size + 1, 0, 0, 0)}
         )
 
-    await store.transact(lambda tx: tx.limits.save_allocations("a", {"x": LimitAllocation(1, 0, 0, 0)}))
+    await store.transact(lambda tx: tx.limits.save_allocations("a", {"x": SchedulerLimitShare(1, 0, 0, 0)}))
     await asyncio.gather(*(item.transact(take_one) for item in (store, store_factory()) for _ in range(10)))
-    assert await store.read(lambda tx: tx.limits.get_scheduler_allocations("a")) == {"x": LimitAllocation(21, 0, 0, 0)}
+    assert await store.read(lambda tx: tx.limits.get_scheduler_allocations("a")) == {
+        "x": SchedulerLimitShare(21, 0, 0, 0)
+    }
 
 
 async def test_retained_limits_and_holds_are_added_and_removed(store: Store) -> None:

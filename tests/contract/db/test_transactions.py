@@ -17,7 +17,7 @@ from warrener.db.base import Store, Transaction
 from warrener.db.changes import AttemptChanges, ChangeSet, RunChanges
 from warrener.db.rows.logs_and_messages import StaleReportRow
 from warrener.db.rows.runs import RunFilter
-from warrener.db.rows.suspensions import PauseOrDrainRow
+from warrener.db.rows.suspensions import SuspensionRow
 from warrener.db.store import open_store
 
 
@@ -172,7 +172,7 @@ async def test_timestamp_that_cannot_be_read_back_is_rejected_on_write(store: St
     with pytest.raises(StoreRejectedError, match="outside the range that can be stored"):
         await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row(logical_time=moment)]))))
     with pytest.raises(StoreRejectedError, match="outside the range that can be stored"):
-        await store.transact(lambda tx: tx.suspensions.set(PauseOrDrainRow("host", "h", "me", "", moment)))
+        await store.transact(lambda tx: tx.suspensions.set(SuspensionRow("host", "h", "me", "", moment)))
 
 
 @pytest.mark.parametrize(("stored", "read"), [(-(2**62), MIN_DATETIME), (2**62, MAX_DATETIME)])

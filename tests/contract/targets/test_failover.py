@@ -13,8 +13,8 @@ from tests.support.servers.sshd import SshServer
 from tests.support.slurm import get_shared_slurm, make_batch_target
 from tests.support.ssh import close_hosts, get_shared_sshd, make_remote_target
 from warrener.fs.job_files import JobFile
+from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import FailoverStore, Job, Target
-from warrener.targets.failover import FailoverLeaseDirectory
 from warrener_plugins.hpc.remote.target import RemoteTarget
 from warrener_plugins.testing.targets import (
     ENV,

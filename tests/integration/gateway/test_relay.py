@@ -15,7 +15,7 @@ from sqlalchemy import NullPool, create_engine
 from tests.support.gateway import WORKFLOW
 from warrener import AsyncClient, InvalidRequestError, UnavailableError
 from warrener.messages.signing import create_keys, read_submit_key
-from warrener_plugins.relay.submission_outbox import RelayedSubmissionResult, SubmissionOutboxTable, deliver_pending
+from warrener_plugins.relay.outbox_delivery import RelayedSubmissionResult, SubmissionOutboxTable, deliver_pending
 from warrener_plugins.relay.transactional_submitter import TransactionalSubmitter
 
 

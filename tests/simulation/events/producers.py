@@ -33,7 +33,7 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.run_admission import build_definition_row
 from warrener.workflow.spec.triggers import parse_sources
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.events import callbacks, consumers, ingestion, subscriptions
+from warrener_services.gateway.events import consumers, deferred_task_callbacks, ingestion, subscriptions
 from warrener_services.gateway.routes import cache, datasets, events
 
 SUBSCRIPTION_TOPIC = "subscription:default/all"
@@ -111,7 +111,7 @@ async def complete_deferred_tasks(gateway: GatewayContext, rng: Random, tokens: 
             token = tokens.pop(0)
             for output in (token, "a second answer"):
                 await _retry_until_available(
-                    partial(callbacks.handle_callback, gateway, token, TaskCallbackRequest(output=output))
+                    partial(deferred_task_callbacks.handle_callback, gateway, token, TaskCallbackRequest(output=output))
                 )
 
 

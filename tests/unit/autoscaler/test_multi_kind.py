@@ -20,7 +20,7 @@ from warrener.messages.control import DEMAND_TTL_S, QueueDemand, SchedulerDemand
 from warrener.messages.dispatches import Dispatch
 from warrener.worker.slots import SlotPool
 from warrener_plugins.autoscaler.multi_kind_worker import MultiKindWorker
-from warrener_plugins.autoscaler.slot_shifting import SlotBounds
+from warrener_plugins.autoscaler.queue_slot_shifting import SlotBounds
 
 BUDGET = 9
 QUEUE_BOUNDS = {"env": SlotBounds(), "stage": SlotBounds(), "job": SlotBounds()}

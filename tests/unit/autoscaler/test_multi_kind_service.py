@@ -8,7 +8,7 @@ from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
 from warrener_plugins.autoscaler.multi_kind_service import create_multi_kind_worker, parse_kinds
 from warrener_plugins.autoscaler.multi_kind_worker import REBALANCE_COOLDOWN
-from warrener_plugins.autoscaler.slot_shifting import SlotBounds
+from warrener_plugins.autoscaler.queue_slot_shifting import SlotBounds
 
 
 def test_kinds_have_optional_slot_bounds() -> None:

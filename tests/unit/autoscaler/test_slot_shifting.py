@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener_plugins.autoscaler.slot_shifting import (
+from warrener_plugins.autoscaler.queue_slot_shifting import (
     SlotBounds,
     SlotDemand,
     check_slot_bounds,

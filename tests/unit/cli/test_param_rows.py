@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener_services.cli.sweep import MAX_LINE_CHARS, SweepParamRow, read_param_rows
+from warrener_services.cli.sweep import MAX_LINE_CHARS, SweepFileEntry, read_param_rows
 
 PARAMS = WorkflowDefinition.parse(
     {
@@ -25,7 +25,7 @@ PARAMS = WorkflowDefinition.parse(
 ).params  # fmt: skip
 
 
-def rows(file: Path, text: str | bytes) -> list[SweepParamRow]:
+def rows(file: Path, text: str | bytes) -> list[SweepFileEntry]:
     file.write_bytes(text if isinstance(text, bytes) else text.encode())
     return list(read_param_rows(file, PARAMS))
 
@@ -36,17 +36,17 @@ def test_csv_cells_are_parsed_by_parameter_type(tmp_path: Path) -> None:
         "c, 8 ,1e3,no,3,4,\n"
     )
     assert rows(tmp_path / "rows.csv", table) == [
-        SweepParamRow(
+        SweepFileEntry(
             2, {"day": "007", "n": 7, "rate": 2, "deep": True, "sizes": [1, 2], "any": "x", "table": "http://h"}
         ),
-        SweepParamRow(4, {"day": "a\nb"}),
-        SweepParamRow(6, {"day": "c", "n": 8, "rate": 1000.0, "deep": "no", "sizes": 3, "any": 4}),
+        SweepFileEntry(4, {"day": "a\nb"}),
+        SweepFileEntry(6, {"day": "c", "n": 8, "rate": 1000.0, "deep": "no", "sizes": 3, "any": 4}),
     ]
 
 
 def test_concatenated_files_with_byte_order_marks_are_read(tmp_path: Path) -> None:
     found = rows(tmp_path / "rows.jsonl", '\ufeff{"n": 1}\n\ufeff\n\ufeff{"n": 2}\n')
-    assert found == [SweepParamRow(1, {"n": 1}), SweepParamRow(3, {"n": 2})]
+    assert found == [SweepFileEntry(1, {"n": 1}), SweepFileEntry(3, {"n": 2})]
 
 
 def test_json_lines_keep_their_types_and_report_invalid_rows(tmp_path: Path) -> None:

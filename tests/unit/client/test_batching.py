@@ -11,7 +11,7 @@ import pytest
 from tests.support.waiting import wait_until
 from warrener.api.runs import RunRequest
 from warrener.client.requests import HttpRequest
-from warrener.client.submission_batcher import SubmissionBatcher
+from warrener.client.submission_batcher import RunSubmissionBatcher
 from warrener.core.errors import GatewayUnavailableError, InvalidWorkflowError
 
 WORKFLOW = '{"workflow":"w","tasks":{}}'
@@ -34,14 +34,14 @@ class FakeGateway:
         return {"runs": [{"id": f"id-{run['key']}", "key": run["key"]} for run in runs]}
 
 
-async def submit_concurrently(batcher: SubmissionBatcher, *keys: str, workflow: str = WORKFLOW) -> list[Any]:
+async def submit_concurrently(batcher: RunSubmissionBatcher, *keys: str, workflow: str = WORKFLOW) -> list[Any]:
     request = (batcher.submit(workflow, "ada", RunRequest(key=key)) for key in keys)
     return await asyncio.gather(*request, return_exceptions=True)
 
 
 async def test_runs_submitted_during_request_are_batched_into_next_one() -> None:
     gateway = FakeGateway()
-    batcher = SubmissionBatcher(gateway)
+    batcher = RunSubmissionBatcher(gateway)
     first = asyncio.create_task(batcher.submit(WORKFLOW, "ada", RunRequest(key="first")))
     await wait_until(lambda: gateway.requests)
     results = await submit_concurrently(batcher, *map(str, range(50)))
@@ -52,7 +52,7 @@ async def test_runs_submitted_during_request_are_batched_into_next_one() -> None
 
 async def test_rejected_run_does_not_fail_rest_of_batch() -> None:
     gateway = FakeGateway()
-    good, bad, other = await submit_concurrently(SubmissionBatcher(gateway), "a", "bad", "b")
+    good, bad, other = await submit_concurrently(RunSubmissionBatcher(gateway), "a", "bad", "b")
     assert (good.id, other.id) == ("id-a", "id-b")
     assert isinstance(bad, InvalidWorkflowError)
     assert bad.problems == ("params.x: no",)  # The error has no batch index, as if the run had been submitted alone.
@@ -63,14 +63,14 @@ async def test_request_error_is_raised_for_every_run_in_batch() -> None:
     async def unavailable(_request: HttpRequest) -> Any:
         raise GatewayUnavailableError("away")
 
-    assert [type(result) for result in await submit_concurrently(SubmissionBatcher(unavailable), "a", "b")] == [
+    assert [type(result) for result in await submit_concurrently(RunSubmissionBatcher(unavailable), "a", "b")] == [
         GatewayUnavailableError
     ] * 2
 
 
 async def test_large_runs_are_split_over_several_requests() -> None:
     gateway = FakeGateway()
-    batcher = SubmissionBatcher(gateway)
+    batcher = RunSubmissionBatcher(gateway)
     runs = [RunRequest(key=str(n), params={"x": "x" * 100_000}) for n in range(5)]
     await asyncio.gather(*(batcher.submit(WORKFLOW, "ada", run) for run in runs))
     assert gateway.requests == [["0", "1"], ["2", "3"], ["4"]]
@@ -80,7 +80,7 @@ async def test_closing_batcher_fails_pending_submissions() -> None:
     async def never(_request: HttpRequest) -> Any:
         await asyncio.Event().wait()
 
-    batcher = SubmissionBatcher(never)
+    batcher = RunSubmissionBatcher(never)
     waiting = asyncio.create_task(batcher.submit(WORKFLOW, "ada", RunRequest(key="a")))
     await asyncio.sleep(0)
     await batcher.close()
@@ -93,14 +93,14 @@ async def test_unexpected_error_is_raised_to_each_submitter() -> None:
     async def broken(_request: HttpRequest) -> Any:
         raise RuntimeError("broken")
 
-    assert [type(result) for result in await submit_concurrently(SubmissionBatcher(broken), "a", "b")] == [
+    assert [type(result) for result in await submit_concurrently(RunSubmissionBatcher(broken), "a", "b")] == [
         RuntimeError
     ] * 2
 
 
 async def test_submission_cancelled_before_sending_is_not_sent() -> None:
     gateway = FakeGateway()
-    batcher = SubmissionBatcher(gateway)
+    batcher = RunSubmissionBatcher(gateway)
     first = asyncio.create_task(batcher.submit(WORKFLOW, "ada", RunRequest(key="first")))
     await wait_until(lambda: gateway.requests)
     late = [asyncio.create_task(batcher.submit(WORKFLOW, "ada", RunRequest(key=key))) for key in ("gone", "stays")]
@@ -114,7 +114,7 @@ async def test_submission_cancelled_before_sending_is_not_sent() -> None:
 @pytest.mark.parametrize("value", ["\ud800", json.loads("[" * 240 + "]" * 240)], ids=["invalid Unicode", "depth"])
 async def test_unserializable_run_does_not_fail_rest_of_batch(value: Any) -> None:
     gateway = FakeGateway()
-    batcher = SubmissionBatcher(gateway)
+    batcher = RunSubmissionBatcher(gateway)
     runs = [RunRequest(key="a"), RunRequest.model_construct(key="b", params={"x": value})]
     good, bad = await asyncio.gather(*(batcher.submit(WORKFLOW, "ada", run) for run in runs), return_exceptions=True)
     assert good.id == "id-a"  # type: ignore[union-attr]
@@ -126,6 +126,6 @@ async def test_workflow_error_that_resembles_run_index_fails_whole_batch() -> No
     async def strict(_request: HttpRequest) -> Any:
         raise InvalidWorkflowError(["runs[5]: unknown field 'runs[5]'"])
 
-    assert [type(result) for result in await submit_concurrently(SubmissionBatcher(strict), "a", "b")] == [
+    assert [type(result) for result in await submit_concurrently(RunSubmissionBatcher(strict), "a", "b")] == [
         InvalidWorkflowError
     ] * 2

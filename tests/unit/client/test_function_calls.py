@@ -12,7 +12,7 @@ from tests.support.waiting import wait_until
 from warrener.api.runs import SingleTaskRunResult
 from warrener.client.function_calls import FunctionCallManager, RemoteFunction
 from warrener.client.requests import HttpRequest
-from warrener.client.submission_batcher import SubmissionBatcher
+from warrener.client.submission_batcher import RunSubmissionBatcher
 from warrener.core.errors import (
     FailureCause,
     GatewayUnavailableError,
@@ -72,7 +72,7 @@ def make_call_manager(gateway: FakeGateway) -> FunctionCallManager:
     async def make_request(what: HttpRequest) -> Any:
         return await gateway(what)
 
-    return FunctionCallManager(make_request, SubmissionBatcher(make_request), owner="ada", overload_timeout_s=30)
+    return FunctionCallManager(make_request, RunSubmissionBatcher(make_request), owner="ada", overload_timeout_s=30)
 
 
 async def test_concurrent_calls_share_requests() -> None:

@@ -15,8 +15,8 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import FakeWorker, call, make_job_worker
 from warrener.core.errors import InvalidRequestError
 from warrener.core.task_kinds import TaskKind
+from warrener_plugins.provenance.cli import write_document
 from warrener_plugins.provenance.collector import RECORD_LIMITS
-from warrener_plugins.provenance.commands import write_document
 
 BUILT = {"path": "/e", "python": "/e/python", "site_packages": "/e/lib", "digest": "e" * 64}
 

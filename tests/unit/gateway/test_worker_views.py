@@ -9,14 +9,14 @@ import pytest
 from tests.support.scheduler_harness import SchedulerHarness, make_job_worker
 from warrener.api.admin import WorkerView
 from warrener.db.base import Transaction
-from warrener.db.rows.suspensions import PauseOrDrainRow, SuspensionScope
+from warrener.db.rows.suspensions import SuspensionRow, SuspensionScope
 from warrener.db.rows.workers import WorkerRow
 from warrener_services.gateway.queries.workers import build_worker_views
 
 HOUR = timedelta(hours=1)
 
 
-def get_view(harness: SchedulerHarness, *suspensions: PauseOrDrainRow) -> WorkerView:
+def get_view(harness: SchedulerHarness, *suspensions: SuspensionRow) -> WorkerView:
     """Return the view of the worker `a`, which serves the target `hpc`, under these suspensions."""
     worker = WorkerRow.from_heartbeat(make_job_worker("a").heartbeat(apps=["hpc"]), harness.now)
 
@@ -38,7 +38,7 @@ def get_view(harness: SchedulerHarness, *suspensions: PauseOrDrainRow) -> Worker
     ],
 )
 def test_active_suspension_is_shown(harness: SchedulerHarness, scope: SuspensionScope, name: str, action: str) -> None:
-    view = get_view(harness, PauseOrDrainRow(scope, name, "ada", "disks", harness.now, ends_at=harness.now + HOUR))
+    view = get_view(harness, SuspensionRow(scope, name, "ada", "disks", harness.now, ends_at=harness.now + HOUR))
     assert (view.state, view.note) == ("draining", f"{action} by ada until 13:00:00 UTC: disks")
     assert view.suspension is not None
     assert view.suspension.scope == scope
@@ -48,8 +48,8 @@ def test_earliest_planned_suspension_is_noted_and_ended_one_is_ignored(harness: 
     now = harness.now
     view = get_view(
         harness,
-        PauseOrDrainRow("worker", "a", "ada", "", now, begins_at=now + 2 * HOUR),
-        PauseOrDrainRow("host", "a", "ada", "", now, begins_at=now + HOUR),
-        PauseOrDrainRow("site", "local", "ada", "", now - HOUR, ends_at=now),
+        SuspensionRow("worker", "a", "ada", "", now, begins_at=now + 2 * HOUR),
+        SuspensionRow("host", "a", "ada", "", now, begins_at=now + HOUR),
+        SuspensionRow("site", "local", "ada", "", now - HOUR, ends_at=now),
     )
     assert (view.state, view.suspension, view.note) == ("up", None, "a drain scheduled from 13:00:00 UTC")

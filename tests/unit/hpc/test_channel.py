@@ -13,7 +13,7 @@ import pytest
 from tests.support.waiting import wait_until
 from warrener.core.errors import UnavailableError
 from warrener_plugins.hpc.remote.bootstrap import BOOTSTRAP_SCRIPT, build_helper_archive
-from warrener_plugins.hpc.remote.rpc_channel import RpcChannel
+from warrener_plugins.hpc.remote.rpc_channel import RemoteHelperRpcChannel
 
 
 @pytest.mark.parametrize(
@@ -30,7 +30,7 @@ async def test_remote_reads_whole_handshake_before_reporting_error(
     assert remote.stdin is not None
     text = {"root": str(tmp_path / "file" / "x"), "more than a pipe holds": "x" * 200_000}
     with pytest.raises(UnavailableError, match=description):
-        await RpcChannel(remote.stdout, remote.stdin, lambda: None).handshake(text)
+        await RemoteHelperRpcChannel(remote.stdout, remote.stdin, lambda: None).handshake(text)
     await remote.stdin.drain()  # This raises if the remote side did not read everything.
     await remote.communicate()
 
@@ -66,7 +66,7 @@ async def test_cancelling_call_stops_remote_poll_but_not_remote_cleanup(tmp_path
     remote = await asyncio.create_subprocess_exec(
         sys.executable, "-c", WAITS + BOOTSTRAP_SCRIPT, stdin=PIPE, stdout=PIPE
     )
-    channel = RpcChannel(remote.stdout, remote.stdin, remote.stdin.close)
+    channel = RemoteHelperRpcChannel(remote.stdout, remote.stdin, remote.stdin.close)
     await channel.handshake({"root": str(tmp_path), "module": "__main__"})
     requester = [asyncio.create_task(channel.call(do, name=do)) for do in ("clean_up", "poll")]
     await wait_until(lambda: channel.call("names"), lambda names: names == ["clean_up", "poll"])

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from warrener.fs.cleanup_policy import RetentionPolicy, select_removals
+from warrener.fs.cleanup_policy import SiteCleanupPolicy, select_removals
 from warrener.fs.job_files import JobFile
 from warrener.fs.site_layout import SiteLayout
 from warrener.maintenance.site_cleanup import LocalSiteCleaner
@@ -105,7 +105,7 @@ def test_copy_from_lost_connection_waits_for_lock_and_skips_started_job(tmp_path
 
 
 def test_cleanup_keeps_files_in_use_and_uploads_in_progress(tmp_path: Path) -> None:
-    cache, policy = JobFileCache(tmp_path / "inputs", "hpc", 10**9), RetentionPolicy(older_than_s=0)
+    cache, policy = JobFileCache(tmp_path / "inputs", "hpc", 10**9), SiteCleanupPolicy(older_than_s=0)
     for name in ("held", "unused"):
         provide_file(cache, tmp_path / name, name.encode())
     cache.remove(tmp_path / "unused")

@@ -7,12 +7,12 @@ import pytest
 from warrener.workflow.templates.compiler import evaluate_condition
 from warrener.workflow.templates.filters import TemplateCostBudget, TemplateOutputBudget
 from warrener_plugins.importers.oozie.expressions import (
-    ExpressionNameResolver,
+    OozieExpressionNameResolver,
     UntranslatableError,
     translate_condition,
 )
 
-NAMES = ExpressionNameResolver(lambda name: f"params.{name}", lambda node, key: f"tasks.{node}.output.{key}")
+NAMES = OozieExpressionNameResolver(lambda name: f"params.{name}", lambda node, key: f"tasks.{node}.output.{key}")
 KNOWN = {"params": {"n": "10", "yes": "TRUE", "nil": "", "half": "ue"}, "tasks": {"a": {"output": {"k": " v "}}}}
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from warrener import replay as app
 from warrener.core.errors import InvalidWorkflowError
-from warrener_plugins.importers.wfformat import RecordedExecution, RecordedTask, build_replay_workflow, parse_execution
+from warrener_plugins.importers.wfformat import RecordedExecution, WfFormatTask, build_replay_workflow, parse_execution
 
 
 def document(
@@ -49,10 +49,10 @@ def test_tasks_are_parsed_with_dependencies_and_run_times() -> None:
     assert read(DIAMOND) == RecordedExecution(
         "Montage-0.5",
         (
-            RecordedTask("a", 1, ()),
-            RecordedTask("b", 2.5, ("a",)),
-            RecordedTask("c", 0, ("a",)),
-            RecordedTask("d", 4, ("b", "c")),
+            WfFormatTask("a", 1, ()),
+            WfFormatTask("b", 2.5, ("a",)),
+            WfFormatTask("c", 0, ("a",)),
+            WfFormatTask("d", 4, ("b", "c")),
         ),
     )
 

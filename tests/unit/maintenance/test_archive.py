@@ -19,7 +19,7 @@ from typer.testing import CliRunner
 
 from warrener.core.ids import RunId
 from warrener.db.rows.retention import ArchiveRow
-from warrener.maintenance.archive import ArchiveReader, ArchiveWriter
+from warrener.maintenance.archive import ArchiveWriter, RunArchiveReader
 from warrener_services.cli.__main__ import app
 
 NOON = datetime(2026, 3, 1, 12, tzinfo=UTC)
@@ -32,10 +32,10 @@ def row(table: str = "tasks", run: RunId = RUN, at: datetime = NOON, **fields: A
 
 
 def rows(directory: Path) -> list[Mapping[str, Any]]:
-    return ArchiveReader(directory).read_run(RUN)
+    return RunArchiveReader(directory).read_run(RUN)
 
 
-def numbers(archived: ArchiveReader) -> set[int]:
+def numbers(archived: RunArchiveReader) -> set[int]:
     return {found["n"] for found in archived.read_run(RUN)}
 
 
@@ -63,8 +63,8 @@ def test_run_is_read_with_its_definition_and_without_duplicates(tmp_path: Path) 
     found = rows(tmp_path)
     assert [item["table"] for item in found] == ["tasks", "runs", "workflows"]
     assert found[2]["digest"] == "d"
-    assert [run for run, _ in ArchiveReader(tmp_path).iter_runs()] == [RUN, RUN]
-    assert ArchiveReader(tmp_path).read_run("c" * 16) == []
+    assert [run for run, _ in RunArchiveReader(tmp_path).iter_runs()] == [RUN, RUN]
+    assert RunArchiveReader(tmp_path).read_run("c" * 16) == []
 
 
 def test_records_after_corrupt_member_are_still_read(tmp_path: Path) -> None:
@@ -78,7 +78,7 @@ def test_records_after_corrupt_member_are_still_read(tmp_path: Path) -> None:
     path.write_bytes(damaged)
     ArchiveWriter(tmp_path, "one").append([row(n=10)])
     assert path.read_bytes() == damaged
-    archived = ArchiveReader(tmp_path)
+    archived = RunArchiveReader(tmp_path)
     assert numbers(archived) == {0, 1, 3, 4, 5, 6, 7, 8, 9, 10}
     assert len(archived.corruptions) == 1
 
@@ -92,7 +92,7 @@ def test_restarted_writer_starts_new_file_after_truncated_member(tmp_path: Path,
     for n in (1, 2):
         ArchiveWriter(tmp_path, "one").append([row(n=n)])
     assert files(tmp_path) == ["2026-03-01.one.2.jsonl.gz", "2026-03-01.one.jsonl.gz"]
-    archived = ArchiveReader(tmp_path)
+    archived = RunArchiveReader(tmp_path)
     assert [found["n"] for found in archived.read_run(RUN)] == [0, 1, 2]
     assert [damage.path for damage in archived.corruptions] == [path]
 
@@ -133,7 +133,7 @@ def test_concurrent_writers_with_same_name_do_not_corrupt_file(tmp_path: Path) -
 
     with ThreadPoolExecutor(3) as threads:
         list(threads.map(write, (0, 100, 200)))
-    archived = ArchiveReader(tmp_path)
+    archived = RunArchiveReader(tmp_path)
     assert len(numbers(archived)) == 150
     assert not archived.corruptions
     assert len(files(tmp_path)) == 1
@@ -170,7 +170,7 @@ def test_intact_members_of_corrupt_file_are_read_and_preserved(corruption: str, 
         untouched = {n for n, member in enumerate(INTACT_MEMBERS) if member in damaged}
         ArchiveWriter(directory, "one").append([row(n=100)])
         assert path.read_bytes().startswith(damaged)
-        archived = ArchiveReader(directory)
+        archived = RunArchiveReader(directory)
         found = numbers(archived)
         assert found >= untouched | {100}
         assert archived.corruptions or len(found) == len(INTACT_MEMBERS) + 1 or corruption in ("cut", "lose", "double")
@@ -182,7 +182,7 @@ def test_files_that_are_not_archives_are_reported(tmp_path: Path) -> None:
     (tmp_path / "empty.jsonl.gz").write_bytes(b"")
     (tmp_path / "text.jsonl.gz").write_text("no gzip at all")
     (tmp_path / "other.jsonl.gz").write_bytes(gzip.compress(b"[]\n{}\n\xff\n" + b'{"table": "runs", \n'))
-    archived = ArchiveReader(tmp_path)
+    archived = RunArchiveReader(tmp_path)
     assert not list(archived.iter_runs())
     assert sorted(damage.path.name.split(".")[0] for damage in archived.corruptions) == ["folder", "other", "text"]
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from warrener.fs.cleanup_policy import (
     RETRIABLE_RETENTION_S,
     CleanupCandidate,
-    RetentionPolicy,
+    SiteCleanupPolicy,
     get_default_retention,
     select_removals,
 )
@@ -22,7 +22,7 @@ CANDIDATES = st.lists(st.tuples(SIZES, st.none() | AGES, st.booleans()), max_siz
     ]
 )
 POLICIES = st.builds(
-    RetentionPolicy,
+    SiteCleanupPolicy,
     older_than_s=st.none() | AGES,
     max_bytes=st.none() | SIZES,
     free_bytes=st.none() | SIZES,
@@ -32,7 +32,7 @@ POLICIES = st.builds(
 
 @given(CANDIDATES, POLICIES, SIZES)
 def test_only_unused_candidates_are_removed_and_only_as_policy_requires(
-    candidates: list[CleanupCandidate], policy: RetentionPolicy, free_bytes: int
+    candidates: list[CleanupCandidate], policy: SiteCleanupPolicy, free_bytes: int
 ) -> None:
     removals = select_removals(candidates, policy, free_bytes)
     gone = [removal.candidate for removal in removals]

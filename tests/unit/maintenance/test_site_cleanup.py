@@ -14,7 +14,7 @@ import pytest
 from warrener.core.errors import UnavailableError
 from warrener.core.ids import RunId
 from warrener.environments.lifecycle import record_use
-from warrener.fs.cleanup_policy import CleanupCandidate, RetentionPolicy, select_removals
+from warrener.fs.cleanup_policy import CleanupCandidate, SiteCleanupPolicy, select_removals
 from warrener.fs.site_layout import SiteLayout
 from warrener.maintenance import site_cleanup as module
 from warrener.maintenance.site_cleanup import LocalSiteCleaner
@@ -25,7 +25,7 @@ from warrener.targets.runner import read_start_time
 DAY = 86_400.0
 RUNNING, SUCCEEDED, FAILED, UNKNOWN = (RunId(character * 16) for character in "rsfz")
 OLD = "a" * 32
-ALL = RetentionPolicy(older_than_s=0)
+ALL = SiteCleanupPolicy(older_than_s=0)
 
 
 class FakeStore:
@@ -75,7 +75,7 @@ def names(directory: Path) -> set[str]:
 
 def test_all_files_of_finished_runs_are_removed(site: SiteLayout) -> None:
     cleaner = LocalSiteCleaner(site, FakeStore().get_run_ends)
-    found = {item.name: item for item in cleaner.scan(RetentionPolicy(max_bytes=0))}
+    found = {item.name: item for item in cleaner.scan(SiteCleanupPolicy(max_bytes=0))}
     assert found[RUNNING].idle_s is None
     assert found[FAILED].retriable
     done = cleaner.remove(select_removals(found.values(), ALL, 0))
@@ -105,14 +105,14 @@ def test_runs_of_all_projects_are_cleaned(site: SiteLayout) -> None:
 
 
 def test_age_of_run_counts_from_last_file_modification(site: SiteLayout) -> None:
-    found = LocalSiteCleaner(site, FakeStore().get_run_ends).scan(RetentionPolicy(older_than_s=DAY))
+    found = LocalSiteCleaner(site, FakeStore().get_run_ends).scan(SiteCleanupPolicy(older_than_s=DAY))
     assert {item.name for item in found} == {SUCCEEDED, FAILED, UNKNOWN}
-    assert select_removals(found, RetentionPolicy(older_than_s=DAY), 0) == []
+    assert select_removals(found, SiteCleanupPolicy(older_than_s=DAY), 0) == []
 
 
-@pytest.mark.parametrize("policy", [ALL, RetentionPolicy(max_bytes=0), RetentionPolicy(free_bytes=10**18)])
+@pytest.mark.parametrize("policy", [ALL, SiteCleanupPolicy(max_bytes=0), SiteCleanupPolicy(free_bytes=10**18)])
 def test_unknown_run_is_kept_until_unmodified_for_one_week(
-    site: SiteLayout, monkeypatch: pytest.MonkeyPatch, policy: RetentionPolicy
+    site: SiteLayout, monkeypatch: pytest.MonkeyPatch, policy: SiteCleanupPolicy
 ) -> None:
     def active() -> set[str]:
         return {
@@ -132,7 +132,7 @@ def test_nothing_is_removed_if_store_may_belong_to_other_installation(
     environment(site, RUNNING)
     advance_filesystem_time(monkeypatch, 90 * DAY)
     cleaner = LocalSiteCleaner(site, lambda _: {})
-    assert cleaner.scan(RetentionPolicy(max_bytes=0)) == []
+    assert cleaner.scan(SiteCleanupPolicy(max_bytes=0)) == []
     assert cleaner.has_only_unknown_runs
     cleaner.remove([])
     assert names(site.environments_dir / f".{OLD}.uses") == {RUNNING}
@@ -193,7 +193,7 @@ def test_nothing_is_removed_if_run_status_is_unavailable(site: SiteLayout) -> No
 
 def scan_environments(site: SiteLayout, store: FakeStore) -> tuple[LocalSiteCleaner, CleanupCandidate]:
     cleaner = LocalSiteCleaner(site, store.get_run_ends)
-    return cleaner, next(item for item in cleaner.scan(RetentionPolicy(max_bytes=0)) if item.kind == "environment")
+    return cleaner, next(item for item in cleaner.scan(SiteCleanupPolicy(max_bytes=0)) if item.kind == "environment")
 
 
 def test_environment_is_kept_while_active_run_uses_it(site: SiteLayout) -> None:
@@ -243,7 +243,7 @@ def test_cached_inputs_expire_by_last_use(site: SiteLayout, monkeypatch: pytest.
         (site.input_cache_dir / name).write_text("x")
     advance_filesystem_time(monkeypatch, 2 * DAY)
     for days, left in ((3, 3), (1, 1)):
-        cleaner, policy = LocalSiteCleaner(site, FakeStore().get_run_ends), RetentionPolicy(older_than_s=days * DAY)
+        cleaner, policy = LocalSiteCleaner(site, FakeStore().get_run_ends), SiteCleanupPolicy(older_than_s=days * DAY)
         cleaner.remove(
             [
                 removal
@@ -262,7 +262,7 @@ def test_wrong_host_clock_does_not_age_directories(site: SiteLayout) -> None:
     (site.input_cache_dir / ("b" * 64)).touch()
     site.removed_runs_dir.mkdir()
     (site.removed_runs_dir / FAILED).touch()
-    cleaner, week = LocalSiteCleaner(site, FakeStore().get_run_ends), RetentionPolicy(older_than_s=7 * DAY)
+    cleaner, week = LocalSiteCleaner(site, FakeStore().get_run_ends), SiteCleanupPolicy(older_than_s=7 * DAY)
     assert cleaner.remove(select_removals(cleaner.scan(week), week, 0)).removed == []
     assert names(site.removed_runs_dir) == {FAILED}
 
@@ -273,5 +273,5 @@ def test_wrong_host_clock_does_not_age_directories_at_read_only_site(
 ) -> None:
     # The error is mocked because root can touch any file.
     monkeypatch.setattr(os, "utime", Mock(side_effect=PermissionError))
-    week = RetentionPolicy(older_than_s=7 * DAY)
+    week = SiteCleanupPolicy(older_than_s=7 * DAY)
     assert not select_removals(LocalSiteCleaner(site, FakeStore().get_run_ends).scan(week), week, 0)

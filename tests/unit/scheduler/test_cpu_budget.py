@@ -18,7 +18,7 @@ import pytest
 
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, insert_run, run_sync
-from warrener.core.cpu_limit import CpuLimit
+from warrener.core.cpu_limit import CpuTimeLimit
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
@@ -184,7 +184,7 @@ def test_too_expensive_step_fails_its_task_and_pauses_its_owner(harness: Harness
 @pytest.mark.parametrize("expression", ["[params.l, params.l]", "params.l == params.l"])
 def test_traversal_of_one_large_value_is_interrupted(expression: str) -> None:
     readings = count()
-    with CpuLimit(lambda: next(readings) / 2), pytest.raises(TemplateError, match="CPU time limit"):
+    with CpuTimeLimit(lambda: next(readings) / 2), pytest.raises(TemplateError, match="CPU time limit"):
         compile_expression(expression).render(
             {"params": {"l": [1] * 100_000}}, TemplateOutputBudget(TemplateCostBudget())
         )

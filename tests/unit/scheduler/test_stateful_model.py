@@ -23,7 +23,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import NewRunCommand
-from warrener.messages.base import AttemptMessagePart, MessageBody
+from warrener.messages.base import AttemptScopedModel, MessageBody
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.dispatches import ClaimGrant
 from warrener.messages.reports import AttemptOutcome
@@ -246,7 +246,7 @@ class SchedulerMachine(RuleBasedStateMachine):
             for row in [row for run in harness.list_runs() for row in self._tasks(run)]:
                 if row.attempt == 0:
                     continue
-                part = AttemptMessagePart(run=row.run, n=row.n, attempt=row.attempt)
+                part = AttemptScopedModel(run=row.run, n=row.n, attempt=row.attempt)
                 if row.instance_id is not None:  # The worker that holds the attempt reports success.
                     token = harness.config.keys.claims.token(row.attempt_ref, row.worker, row.instance_id)
                     grant = ClaimGrant(**dict(part), token=token, seq=0)

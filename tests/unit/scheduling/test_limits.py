@@ -9,20 +9,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.scheduling.limits import (
-    LimitAllocation,
     LimitUse,
+    SchedulerLimitShare,
     check_limit_uses,
     compute_limit_share,
     get_limit_maximum,
     parse_rate,
 )
 
-_ALLOCATIONS = st.builds(LimitAllocation, *(st.integers(0, 20) for _ in range(5)))
+_ALLOCATIONS = st.builds(SchedulerLimitShare, *(st.integers(0, 20) for _ in range(5)))
 
 
 @given(st.integers(0, 40), _ALLOCATIONS, st.integers(0, 20), st.lists(_ALLOCATIONS, max_size=4))
 def test_allocation_grows_only_into_unallocated_capacity(
-    maximum: int, own: LimitAllocation, retained: int, others: list[LimitAllocation]
+    maximum: int, own: SchedulerLimitShare, retained: int, others: list[SchedulerLimitShare]
 ) -> None:
     retained = min(retained, own.size)
     size, cap = compute_limit_share(maximum, own, retained, others)
@@ -37,11 +37,11 @@ def test_every_scheduler_whose_task_fits_repeatedly_gets_turn(maximum: int, weig
     """Each scheduler has an endless supply of tasks, and each task runs for one rebalancing round."""
     rng = Random(f"{maximum} {weights}")
     eligible = [n for n, weight in enumerate(weights) if weight <= maximum]
-    allocations, caps, turns = [LimitAllocation() for _ in weights], [0] * len(weights), [0] * len(weights)
+    allocations, caps, turns = [SchedulerLimitShare() for _ in weights], [0] * len(weights), [0] * len(weights)
     for _ in range(100):
         for n, weight in rng.sample([*enumerate(weights)], len(weights)):
             used = caps[n] // weight * weight
-            own = LimitAllocation(
+            own = SchedulerLimitShare(
                 allocations[n].size,
                 used,
                 50 * weight if n in eligible else 0,

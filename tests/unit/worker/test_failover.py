@@ -18,10 +18,10 @@ from warrener.core.clock import SystemClock
 from warrener.core.errors import FencedError
 from warrener.core.ids import InstanceId
 from warrener.messages.heartbeats import MAX_STANDBY_HOSTS, EndedWorkerInstance
-from warrener.targets import failover
-from warrener.targets.failover import FailoverLeaseDirectory
+from warrener.targets import active_worker_lease
+from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.processes import ProcessIdentity
-from warrener.worker.failover import FailoverCoordinator, FailoverLeaseRecord
+from warrener.worker.standby_takeover import WorkerFailoverCoordinator, WorkerFailoverLeaseRecord
 from warrener_plugins.testing.targets import REF
 
 LEASE_S = 0.6
@@ -42,14 +42,14 @@ class CuttableFailoverStore(FailoverLeaseDirectory):
 
 def make_failover(
     lease_dir: FailoverLeaseDirectory, host: str = "one", lease_s: float = LEASE_S
-) -> FailoverCoordinator:
-    return FailoverCoordinator(lease_dir, SystemClock(), name="hpc", host=host, lease_s=lease_s)
+) -> WorkerFailoverCoordinator:
+    return WorkerFailoverCoordinator(lease_dir, SystemClock(), name="hpc", host=host, lease_s=lease_s)
 
 
 @asynccontextmanager
 async def run_standby(
     lease_dir: FailoverLeaseDirectory, host: str = "two"
-) -> AsyncIterator[tuple[FailoverCoordinator, asyncio.Event]]:
+) -> AsyncIterator[tuple[WorkerFailoverCoordinator, asyncio.Event]]:
     """Start a standby worker, and yield it with an event that is set when it becomes active."""
     other, became_active = make_failover(lease_dir, host), asyncio.Event()
 
@@ -144,15 +144,15 @@ async def test_active_worker_keeps_heartbeating_on_full_disk(tmp_path: Path, mon
     async with make_failover(lease_dir, lease_s=30).hold_active_role():
         await wait_until(lease_dir.heartbeat_file.exists)
         with monkeypatch.context() as patch:
-            patch.setattr(failover, "write_atomically", refuse)
+            patch.setattr(active_worker_lease, "write_atomically", refuse)
             patch.setattr(Path, "mkdir", refuse)
             before = await lease_dir.read_active_record("two")
             await lease_dir.write_active_record("more")
             after = await lease_dir.read_active_record("two")
             assert not lease_dir.is_fenced()
         assert before.payload != after.payload
-        assert FailoverLeaseRecord.parse(before.payload) == FailoverLeaseRecord.parse(after.payload)
-        assert FailoverLeaseRecord.parse(after.payload).token == 1
+        assert WorkerFailoverLeaseRecord.parse(before.payload) == WorkerFailoverLeaseRecord.parse(after.payload)
+        assert WorkerFailoverLeaseRecord.parse(after.payload).token == 1
 
 
 async def test_only_one_of_many_workers_acquires_each_token(tmp_path: Path) -> None:
@@ -163,7 +163,7 @@ async def test_only_one_of_many_workers_acquires_each_token(tmp_path: Path) -> N
 
 
 def test_unreadable_record_does_not_count_as_exited(tmp_path: Path) -> None:
-    assert not FailoverLeaseRecord(token=-1).has_exited
+    assert not WorkerFailoverLeaseRecord(token=-1).has_exited
 
 
 @pytest.mark.parametrize("args", ["", '{"token": 1, "lease_s": 99999}'])

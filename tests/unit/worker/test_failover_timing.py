@@ -8,7 +8,7 @@ from typing import NamedTuple
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.worker.failover import FailoverDetector, get_active_period_s, get_poll_interval_s
+from warrener.worker.standby_takeover import ActiveWorkerDeathDetector, get_active_period_s, get_poll_interval_s
 
 LEASE = 30_000
 """The lease duration. All times in this module are in milliseconds."""
@@ -37,7 +37,7 @@ def make_renewals(pauses: list[tuple[int, int, int]]) -> list[Renewal]:
 
 def simulate_takeover(renewals: list[Renewal], first: int, polls: list[tuple[int, int]]) -> tuple[int, int]:
     """Return when a standby takes the lease from the worker with these renewals, and when it becomes active."""
-    detector, now = FailoverDetector(), first
+    detector, now = ActiveWorkerDeathDetector(), first
     for request_ms, response_ms in chain(polls, repeat((0, 0))):
         received = sum(renewal.arrived <= now + request_ms for renewal in renewals)
         now += request_ms + response_ms
@@ -64,7 +64,7 @@ def test_standby_becomes_active_only_after_previous_worker_has_stopped(
 
 @given(st.integers(0, 1000))
 def test_worker_that_keeps_renewing_is_not_replaced(polls: int) -> None:
-    detector = FailoverDetector()
+    detector = ActiveWorkerDeathDetector()
     for count in range(polls):
         detector = detector.observe(count)
         assert not detector.is_expired

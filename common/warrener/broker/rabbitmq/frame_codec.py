@@ -350,10 +350,10 @@ class AmqpConnection(aio_pika.Connection):
         super().__init__(url)
         self.frame_handlers: dict[int, ChannelFrameHandler] = {}
         factory = TLSTransportFactory() if self.url.scheme == "amqps" else TCPTransportFactory()
-        self.kwargs["transport_factory"] = _FilteringTransportFactory(factory, self.frame_handlers)
+        self.kwargs["transport_factory"] = _AmqpFrameFilterTransportFactory(factory, self.frame_handlers)
 
 
-class _FilteringTransportFactory(TransportFactory):
+class _AmqpFrameFilterTransportFactory(TransportFactory):
     def __init__(self, factory: TransportFactory, frame_handlers: dict[int, ChannelFrameHandler]) -> None:
         self._factory, self._frame_handlers = factory, frame_handlers
 

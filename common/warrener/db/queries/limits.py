@@ -33,7 +33,7 @@ from warrener.db.tables import (
     share_usage,
     tasks,
 )
-from warrener.scheduling.limits import LimitAllocation, StartRateLimit
+from warrener.scheduling.limits import SchedulerLimitShare, StartRateLimit
 from warrener.scheduling.scheduling_key import SchedulingKey
 
 _HAS_LIMITS = tasks.c.scheduling_key.contains(LIMITS_SEPARATOR)
@@ -144,15 +144,15 @@ class LimitQueries(BaseQueries):
         """Keep other schedulers from changing how the limits are divided among them, until the commit."""
         self._lock_installation()
 
-    def get_allocations(self, names: Collection[str]) -> Mapping[str, Mapping[str, LimitAllocation]]:
+    def get_allocations(self, names: Collection[str]) -> Mapping[str, Mapping[str, SchedulerLimitShare]]:
         """Return each scheduler's share of these concurrency limits, by limit name and scheduler."""
-        found: dict[str, dict[str, LimitAllocation]] = defaultdict(dict)
+        found: dict[str, dict[str, SchedulerLimitShare]] = defaultdict(dict)
         query = select(limit_allocations).where(self._is_in(limit_allocations.c.name, names))
         for name, scheduler, *allocation in self._connection.execute(query):
-            found[name][scheduler] = LimitAllocation(*allocation)
+            found[name][scheduler] = SchedulerLimitShare(*allocation)
         return found
 
-    def save_allocations(self, scheduler: str, allocations: Mapping[str, LimitAllocation]) -> None:
+    def save_allocations(self, scheduler: str, allocations: Mapping[str, SchedulerLimitShare]) -> None:
         """Replace a scheduler's shares of the given concurrency limits. A share that is empty is deleted."""
         if not allocations:
             return
@@ -170,10 +170,10 @@ class LimitQueries(BaseQueries):
         """Delete the shares of concurrency limits that belong to any scheduler except the given ones."""
         self._connection.execute(_DELETE_OTHER_ALLOCATIONS, {"remaining": sorted(schedulers)})
 
-    def get_scheduler_allocations(self, scheduler: str) -> Mapping[str, LimitAllocation]:
+    def get_scheduler_allocations(self, scheduler: str) -> Mapping[str, SchedulerLimitShare]:
         """Return a scheduler's share of each concurrency limit, by limit name."""
         query = select(limit_allocations).where(limit_allocations.c.scheduler == scheduler)
-        return {name: LimitAllocation(*allocation) for name, _, *allocation in self._connection.execute(query)}
+        return {name: SchedulerLimitShare(*allocation) for name, _, *allocation in self._connection.execute(query)}
 
 
 @cache

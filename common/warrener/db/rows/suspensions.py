@@ -24,7 +24,7 @@ _ACTIONS = {"worker": "drained", "host": "its host was drained"}
 
 
 @dataclass(frozen=True, slots=True)
-class PauseOrDrainRow:
+class SuspensionRow:
     """An operator's drain of workers or pause of tasks, requested by `by` at `at`, with an optional time window."""
 
     scope: SuspensionScope
@@ -52,23 +52,23 @@ class PauseOrDrainRow:
         return f"{_ACTIONS.get(self.scope, f'its {self.scope} was paused')} {self.format_origin(period)}"
 
 
-class PausesAndDrains:
+class ActiveSuspensions:
     """The drains of workers and pauses of tasks that are active or planned at one moment, by scope and name."""
 
-    def __init__(self, active: Iterable[PauseOrDrainRow] = (), planned: Iterable[PauseOrDrainRow] = ()) -> None:
-        self.active: dict[SuspensionKey, PauseOrDrainRow] = {(row.scope, row.name): row for row in active}
-        self.planned: dict[SuspensionKey, PauseOrDrainRow] = {(row.scope, row.name): row for row in planned}
+    def __init__(self, active: Iterable[SuspensionRow] = (), planned: Iterable[SuspensionRow] = ()) -> None:
+        self.active: dict[SuspensionKey, SuspensionRow] = {(row.scope, row.name): row for row in active}
+        self.planned: dict[SuspensionKey, SuspensionRow] = {(row.scope, row.name): row for row in planned}
 
-    def find_active(self, keys: Iterable[SuspensionKey]) -> PauseOrDrainRow | None:
+    def find_active(self, keys: Iterable[SuspensionKey]) -> SuspensionRow | None:
         """Return the active suspension of the first of these keys that has one."""
         return next((self.active[key] for key in keys if key in self.active), None)
 
-    def find_planned(self, keys: Iterable[SuspensionKey]) -> PauseOrDrainRow | None:
+    def find_planned(self, keys: Iterable[SuspensionKey]) -> SuspensionRow | None:
         """Return the planned suspension of any of these keys that begins first."""
         found = (self.planned[key] for key in keys if key in self.planned)
         return min(found, key=lambda row: row.begins_at or row.at, default=None)
 
-    def list_all(self) -> list[PauseOrDrainRow]:
+    def list_all(self) -> list[SuspensionRow]:
         """Return the active and the planned suspensions, sorted by scope and name."""
         return sorted([*self.active.values(), *self.planned.values()], key=lambda row: (row.scope, row.name))
 

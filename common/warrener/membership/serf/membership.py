@@ -23,7 +23,7 @@ from warrener.core.errors import (
 from warrener.membership.base import GossipMember, MembershipChange, MemberStatus
 from warrener.membership.serf.rpc.client import SerfClient, SerfEventStream
 from warrener.membership.serf.rpc.models import SerfEvent, SerfMember, SerfMemberEvent, SerfQueryEvent, SerfUserEvent
-from warrener.membership.serf.rpc.protocol import SerfCommandRejectedError, SerfError, SerfKeyRejectedError
+from warrener.membership.serf.rpc.protocol import SerfCommandRejectedError, SerfError, SerfRpcAuthError
 
 T = TypeVar("T")
 
@@ -211,7 +211,7 @@ class SerfMembership(AsyncCloseable):
     def _translate_errors(self, rejection_error: type[WarrenerError] = MembershipUnavailableError) -> Iterator[None]:
         try:
             yield
-        except SerfKeyRejectedError as error:
+        except SerfRpcAuthError as error:
             raise MembershipUnavailableError(
                 f"the Serf agent at {self._address} rejected the key: {error.reason}; "
                 "put its rpc_auth into WARRENER_GOSSIP, as serf://key@host:port"

@@ -83,7 +83,7 @@ class PlacementCandidate(NamedTuple):
         )
 
 
-class BackfillWindow(NamedTuple):
+class ReservedWorkerBackfillWindow(NamedTuple):
     """The conditions under which other tasks may use a worker that is reserved for a large task.
 
     A task must either finish within `within_s` seconds or fit in the `spare` resources.
@@ -110,7 +110,7 @@ class PlacementNode:
     speed: float = 1.0
     drains_in_s: float = math.inf
     """The number of seconds until a planned drain starts."""
-    backfill: BackfillWindow | None = None
+    backfill: ReservedWorkerBackfillWindow | None = None
 
 
 def explain_mismatch(candidate: PlacementCandidate, node: PlacementNode) -> str | None:

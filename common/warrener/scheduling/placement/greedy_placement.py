@@ -21,9 +21,9 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from warrener.scheduling.placement.costs import (
-    BackfillWindow,
     PlacementCandidate,
     PlacementNode,
+    ReservedWorkerBackfillWindow,
     WorkerPredicate,
     get_cache_miss_cost_ms,
     get_preference_cost_ms,
@@ -273,12 +273,12 @@ class ExpectedWorkerVacancy(NamedTuple):
     spare: ResourceVector
 
     @property
-    def backfill(self) -> BackfillWindow:
+    def backfill(self) -> ReservedWorkerBackfillWindow:
         """The time and spare capacity that other tasks may use on the worker without delaying the waiting task.
 
         If the time is unknown, it is zero, because no task can be sure to finish before it.
         """
-        return BackfillWindow(self.in_s if self.in_s < math.inf else 0.0, self.spare)
+        return ReservedWorkerBackfillWindow(self.in_s if self.in_s < math.inf else 0.0, self.spare)
 
 
 def compute_vacancy(

@@ -4,7 +4,7 @@ worker.py           `Worker`, on which functions are registered
 event_loops.py      runs coroutine functions on separate event loops
 thread_pool.py      runs blocking functions in threads
 process_pool.py     runs isolated functions in subprocesses
-subprocess_main.py  the main module of those subprocesses; process_state.py holds their global state
+subprocess_main.py  the main module of those subprocesses; process_globals.py holds their global state
 progress.py         progress reporting for functions and Python jobs
 log_capture.py      redirects a function's output to its task's log
 """

@@ -14,7 +14,7 @@ from warrener.scheduling.attempt_progress import (
     sanitize_progress_message,
     update_progress,
 )
-from warrener.worker.functions import process_state
+from warrener.worker.functions import process_globals
 
 if TYPE_CHECKING:
     from warrener.worker.executor import AssignedAttempt
@@ -35,9 +35,9 @@ def progress(fraction: float | None = None, message: str = "") -> None:
     assignment = _get_current_assignment()
     if assignment is not None:
         assignment.progress = update_progress(assignment.progress, fraction, message, time.monotonic())
-    elif process_state.progress_callback is not None:
-        process_state.current_progress = (fraction, message)
-        process_state.progress_callback()
+    elif process_globals.progress_callback is not None:
+        process_globals.current_progress = (fraction, message)
+        process_globals.progress_callback()
     elif path := os.environ.get("WARRENER_PROGRESS"):
         with Path(path).open("a", encoding="utf-8") as file:
             file.write(f"{format_progress_line(fraction, message)}\n")
@@ -52,8 +52,8 @@ def last_progress() -> tuple[float | None, str] | None:
     assignment = _get_current_assignment()
     if assignment is not None:
         line = assignment.dispatch.progress
-    elif process_state.is_subprocess:
-        line = process_state.previous_progress_line
+    elif process_globals.is_subprocess:
+        line = process_globals.previous_progress_line
     else:
         line = os.environ.get("WARRENER_LAST_PROGRESS", "")
     return parse_progress_line(line) if line else None

@@ -31,7 +31,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import IO, Any
 
-from warrener.worker.functions import process_state
+from warrener.worker.functions import process_globals
 
 FRAME_LENGTH = struct.Struct("!I")
 
@@ -102,7 +102,7 @@ class _FunctionCallServer:
             self.send({"load_error": format_exception(error)})
             return
         self.send({"ready": True})
-        process_state.progress_callback = self._send_progress
+        process_globals.progress_callback = self._send_progress
         first_bytes = _get_memory_bytes()
         while (request := self._read()) is not None:
             reply = self._execute(worker, request)
@@ -112,7 +112,7 @@ class _FunctionCallServer:
     def _execute(self, worker: Any, request: dict[str, Any]) -> dict[str, Any]:
         from warrener.worker import results
 
-        process_state.previous_progress_line, process_state.current_progress = request["progress"], None
+        process_globals.previous_progress_line, process_globals.current_progress = request["progress"], None
         try:
             function = worker.functions[request["function"]]
             args, kwargs = function.bind(request["args"])
@@ -129,7 +129,7 @@ class _FunctionCallServer:
             "output": result.output,
             "exit_code": result.exit_code,
             "blames_host": result.blames_host,
-            "progress": process_state.current_progress,
+            "progress": process_globals.current_progress,
         }
 
     def _read(self) -> Any:
@@ -150,7 +150,7 @@ class _FunctionCallServer:
         now_s = time.monotonic()
         if now_s >= self._progress_sent_s + PROGRESS_INTERVAL_S:
             self._progress_sent_s = now_s
-            self.send({"progress": process_state.current_progress})
+            self.send({"progress": process_globals.current_progress})
 
 
 async def _await_value(output: Any) -> Any:
@@ -172,7 +172,7 @@ def _reset_process_state() -> bool:
 
 def _load_worker(import_spec: dict[str, Any]) -> Any:
     """Import the user's modules, and return the `Worker` that they define."""
-    process_state.is_subprocess = True
+    process_globals.is_subprocess = True
     sys.argv = import_spec["argv"]
     if import_spec["main_module"]:
         _run_ignoring_exit(partial(runpy.run_module, import_spec["main_module"], run_name=_MAIN, alter_sys=True))
@@ -180,7 +180,7 @@ def _load_worker(import_spec: dict[str, Any]) -> Any:
         _run_ignoring_exit(partial(runpy.run_path, import_spec["main_path"], run_name=_MAIN))
     for name in import_spec["modules"]:
         _run_ignoring_exit(partial(import_module, name))
-    worker = process_state.workers.get(import_spec["app"])
+    worker = process_globals.workers.get(import_spec["app"])
     if worker is None:
         raise LookupError(
             f"Worker({import_spec['app']!r}) is not created at the top level of {' or '.join(import_spec['modules'])}"

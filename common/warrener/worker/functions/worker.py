@@ -36,7 +36,7 @@ from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import REGISTRATION_ATTRIBUTE, TaskKind
 from warrener.worker.executor import AssignedAttempt, Cancellable
-from warrener.worker.functions import process_state
+from warrener.worker.functions import process_globals
 from warrener.worker.functions.event_loops import CompletionCallback, EventLoopPool
 from warrener.worker.functions.log_capture import capture_output, current_assignment
 from warrener.worker.functions.process_pool import FunctionLoadError, FunctionProcessPool, ProcessDiedError
@@ -133,7 +133,7 @@ class Worker:
         frame = inspect.currentframe()
         self.module: str = frame.f_back.f_globals.get("__name__", "") if frame and frame.f_back else ""
         """The module that created this worker. A subprocess imports it to find the functions."""
-        process_state.workers[app] = self
+        process_globals.workers[app] = self
         self.functions: dict[str, RegisteredFunction] = {}
         """The registered functions, by their full name `app.function`."""
 
@@ -187,7 +187,7 @@ class Worker:
 
     def run(self) -> None:
         """Connect to the broker in `WARRENER_BROKER`, serve until SIGTERM or Ctrl-C, and then exit the process."""
-        if process_state.is_subprocess:
+        if process_globals.is_subprocess:
             sys.exit()
         from warrener.runtime.service import run_service
 

@@ -32,7 +32,7 @@ JOURNAL_ENTRY_BYTES = 256
 JOURNAL_SIZE_BYTES = MAX_JOURNAL_ENTRIES * JOURNAL_ENTRY_BYTES
 
 
-class JournalBuffer(Protocol):
+class SliceableByteBuffer(Protocol):
     """A byte buffer that can be read and written by slice."""
 
     def __getitem__(self, part: slice, /) -> bytes | bytearray: ...
@@ -58,12 +58,12 @@ class RunningAttemptJournal:
     """
 
     def __init__(self) -> None:
-        self._buffer: JournalBuffer = bytearray()
+        self._buffer: SliceableByteBuffer = bytearray()
         self._interrupted: dict[int, InterruptedAttempt] = {}
         self._free_offsets: list[int] = []
         self._offsets: dict[int, int] = {}
 
-    def open(self, buffer: JournalBuffer) -> None:
+    def open(self, buffer: SliceableByteBuffer) -> None:
         """Use a buffer of `JOURNAL_SIZE_BYTES` bytes, and load the entries that earlier instances left in it."""
         self._buffer = buffer
         self._interrupted = dict(_read_entries(buffer))
@@ -116,7 +116,7 @@ def read_interrupted_attempts(directory: Path) -> list[InterruptedAttempt]:
     return [interrupted for _, interrupted in _read_entries(bytearray(content.ljust(JOURNAL_SIZE_BYTES, b"\0")))]
 
 
-def _read_entries(buffer: JournalBuffer) -> Iterator[tuple[int, InterruptedAttempt]]:
+def _read_entries(buffer: SliceableByteBuffer) -> Iterator[tuple[int, InterruptedAttempt]]:
     for offset in range(0, JOURNAL_SIZE_BYTES, JOURNAL_ENTRY_BYTES):
         if buffer[offset : offset + 1] != b"\0":
             interrupted = _parse_entry(bytes(buffer[offset : offset + JOURNAL_ENTRY_BYTES]))
@@ -149,7 +149,7 @@ _pwrite.argtypes = ctypes.c_int, ctypes.c_char_p, ctypes.c_size_t, ctypes.c_int6
 
 
 class JournalFile:
-    """A `JournalBuffer` that is backed by a file.
+    """A `SliceableByteBuffer` that is backed by a file.
 
     Each write reaches the kernel immediately, so it survives a crash of the process. The file is not memory-mapped,
     because the process would crash if a job truncated it.
@@ -168,7 +168,7 @@ class JournalFile:
         _pwrite(self._descriptor, data, len(data), part.start)
 
 
-def open_journal(directory: Path) -> JournalBuffer:
+def open_journal(directory: Path) -> SliceableByteBuffer:
     """Open the journal in a worker's spool directory, or fall back to an in-memory buffer if that fails."""
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)

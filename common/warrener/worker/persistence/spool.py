@@ -26,7 +26,7 @@ from warrener.messages.base import InstanceIdText, MessageModel, WorkerNameText
 from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.messages.reports import AttemptReport, LogChunk
-from warrener.worker.persistence.attempt_journal import JournalBuffer, open_journal
+from warrener.worker.persistence.attempt_journal import SliceableByteBuffer, open_journal
 
 _MAX_FILE_BYTES = 16 * 1024 * 1024
 """The maximum size of a spool file, which holds a report and the end of the attempt's log."""
@@ -83,7 +83,7 @@ class WorkerStorage(Protocol):
         """Delete the saved tokens of these earlier worker processes."""
         ...
 
-    async def open_journal(self) -> JournalBuffer:
+    async def open_journal(self) -> SliceableByteBuffer:
         """Return the buffer for the attempt journal (see `attempt_journal.py`). Its content outlives the process."""
         ...
 
@@ -127,7 +127,7 @@ class DirectoryWorkerStorage:
     async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
         await asyncio.to_thread(self._delete_instances, instance_ids)
 
-    async def open_journal(self) -> JournalBuffer:
+    async def open_journal(self) -> SliceableByteBuffer:
         return await asyncio.to_thread(open_journal, self._directory)
 
     async def load_limit(self) -> WorkerSlotLimit | None:

@@ -12,7 +12,7 @@ from warrener.core.ids import AttemptRef, get_run_shard
 from warrener.messages.dispatches import ClaimRejection, Dispatch, RunSite, SchedulerReplyToWorker
 from warrener.messages.reports import AttemptClaim, ClaimBatch
 from warrener.runtime.crash_points import crash_point
-from warrener.worker.instance import WorkerInstanceContext
+from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.models import MAX_INITIAL_SEQUENCE
 
 CLAIM_TIMEOUT_S = 10.0

@@ -24,7 +24,7 @@ from warrener.messages.heartbeats import (
 )
 from warrener.worker.host.site_inventory import SiteInventory
 from warrener.worker.host.slot_limiter import SlotLimiter
-from warrener.worker.instance import WorkerDependencies, WorkerInstanceContext
+from warrener.worker.instance_context import WorkerDependencies, WorkerInstanceContext
 from warrener.worker.models import MAX_INITIAL_SEQUENCE, to_held_attempt, to_progress_report
 from warrener.worker.persistence.restart_history import ENDED_INSTANCE_ANNOUNCEMENTS, WorkerRestartHistory
 from warrener.worker.protocol.leases import AttemptLeaseTracker

@@ -15,7 +15,7 @@ from warrener.core.concurrency import wait_for_event
 from warrener.core.ids import AttemptRef
 from warrener.messages.dispatches import LeaseExtension
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
-from warrener.worker.instance import WorkerInstanceContext
+from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.models import ActiveAttempt
 from warrener.worker.persistence.restart_history import WorkerRestartHistory
 

@@ -28,7 +28,7 @@ from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import get_run_shard
 from warrener.messages.base import split_into_batches
 from warrener.messages.reports import LogBatch, LogChunk
-from warrener.worker.instance import WorkerInstanceContext
+from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.models import ActiveAttempt
 
 Stream = Literal["stdout", "stderr"]

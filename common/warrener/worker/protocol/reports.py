@@ -25,7 +25,7 @@ from warrener.messages.heartbeats import HeartbeatAttempt
 from warrener.messages.reports import AttemptReport, LogChunk, ReportBatch
 from warrener.runtime.crash_points import crash_point
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
-from warrener.worker.instance import WorkerInstanceContext
+from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.models import ActiveAttempt, DispatchDelivery, ack_finished_deliveries, to_held_attempt
 from warrener.worker.persistence.spool import SpooledReport, WorkerStorage
 from warrener.worker.protocol.log_sender import LogSender, count_chars

@@ -25,15 +25,15 @@ from warrener.core.validation_messages import (
     has_scheme,
 )
 from warrener.core.yaml_shorthands import (
+    JsonSchemaTypeHint,
     OneOrMany,
-    SchemaInputType,
     ShortForm,
     ShortFormModel,
     accept_boolean,
     ensure_list,
 )
 from warrener.messages.base import NameText
-from warrener.scheduling.dataset_paths import RequiredQuality, validate_partition_path, validate_topic_name
+from warrener.scheduling.dataset_partitions import RequiredQuality, validate_partition_path, validate_topic_name
 from warrener.scheduling.retries import Duration, PositiveDuration
 from warrener.scheduling.timetables.relative_windows import MAX_WINDOW_MEMBERS, parse_window
 from warrener.transfers.base import load_transfer_class
@@ -249,7 +249,7 @@ def get_condition_type(condition: Json) -> str | None:
 
 MAX_CONDITIONS, MAX_PRODUCED_DATASETS, MAX_CHECKS = 20, 100, 50
 _Condition = WorkflowRunsConditionSpec | DatasetConditionSpec | EventConditionSpec | FileSensorSpec | HttpSensorSpec
-AwaitsField = Annotated[Any, SchemaInputType(_Condition | list[_Condition] | None)]
+AwaitsField = Annotated[Any, JsonSchemaTypeHint(_Condition | list[_Condition] | None)]
 """The `awaits` field of a task or a workflow, which `parse_awaits` validates."""
 DEFER_TOKEN_ENV_VAR = "WARRENER_DEFER_TOKEN"  # noqa: S105 - a variable name, not a secret
 CACHED_ENV_VAR = "WARRENER_CACHED"

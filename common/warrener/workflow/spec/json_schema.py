@@ -22,7 +22,7 @@ from pydantic import BaseModel, TypeAdapter
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
 from pydantic_core import core_schema
 
-from warrener.core.yaml_shorthands import SchemaInputType, ShortFormModel
+from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ShortFormModel
 from warrener.scheduling.retries import format_duration
 from warrener.workflow.spec.workflow import WorkflowFieldsSpec
 
@@ -51,7 +51,7 @@ class _WorkflowSchemaGenerator(GenerateJsonSchema):
         for name, field in model.model_fields.items():
             if (key := field.alias or name) not in properties:
                 continue
-            for parsed_as in (item for item in field.metadata if isinstance(item, SchemaInputType)):
+            for parsed_as in (item for item in field.metadata if isinstance(item, JsonSchemaTypeHint)):
                 properties[key] = self.generate_inner(TypeAdapter(parsed_as.input_type).core_schema)
             properties[key] = {**properties[key], "description": docstrings.get(name, "")}
         if not issubclass(model, ShortFormModel):

@@ -26,8 +26,8 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.timezones import validate_wall_time
 from warrener.core.validation_messages import JsonPath, describe_value, format_name
 from warrener.core.yaml_shorthands import (
+    JsonSchemaTypeHint,
     OneOrMany,
-    SchemaInputType,
     ShortForm,
     ShortFormModel,
     accept_boolean,
@@ -211,7 +211,7 @@ class CleanupTaskSpec(SpecModel):
 class ApprovalGateSpec(ApprovalPolicy):
     """The `approve` field of a task."""
 
-    fields: Annotated[Any, SchemaInputType(ParamDeclarations)] = None
+    fields: Annotated[Any, JsonSchemaTypeHint(ParamDeclarations)] = None
     """The values to request, declared like parameters. The response becomes the task's output."""
 
     def to_policy(self) -> ApprovalPolicy:
@@ -235,7 +235,7 @@ class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
 
     model_config = ConfigDict(json_schema_extra=_require_one_kind)
 
-    needs: Annotated[Any, SchemaInputType(list[DependencySpec])] = ()
+    needs: Annotated[Any, JsonSchemaTypeHint(list[DependencySpec])] = ()
     """The tasks that must succeed first. Tasks that templates or `environment` refer to are added automatically."""
     site: SiteName = ""
     """The site where the task runs, if it differs from the run's site."""
@@ -269,19 +269,19 @@ class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
     """The task's group. The top-level `groups` limits how many of its tasks run concurrently."""
     description: str = ""
     """A description of the task."""
-    env: Annotated[Any, SchemaInputType(EnvironmentTaskSpec)] = None
+    env: Annotated[Any, JsonSchemaTypeHint(EnvironmentTaskSpec)] = None
     """An environment to build, or to reuse if it already exists."""
-    stage: Annotated[Any, SchemaInputType(Annotated[list[StageItemSpec | TemplateText], Field(min_length=1)])] = None
+    stage: Annotated[Any, JsonSchemaTypeHint(Annotated[list[StageItemSpec | TemplateText], Field(min_length=1)])] = None
     """The files to stage in or out, in order."""
-    job: Annotated[Any, SchemaInputType(JobSpec)] = None
+    job: Annotated[Any, JsonSchemaTypeHint(JobSpec)] = None
     """A command to run in the run directory."""
-    call: Annotated[Any, SchemaInputType(FunctionCallSpec)] = None
+    call: Annotated[Any, JsonSchemaTypeHint(FunctionCallSpec)] = None
     """A call of a Python function in your own worker."""
-    external: Annotated[Any, SchemaInputType(ExternalJobSpec)] = None
+    external: Annotated[Any, JsonSchemaTypeHint(ExternalJobSpec)] = None
     """A job that an external system runs."""
-    switch: Annotated[Any, SchemaInputType(SwitchSpec)] = None
+    switch: Annotated[Any, JsonSchemaTypeHint(SwitchSpec)] = None
     """Selects one case and does no other work. Tasks depend on a case with `needs: [{task: …, case: …}]`."""
-    workflow: Annotated[Any, SchemaInputType(str)] = None
+    workflow: Annotated[Any, JsonSchemaTypeHint(str)] = None
     """The sub-workflow to run, from the top-level `workflows`."""
     params: dict[str, Any] | None = None
     """The parameters for the sub-workflow."""

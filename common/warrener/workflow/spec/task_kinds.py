@@ -37,7 +37,7 @@ from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import is_target_name
 from warrener.core.validation_messages import format_name, has_scheme, suggest_name
-from warrener.core.yaml_shorthands import SchemaInputType
+from warrener.core.yaml_shorthands import JsonSchemaTypeHint
 from warrener.environments.base import ENVIRONMENT_BUILDERS
 from warrener.messages.base import DigestText
 from warrener.plugins import PluginError
@@ -435,7 +435,7 @@ class JobCommandSpec(TaskKindSpec):
 
     argv: tuple[ProcessText, ...] = Field(min_length=1, max_length=10_000)
     """The command and its arguments. They are not interpreted by a shell."""
-    shell: Annotated[None, SchemaInputType(str)] = None
+    shell: Annotated[None, JsonSchemaTypeHint(str)] = None
     """A script, which is converted to the `argv` that runs it.
 
     bash runs it with `-e` and `pipefail`, unless a first line such as `#!/bin/sh` chooses another shell. Templates are

@@ -31,7 +31,7 @@ from warrener.core.validation_messages import (
 )
 from warrener.core.yaml_shorthands import OneOrMany, ensure_list
 from warrener.messages.base import NameText, ProjectText
-from warrener.scheduling.dataset_paths import RequiredQuality, validate_partition_path
+from warrener.scheduling.dataset_partitions import RequiredQuality, validate_partition_path
 from warrener.scheduling.retries import PositiveDuration
 from warrener.scheduling.timetables.relative_windows import parse_window
 from warrener.workflow.spec.base import SpecModel

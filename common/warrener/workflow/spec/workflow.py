@@ -15,7 +15,7 @@ from pydantic import AfterValidator, Field
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import ValidationProblem, format_name
-from warrener.core.yaml_shorthands import SchemaInputType
+from warrener.core.yaml_shorthands import JsonSchemaTypeHint
 from warrener.messages.base import DigestText, NameText
 from warrener.workflow.spec.base import (
     NameSyntaxRule,
@@ -119,13 +119,13 @@ _TaskDeclarations = Annotated[
 class WorkflowFieldsSpec(SpecModel):
     """A set of tasks and the dependencies between them."""
 
-    workflow: Annotated[str, SchemaInputType(NameText)]
+    workflow: Annotated[str, JsonSchemaTypeHint(NameText)]
     """The workflow's name."""
     version: str = Field(default="", max_length=64)
     """A label for this version, in quotes."""
     description: str = ""
     """A description of the workflow."""
-    params: Annotated[dict[str, Any], SchemaInputType(ParamDeclarations)] = Field(default={})
+    params: Annotated[dict[str, Any], JsonSchemaTypeHint(ParamDeclarations)] = Field(default={})
     """The parameters by name. Each is a default value, or a mapping such as `{type: integer, min: 1}`."""
     values: dict[str, dict[str, Any]] = Field(default={}, max_length=20)
     """Named sets of parameter defaults, such as `prod`."""
@@ -141,19 +141,19 @@ class WorkflowFieldsSpec(SpecModel):
     """The default class of the workflow's tasks."""
     concurrency: RunConcurrencySpec | None = None
     """Limits the number of active runs with the same key."""
-    schedule: Annotated[Any, SchemaInputType(ScheduleSpec | str | None)] = None
+    schedule: Annotated[Any, JsonSchemaTypeHint(ScheduleSpec | str | None)] = None
     """When the workflow runs after it has been deployed. A string is short for `cron`."""
-    on: Annotated[Any, SchemaInputType(DatasetTriggerSpec | None)] = None
+    on: Annotated[Any, JsonSchemaTypeHint(DatasetTriggerSpec | None)] = None
     """The data set announcements that start the workflow after it has been deployed."""
     awaits: AwaitsField = None
     """Wait conditions that are added to every task without `needs`."""
     datasets: dict[TopicName, DatasetFreshnessSpec] = Field(default={}, max_length=100)
     """Freshness requirements for data sets, by name."""
-    calendars: Annotated[dict[str, Any], SchemaInputType(Calendars)] = Field(default={})
+    calendars: Annotated[dict[str, Any], JsonSchemaTypeHint(Calendars)] = Field(default={})
     """Named sets of days, for use in the schedule's `except`."""
-    defaults: Annotated[dict[str, Any], SchemaInputType(TaskDefaultsSpec)] = Field(default={})
+    defaults: Annotated[dict[str, Any], JsonSchemaTypeHint(TaskDefaultsSpec)] = Field(default={})
     """Default values for all tasks."""
-    tasks: Annotated[dict[str, Any], SchemaInputType(_TaskDeclarations)]
+    tasks: Annotated[dict[str, Any], JsonSchemaTypeHint(_TaskDeclarations)]
     """The tasks by name."""
     finally_tasks: tuple[str, ...] = Field(default=(), alias="finally", max_length=1_000)
     """Tasks that start after all other tasks have finished, regardless of their outcome."""

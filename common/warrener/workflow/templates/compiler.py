@@ -24,7 +24,7 @@ from jinja2 import Environment, TemplateSyntaxError, nodes
 
 from warrener.core.caches import cache_by_text
 from warrener.core.json_utils import Json
-from warrener.core.run_states import InterimRunResult
+from warrener.core.run_states import RunResultBeforeFinally
 from warrener.core.validation_messages import (
     MAX_PROBLEMS,
     JsonPath,
@@ -319,10 +319,10 @@ def _scan_run_path(keys: list[Any]) -> TemplateReferences:
     first = keys[0] if keys else None
     if first in RUN_FIELDS:
         return TemplateReferences(run=frozenset([str(first)]))
-    if first in InterimRunResult._fields:
+    if first in RunResultBeforeFinally._fields:
         return TemplateReferences(run_status=frozenset([str(first)]))
     known, finally_fields = (
-        ", ".join(f"run.{field}" for field in fields) for fields in (RUN_FIELDS, InterimRunResult._fields)
+        ", ".join(f"run.{field}" for field in fields) for fields in (RUN_FIELDS, RunResultBeforeFinally._fields)
     )
     raise TemplateError(
         f"'{format_path(('run', *keys[:1]))}' does not exist; use {known}, or in finally tasks {finally_fields}"

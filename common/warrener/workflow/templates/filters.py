@@ -42,7 +42,7 @@ class TemplateError(ValueError):
 
 
 def check_cpu_limit() -> None:
-    """Raise `TemplateError` if the caller is running inside a `CpuLimit` that has been exceeded."""
+    """Raise `TemplateError` if the caller is running inside a `CpuTimeLimit` that has been exceeded."""
     if (error := get_cpu_limit_error()) is not None:
         raise TemplateError(error)
 

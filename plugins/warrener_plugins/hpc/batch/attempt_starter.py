@@ -16,8 +16,8 @@ from typing import Final
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, TaskRef
 from warrener.targets import attempt_dir as disk
+from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import DEFAULT_RESOURCES, Job, JobHandle, JobPostponed
-from warrener.targets.failover import FailoverLeaseDirectory
 from warrener_plugins.hpc.batch.base import BatchSubmitDeferred, BatchSubmitRejected, BatchSystem, JobArrayMember
 from warrener_plugins.hpc.batch.job_array_files import AttemptToSubmit, JobArrayFileStore, StoredJobArray
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache

@@ -26,7 +26,7 @@ from warrener_plugins.hpc.batch.base import BatchJobStatus, BatchSystem, JobArra
 from warrener_plugins.hpc.batch.job_array_files import JobArrayFileStore
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache, filter_pending
 from warrener_plugins.hpc.batch.status_files import (
-    AttemptEventFileWatcher,
+    AttemptStartEndMarkerWatcher,
     AttemptStatusFiles,
     deliver_secrets,
     read_status_files,
@@ -160,7 +160,7 @@ class BatchJobPoller:
         *,
         timeouts: BatchSystemTimings,
     ) -> None:
-        self._attempts, self._store, self._events = attempts, store, AttemptEventFileWatcher(attempts)
+        self._attempts, self._store, self._events = attempts, store, AttemptStartEndMarkerWatcher(attempts)
         self._system, self._queue, self._starter, self._timeouts = system, queue, starter, timeouts
         self._by_name: dict[str, TrackedBatchAttempt] = {}
         """The tracked attempts, keyed by directory name."""

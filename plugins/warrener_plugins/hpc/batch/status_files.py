@@ -33,7 +33,7 @@ _SIGNAL_EXIT_CODES = frozenset(code for number in (signal.SIGTERM, signal.SIGKIL
 _VERDICT_BYTES = 64 * 1024
 
 
-class AttemptClaimingJob(NamedTuple):
+class StartedBatchJob(NamedTuple):
     """The batch job that started an attempt: its position in its job array, its job ID, and its compute node."""
 
     member: JobArrayMember
@@ -61,7 +61,7 @@ class AttemptStatusFiles(NamedTuple):
 
     end: JobFinished | None
     has_started: bool
-    owner: AttemptClaimingJob | None
+    owner: StartedBatchJob | None
     needs_secrets: bool
     stop_requested: bool
     heartbeat_mtime: int
@@ -85,7 +85,7 @@ def read_status_files(directory: Path) -> AttemptStatusFiles:
     )  # fmt: skip
 
 
-def read_owning_job(directory: Path) -> AttemptClaimingJob | None:
+def read_owning_job(directory: Path) -> StartedBatchJob | None:
     """Return the batch job that started an attempt, or `None` if there is none or the `owner` file is damaged."""
     return _parse_owner(_read_owner(directory))
 
@@ -176,10 +176,10 @@ def _read_owner(directory: Path) -> str:
     return text or ("damaged" if has_started else "")
 
 
-def _parse_owner(text: str) -> AttemptClaimingJob | None:
+def _parse_owner(text: str) -> StartedBatchJob | None:
     match text.split(" "):
         case [batch, index, number, *node] if index.isdecimal():
-            return AttemptClaimingJob(JobArrayMember(batch, int(index)), number, " ".join(node))
+            return StartedBatchJob(JobArrayMember(batch, int(index)), number, " ".join(node))
         case _:
             return None
 
@@ -194,7 +194,7 @@ def prepare_end_event_path(directory: Path) -> Path:
     return events_dir / f"{directory.name}.ended"
 
 
-class AttemptEventFileWatcher:
+class AttemptStartEndMarkerWatcher:
     """Detects the marker files that compute nodes create when attempts start or end. All methods block on disk I/O."""
 
     def __init__(self, attempts: Path) -> None:

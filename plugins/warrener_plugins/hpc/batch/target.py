@@ -25,6 +25,7 @@ from warrener.core.errors import FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import is_disk_full
 from warrener.targets import attempt_dir as disk
+from warrener.targets.active_worker_lease import FENCED_RETRY_S, FailoverLeaseDirectory
 from warrener.targets.base import (
     DISK_FULL,
     Job,
@@ -35,7 +36,6 @@ from warrener.targets.base import (
     JobStatus,
     reject_target_config,
 )
-from warrener.targets.failover import FENCED_RETRY_S, FailoverLeaseDirectory
 from warrener.targets.output_reader import LocalOutputReader
 from warrener_plugins.hpc.batch.attempt_starter import BatchAttemptStarter
 from warrener_plugins.hpc.batch.base import BatchJobStatus, BatchSystem

@@ -13,13 +13,13 @@ from warrener.fs.cleanup_policy import (
     CleanupCandidate,
     CleanupResult,
     CoroutineRunner,
-    RetentionPolicy,
     RunStatusLookup,
     SelectedRemoval,
+    SiteCleanupPolicy,
 )
 from warrener.maintenance.site_cleanup import REMOVAL_BATCH_SIZE, fetch_run_statuses
 from warrener_plugins.hpc.remote import cleanup_server
-from warrener_plugins.hpc.remote.rpc_channel import RpcChannel, translate_protocol_errors
+from warrener_plugins.hpc.remote.rpc_channel import RemoteHelperRpcChannel, translate_protocol_errors
 
 T = TypeVar("T")
 
@@ -27,7 +27,7 @@ T = TypeVar("T")
 class RemoteSiteCleaner:
     """The `Cleaner` for a site on an SSH host. The channel must lead to `cleanup_server`."""
 
-    def __init__(self, channel: RpcChannel, get_statuses: RunStatusLookup, wait: CoroutineRunner) -> None:
+    def __init__(self, channel: RemoteHelperRpcChannel, get_statuses: RunStatusLookup, wait: CoroutineRunner) -> None:
         self._channel, self._get_statuses, self._wait = channel, get_statuses, wait
         self.has_only_unknown_runs = False
 
@@ -37,7 +37,7 @@ class RemoteSiteCleaner:
     def get_disk_bytes(self) -> int:
         return self._call(int, "get_disk_bytes")
 
-    def scan(self, retention: RetentionPolicy) -> Sequence[CleanupCandidate]:
+    def scan(self, retention: SiteCleanupPolicy) -> Sequence[CleanupCandidate]:
         statuses = self._fetch_statuses(self._call(list[str], "list_runs"))
         self.has_only_unknown_runs = bool(statuses) and not any(statuses.values())
         return (

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from warrener.core.ids import RunId
-from warrener.fs.cleanup_policy import CleanupCandidate, RetentionPolicy, SelectedRemoval
+from warrener.fs.cleanup_policy import CleanupCandidate, SelectedRemoval, SiteCleanupPolicy
 from warrener.fs.site_layout import SiteLayout
 from warrener.maintenance.site_cleanup import LocalSiteCleaner, list_run_entries
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
@@ -49,7 +49,7 @@ class _SiteCleanupRpcHandler:
 
     async def scan(self, retention: dict[str, Any], statuses: RunStatusMap) -> Any:
         self._statuses = statuses
-        return [asdict(found) for found in self._cleaner.scan(RetentionPolicy(**retention))]
+        return [asdict(found) for found in self._cleaner.scan(SiteCleanupPolicy(**retention))]
 
     async def remove(self, removals: list[Any], statuses: RunStatusMap) -> Any:
         self._statuses = statuses

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from warrener.targets.failover import FailoverLeaseDirectory
+from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.host_checks import HostCommandResult, HostDiagnostics, inspect_host
 from warrener_plugins.hpc.batch.base import BatchSystemCommand
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner

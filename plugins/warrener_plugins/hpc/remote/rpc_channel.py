@@ -21,7 +21,7 @@ log = structlog.get_logger(__name__)
 _HANDSHAKE_TIMEOUT_S = 60.0
 
 
-class ChannelClosedError(UnavailableError):
+class RpcChannelClosedError(UnavailableError):
     """The channel has closed. The helper may or may not have received the request."""
 
 
@@ -39,7 +39,7 @@ class StreamWriterLike(Protocol):
     async def drain(self) -> None: ...
 
 
-ChannelFactory = Callable[[], Awaitable["RpcChannel"]]
+ChannelFactory = Callable[[], Awaitable["RemoteHelperRpcChannel"]]
 """Opens a channel and completes its handshake, or raises `UnavailableError` with the reason."""
 
 
@@ -56,7 +56,7 @@ def translate_protocol_errors() -> Iterator[None]:
         raise ProtocolError("the remote host sent a malformed response") from error
 
 
-class RpcChannel:
+class RemoteHelperRpcChannel:
     """An RPC connection to a Warrener helper process on another host.
 
     Call `handshake` first. The `close` callback must close the streams.
@@ -105,17 +105,17 @@ class RpcChannel:
         `RuntimeError`.
 
         Raises:
-            ChannelClosedError: If the channel closes before the response arrives.
+            RpcChannelClosedError: If the channel closes before the response arrives.
         """
         if self.is_closed:
-            raise ChannelClosedError("the connection to the remote host is closed")
+            raise RpcChannelClosedError("the connection to the remote host is closed")
         request_id = next(self._request_ids)
         future = self._pending[request_id] = asyncio.get_running_loop().create_future()
         try:
             self._writer.write(codec.encode_frame({"id": request_id, "method": method, "params": params}))
             response = await future
         except OSError as error:
-            raise ChannelClosedError("the connection to the remote host is closed") from error
+            raise RpcChannelClosedError("the connection to the remote host is closed") from error
         except asyncio.CancelledError:
             # An abandoned poll would consume the updates that the next poll waits for. Other calls run to completion.
             if method == "poll":
@@ -170,4 +170,4 @@ class RpcChannel:
     def _fail_pending(self) -> None:
         for future in self._pending.values():
             if not future.done():
-                future.set_exception(ChannelClosedError("the connection to the remote host was lost"))
+                future.set_exception(RpcChannelClosedError("the connection to the remote host was lost"))

@@ -73,8 +73,8 @@ class RunDirectoryRpcHandler:
         return await asyncio.get_running_loop().run_in_executor(self._probe_pool, self._read_site_dir_id)
 
     async def step(self, name: str, ref: list[Any], project: str, args: list[Any]) -> Any:
-        """Run the file operation `name`, such as `read` or `commit`, for an attempt. See `_AttemptFileOperations`."""
-        steps = _AttemptFileOperations(self._site, codec.decode_ref(ref), project, self._digests)
+        """Run the file operation `name`, such as `read` or `commit`, for an attempt. See `_CrossSiteAttemptFiles`."""
+        steps = _CrossSiteAttemptFiles(self._site, codec.decode_ref(ref), project, self._digests)
         try:
             return await asyncio.to_thread(getattr(steps, name), *args)
         except OSError as error:
@@ -95,7 +95,7 @@ class RunDirectoryRpcHandler:
         return read_regular_file(file, 100).decode(errors="replace").strip()
 
 
-class _AttemptFileOperations:
+class _CrossSiteAttemptFiles:
     """Reads the inputs and stores the outputs of one attempt that runs at another site.
 
     The methods are listed in the order in which they are called. All of them block on disk I/O.

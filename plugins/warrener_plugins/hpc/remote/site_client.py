@@ -31,7 +31,7 @@ from warrener.fs.safe_io import open_for_append, read_regular_file
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.ssh.connections import SshConnectionPool
 from warrener_plugins.hpc.remote import run_dir_server
-from warrener_plugins.hpc.remote.rpc_channel import ProtocolError, RpcChannel
+from warrener_plugins.hpc.remote.rpc_channel import ProtocolError, RemoteHelperRpcChannel
 from warrener_plugins.hpc.remote.ssh import build_url_connector
 
 log = structlog.get_logger(__name__)
@@ -75,7 +75,7 @@ class RemoteSiteClient:
         """Limits memory use. It is held for each file chunk while that chunk is in memory."""
         self.last_response_s = 0.0
         """When the site last responded, on the monotonic clock."""
-        self._channel: RpcChannel | None = None
+        self._channel: RemoteHelperRpcChannel | None = None
         self._connect_lock = asyncio.Lock()
         self._last_error, self._retry_at_s = "", 0.0
 
@@ -136,7 +136,7 @@ class RemoteSiteClient:
             self.last_response_s = time.monotonic()
         return response
 
-    async def _get_channel(self) -> RpcChannel:
+    async def _get_channel(self) -> RemoteHelperRpcChannel:
         async with self._connect_lock:
             if self._channel is not None and not self._channel.is_closed:
                 return self._channel

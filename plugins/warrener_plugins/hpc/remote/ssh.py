@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from warrener.core.errors import UnavailableError, describe_error, explain_connection_error
 from warrener.ssh.connections import SshConnectionPool, SshHost
 from warrener_plugins.hpc.remote.bootstrap import BOOTSTRAP_SCRIPT
-from warrener_plugins.hpc.remote.rpc_channel import ChannelFactory, RpcChannel
+from warrener_plugins.hpc.remote.rpc_channel import ChannelFactory, RemoteHelperRpcChannel
 
 _COMMAND = '-I -u -c "import sys; exec(sys.stdin.buffer.read(int(sys.stdin.buffer.readline())))"'
 """The Python arguments. They avoid every character that any login shell would interpret inside the quotes."""
@@ -32,7 +32,7 @@ def build_ssh_connector(
     names another module.
     """
 
-    async def connect() -> RpcChannel:
+    async def connect() -> RemoteHelperRpcChannel:
         import asyncssh
 
         try:
@@ -44,7 +44,7 @@ def build_ssh_connector(
         # If the host has no Python, the command may already have exited. The handshake reports that.
         with suppress(BrokenPipeError):
             process.stdin.write(b"%d\n" % len(BOOTSTRAP_SCRIPT.encode()) + BOOTSTRAP_SCRIPT.encode())
-        channel = RpcChannel(process.stdout, process.stdin, process.close)
+        channel = RemoteHelperRpcChannel(process.stdout, process.stdin, process.close)
         try:
             await channel.handshake(options)
         except UnavailableError as error:

@@ -25,7 +25,7 @@ from warrener.core.errors import FencedError, TaskFailedError, UnavailableError
 from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import JobFile
 from warrener.targets.base import (
-    ActiveWorkerRecord,
+    FailoverHeartbeatRecord,
     Job,
     JobActive,
     JobFinished,
@@ -39,7 +39,12 @@ from warrener.targets.base import (
     TargetUnreachable,
 )
 from warrener_plugins.hpc.remote import codec
-from warrener_plugins.hpc.remote.rpc_channel import ChannelFactory, ProtocolError, RpcChannel, translate_protocol_errors
+from warrener_plugins.hpc.remote.rpc_channel import (
+    ChannelFactory,
+    ProtocolError,
+    RemoteHelperRpcChannel,
+    translate_protocol_errors,
+)
 
 log = structlog.get_logger(__name__)
 
@@ -70,7 +75,7 @@ class RemoteTarget:
 
     def __init__(self, connect: ChannelFactory, rng: Random) -> None:
         self._connect, self._rng = connect, rng
-        self._channel: RpcChannel | None = None
+        self._channel: RemoteHelperRpcChannel | None = None
         self._connect_lock = asyncio.Lock()
         self._with_secrets: dict[AttemptRef, dict[str, Any]] = {}
         """The start requests of jobs that have secrets, kept until cleanup because only the worker stores secrets."""
@@ -84,11 +89,11 @@ class RemoteTarget:
         )
         self._upload_locks = WeakValueDictionary[str, asyncio.Lock]()
 
-    async def read_active_record(self, host: str) -> ActiveWorkerRecord:
+    async def read_active_record(self, host: str) -> FailoverHeartbeatRecord:
         response = await self._call_with_retry("read_active_record", host=host)
         with translate_protocol_errors():
             token, payload, age_s = response
-            return ActiveWorkerRecord(int(token), str(payload), float(age_s))
+            return FailoverHeartbeatRecord(int(token), str(payload), float(age_s))
 
     async def acquire(self, token: int) -> bool:
         is_taken = bool(await self._call_with_retry("acquire", token=token))
@@ -218,7 +223,7 @@ class RemoteTarget:
     async def _call_once(self, method: str, **payload: Any) -> Any:
         return await (await self._get_channel()).call(method, **payload)
 
-    async def _get_channel(self) -> RpcChannel:
+    async def _get_channel(self) -> RemoteHelperRpcChannel:
         async with self._connect_lock:
             if self._channel is None or self._channel.is_closed:
                 self._channel = await self._connect()

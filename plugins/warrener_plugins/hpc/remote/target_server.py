@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from warrener.fs.job_files import JobFile
+from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import JobHandle, JobPostponed
-from warrener.targets.failover import FailoverLeaseDirectory
 from warrener.targets.host_checks import get_base_env
 from warrener.targets.local import LocalTarget
 from warrener.targets.output_reader import LocalOutputReader

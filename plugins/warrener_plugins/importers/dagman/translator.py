@@ -35,16 +35,6 @@ from warrener_plugins.importers.dagman.flattening import (
     build_graph,
     qualify_category,
 )
-from warrener_plugins.importers.dagman.job_commands import (
-    DAG_DIR_ENV,
-    FINAL_ENV,
-    DagNodeJobBuilder,
-    build_script,
-    build_sub_workflow_task,
-    report_sub_dag_limits,
-    to_shell_exit_code,
-    wrap_with_scripts,
-)
 from warrener_plugins.importers.dagman.models import (
     DagAbortRule,
     DagNodeScript,
@@ -54,6 +44,16 @@ from warrener_plugins.importers.dagman.models import (
     ParsedDagFile,
     enumerate_lines,
     join_path,
+)
+from warrener_plugins.importers.dagman.node_shell_scripts import (
+    DAG_DIR_ENV,
+    FINAL_ENV,
+    DagNodeJobBuilder,
+    build_script,
+    build_sub_workflow_task,
+    report_sub_dag_limits,
+    to_shell_exit_code,
+    wrap_with_scripts,
 )
 from warrener_plugins.importers.dagman.parser import DagParser
 from warrener_plugins.importers.dagman.submit_description import CondorSubmitDescription, parse_submit_description

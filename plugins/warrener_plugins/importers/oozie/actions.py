@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import format_name
 from warrener_plugins.importers.base import NOOP_JOB, ImportReport, LineImportStatus, quote_shell_argument
-from warrener_plugins.importers.oozie.expressions import ExpressionNameResolver, translate_template
+from warrener_plugins.importers.oozie.expressions import OozieExpressionNameResolver, translate_template
 from warrener_plugins.importers.oozie.properties import DIRECTORY_PARAM
 from warrener_plugins.importers.oozie.xml_parser import XmlElement
 
@@ -30,7 +30,7 @@ class OozieActionReader:
     """
 
     body: XmlElement
-    resolver: ExpressionNameResolver
+    resolver: OozieExpressionNameResolver
     global_properties: Mapping[str, str] = field(default_factory=dict)
     """The properties that `<global>` sets for all actions, as templates."""
     used_elements: set[str] = field(default_factory=set)

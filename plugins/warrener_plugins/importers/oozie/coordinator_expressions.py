@@ -16,7 +16,7 @@ from warrener.workflow.templates.compiler import compile_expression
 from warrener.workflow.templates.filters import TemplateCostBudget, TemplateOutputBudget, to_text
 from warrener_plugins.importers.base import ImportReport, LineImportStatus
 from warrener_plugins.importers.oozie.expressions import (
-    ExpressionNameResolver,
+    OozieExpressionNameResolver,
     TranslatedExpression,
     UntranslatableError,
     quote_literal,
@@ -99,7 +99,7 @@ class CoordinatorExpressionEvaluator:
             return TranslatedExpression(f"({found})") if found else None
 
         return translate_expression(
-            self.expand(text), ExpressionNameResolver(self._translate_property, reject_action_output, call)
+            self.expand(text), OozieExpressionNameResolver(self._translate_property, reject_action_output, call)
         )
 
     def evaluate(self, text: str, extra_functions: FunctionTranslator = lambda *_: None) -> str:

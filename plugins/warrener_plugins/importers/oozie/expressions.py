@@ -56,7 +56,7 @@ class TranslatedExpression(NamedTuple):
     value_type: str = "text"
 
 
-class ExpressionNameResolver(NamedTuple):
+class OozieExpressionNameResolver(NamedTuple):
     """Callbacks that translate the properties, action outputs and functions in an Oozie expression.
 
     Each returns a Warrener expression or raises `UntranslatableError`.
@@ -69,7 +69,7 @@ class ExpressionNameResolver(NamedTuple):
     """Resolves a call of an additional function. It returns None if the function is unknown."""
 
 
-def translate_template(text: str, resolver: ExpressionNameResolver) -> str:
+def translate_template(text: str, resolver: OozieExpressionNameResolver) -> str:
     """Convert text with `${…}` to a template. Raise `UntranslatableError` if that is not possible."""
     template = "".join(
         f"{{{{ {part.text} }}}}"
@@ -80,7 +80,7 @@ def translate_template(text: str, resolver: ExpressionNameResolver) -> str:
     return _validate_compiles(template, compile_template) if "{" in template else template
 
 
-def translate_expression(text: str, resolver: ExpressionNameResolver) -> str:
+def translate_expression(text: str, resolver: OozieExpressionNameResolver) -> str:
     """Convert text with `${…}` to a single expression. Raise `UntranslatableError` if that is not possible."""
     parts = (
         part.text if isinstance(part, TranslatedExpression) else quote_literal(part)
@@ -89,7 +89,7 @@ def translate_expression(text: str, resolver: ExpressionNameResolver) -> str:
     return _validate_compiles(" ~ ".join(parts) or "''", compile_expression)
 
 
-def translate_condition(text: str, resolver: ExpressionNameResolver) -> str:
+def translate_condition(text: str, resolver: OozieExpressionNameResolver) -> str:
     """Convert the condition of an Oozie `<case>` to a boolean Warrener expression, or raise `UntranslatableError`."""
     parts = list(_split_text(text.strip(), resolver))
     if len(parts) == 1 and isinstance(parts[0], TranslatedExpression):
@@ -118,7 +118,7 @@ def build_failing_expression(reason: str) -> str:
     return f"{quote_literal(reason)} | int"
 
 
-def _split_text(text: str, resolver: ExpressionNameResolver) -> Iterator[TranslatedExpression | str]:
+def _split_text(text: str, resolver: OozieExpressionNameResolver) -> Iterator[TranslatedExpression | str]:
     end = 0
     for found in _EXPRESSION_PATTERN.finditer(text):
         if found.start() > end:
@@ -135,7 +135,7 @@ def _split_text(text: str, resolver: ExpressionNameResolver) -> Iterator[Transla
 class _OozieExpressionParser:
     """Parses and translates one expression, using precedence climbing."""
 
-    def __init__(self, text: str, resolver: ExpressionNameResolver) -> None:
+    def __init__(self, text: str, resolver: OozieExpressionNameResolver) -> None:
         if len(text) > MAX_EXPRESSION_LENGTH:
             raise UntranslatableError(f"an expression has more than {MAX_EXPRESSION_LENGTH:,} characters")
         self._resolver = resolver

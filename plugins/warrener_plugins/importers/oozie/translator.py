@@ -42,7 +42,7 @@ from warrener_plugins.importers.oozie.control_flow import (
     OozieNodeType,
 )
 from warrener_plugins.importers.oozie.expressions import (
-    ExpressionNameResolver,
+    OozieExpressionNameResolver,
     UntranslatableError,
     build_failing_expression,
     strip_expressions,
@@ -153,7 +153,7 @@ class OozieSubWorkflowAction:
     """The body of a sub-workflow action, and the resolver for the names in its expressions."""
 
     body: XmlElement
-    resolver: ExpressionNameResolver
+    resolver: OozieExpressionNameResolver
 
 
 class OozieFlowTranslator:
@@ -273,7 +273,7 @@ class OozieFlowTranslator:
 
     # ── Individual nodes ────────────────────────────────────────────────────────────────────────────────────────
 
-    def _build_resolver(self, n: int) -> ExpressionNameResolver:
+    def _build_resolver(self, n: int) -> OozieExpressionNameResolver:
         """Return the callbacks that translate the properties and action outputs in the expressions of node `n`."""
 
         def output(action: str, key: str) -> str:
@@ -288,7 +288,7 @@ class OozieFlowTranslator:
             self._referenced_actions.add(action)
             return f"(tasks['{self._names[action]}'].output[{key!r}] | default(''))"
 
-        return ExpressionNameResolver(lambda name: f"params.{self._context.parameters.register(name)}", output)
+        return OozieExpressionNameResolver(lambda name: f"params.{self._context.parameters.register(name)}", output)
 
     def _translate_action(self, n: int) -> dict[str, Json]:
         node = self._flow.nodes[n]

@@ -22,7 +22,11 @@ from warrener_plugins.importers.base import (
 )
 from warrener_plugins.importers.oozie.actions import UnsupportedActionError, iter_properties
 from warrener_plugins.importers.oozie.control_flow import MAX_NODES, OozieFlowGraph, OozieNodeParser, OozieNodeType
-from warrener_plugins.importers.oozie.expressions import ExpressionNameResolver, UntranslatableError, translate_template
+from warrener_plugins.importers.oozie.expressions import (
+    OozieExpressionNameResolver,
+    UntranslatableError,
+    translate_template,
+)
 from warrener_plugins.importers.oozie.properties import (
     DIRECTORY_PARAM,
     OozieParameterCollector,
@@ -204,7 +208,7 @@ class OozieWorkflowFileTranslator:
 
     def _parse_global_properties(self, root: XmlElement, parameters: OozieParameterCollector) -> dict[str, str]:
         """Return the properties that `<global>` sets for all actions."""
-        names = ExpressionNameResolver(lambda name: f"params.{parameters.register(name)}", reject_action_output)
+        names = OozieExpressionNameResolver(lambda name: f"params.{parameters.register(name)}", reject_action_output)
         shared: dict[str, str] = {}
         for child in (part for parent in root.find_all("global") for part in parent.children):
             self.report.add_line(child.line, str(child))

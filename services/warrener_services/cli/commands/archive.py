@@ -27,7 +27,7 @@ from warrener_services.cli.options import JsonOption
 if TYPE_CHECKING:
     from warrener.core.ids import RunId
     from warrener.db.base import Transaction
-    from warrener.maintenance.archive import ArchiveCorruption, ArchiveReader
+    from warrener.maintenance.archive import ArchiveCorruption, RunArchiveReader
 
 _MAX_LISTED_ERRORS = 10
 _RUN_BATCH_SIZE = 500
@@ -184,7 +184,7 @@ def import_(
 
 
 def _select_runs(
-    archived: ArchiveReader,
+    archived: RunArchiveReader,
     runs: Sequence[str] | None,
     workflow: str | None,
     since: datetime | None,
@@ -277,7 +277,7 @@ def _get_archive_dir(given: Path | None) -> Path:
     return given or Settings.read().archive_dir
 
 
-def _open_archive(directory: Path | None) -> ArchiveReader:
-    from warrener.maintenance.archive import ArchiveReader
+def _open_archive(directory: Path | None) -> RunArchiveReader:
+    from warrener.maintenance.archive import RunArchiveReader
 
-    return ArchiveReader(_get_archive_dir(directory))
+    return RunArchiveReader(_get_archive_dir(directory))

@@ -27,7 +27,7 @@ from warrener_services.cli.options import JsonOption, open_client
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
     from warrener.core.ids import RunId
-    from warrener.fs.cleanup_policy import Cleaner, CleanupCandidate, CleanupResult, RetentionPolicy, SelectedRemoval
+    from warrener.fs.cleanup_policy import Cleaner, CleanupCandidate, CleanupResult, SelectedRemoval, SiteCleanupPolicy
     from warrener.messages.control import RunCompletionStatus
     from warrener.targets.provider import TargetProvider
 
@@ -80,7 +80,7 @@ def clean(
 
 
 def clean_site(
-    settings: Settings, retention: RetentionPolicy, *, on_target: bool, dry_run: bool, as_json: bool, yes: bool
+    settings: Settings, retention: SiteCleanupPolicy, *, on_target: bool, dry_run: bool, as_json: bool, yes: bool
 ) -> None:
     """List a site's old run directories and unused environments, ask for confirmation, and delete them.
 
@@ -153,15 +153,15 @@ def _open_cleaner(settings: Settings, remote: TargetProvider | None) -> Iterator
                 wait(stack.aclose())
 
 
-def parse_retention(older_than: str | None, keep_free: str | None, max_size: str | None) -> RetentionPolicy:
+def parse_retention(older_than: str | None, keep_free: str | None, max_size: str | None) -> SiteCleanupPolicy:
     """Build a retention policy from the command-line options. Raise `InvalidRequestError` if one is invalid."""
-    from warrener.fs.cleanup_policy import RetentionPolicy
+    from warrener.fs.cleanup_policy import SiteCleanupPolicy
     from warrener.scheduling.retries import parse_duration
 
     if not (older_than or keep_free or max_size):
         older_than = _DEFAULT_AGE
     try:
-        return RetentionPolicy(
+        return SiteCleanupPolicy(
             older_than_s=parse_duration(older_than).total_seconds() if older_than else None,
             free_bytes=parse_size(keep_free) if keep_free else None,
             max_bytes=parse_size(max_size) if max_size else None,

@@ -27,19 +27,19 @@ _CORNERS = {
 _MAX_UNGROUPED = 3
 
 
-class GraphDrawingRow(NamedTuple):
+class GraphDrawingLine(NamedTuple):
     """One row of the drawing: the graph characters and the tasks in the row. Connector rows have no tasks."""
 
     columns: str
     tasks: tuple[str, ...] = ()
 
 
-TOO_WIDE = GraphDrawingRow("…")
+TOO_WIDE = GraphDrawingLine("…")
 
 
 def draw_graph(
     tasks: Sequence[str], edges: Iterable[tuple[str, str]], *, max_columns: int = 40
-) -> Iterator[GraphDrawingRow]:
+) -> Iterator[GraphDrawingLine]:
     """Yield the rows of the graph, with each task below its dependencies.
 
     If more than three tasks have the same dependencies and dependents, they share a row.
@@ -55,14 +55,14 @@ def draw_graph(
         sign = TASK_SYMBOL if name in columns else ROOT_SYMBOL
         column = _assign_column(name, columns)
         signs = (sign if n == column else "│" if item else " " for n, item in enumerate(columns))
-        yield GraphDrawingRow("".join(f"{item} " for item in signs), groups[name])
+        yield GraphDrawingLine("".join(f"{item} " for item in signs), groups[name])
         if len(columns) + len({*successors[name]} - {*columns}) > max_columns:
             yield TOO_WIDE
             return
         before, columns[column] = [*columns], None
         leads_to = {_assign_column(item, columns, column) for item in successors[name]}
         if leads_to - {column}:
-            yield GraphDrawingRow(_draw_connector(before, columns, column, leads_to))
+            yield GraphDrawingLine(_draw_connector(before, columns, column, leads_to))
         while columns and columns[-1] is None:
             columns.pop()
 

@@ -24,7 +24,7 @@ _MAX_REORDER_WAITS = 10
 
 
 @dataclass(slots=True)
-class _LogStreamReader:
+class _AttemptLogReader:
     """Reads one output stream of an attempt, and buffers the chunks that have not been printed yet."""
 
     name: Stream
@@ -76,7 +76,7 @@ def print_logs(
 ) -> None:
     """Print an attempt's stdout, stderr or both. With `follow`, continue until it can produce no more output."""
     run, chosen = _pin_run(client, run), attempt
-    readers = [_LogStreamReader(name, as_json) for name in streams]
+    readers = [_AttemptLogReader(name, as_json) for name in streams]
     end = waited = 0
     while True:
         for reader in readers:
@@ -103,7 +103,7 @@ def _explain_empty_log(task: TaskDetailView, attempt: int | None) -> str:
     return f"{name} has printed nothing{'' if attempt is None else f' in attempt {attempt}'}."
 
 
-def _print_interleaved(readers: Sequence[_LogStreamReader], end: int, *, wait: bool) -> int:
+def _print_interleaved(readers: Sequence[_AttemptLogReader], end: int, *, wait: bool) -> int:
     """Print the buffered stdout and stderr chunks in the order in which the task wrote them.
 
     `end` is the offset in the combined output up to which the log has been printed. The new offset is returned.

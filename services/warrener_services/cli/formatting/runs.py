@@ -18,7 +18,7 @@ from warrener.core.sizes import format_binary_size, format_size
 from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskState
 from warrener.messages.usage_and_progress import ProgressSnapshot, ResourceUsage
 from warrener.scheduling.joins import ON_EACH, ON_SUCCEEDED
-from warrener_services.cli.formatting.graph import TOO_WIDE, GraphDrawingRow, draw_graph
+from warrener_services.cli.formatting.graph import TOO_WIDE, GraphDrawingLine, draw_graph
 from warrener_services.cli.formatting.terminal import (
     create_console,
     format_age,
@@ -145,7 +145,7 @@ def print_graph(run: RunDetailView, needs: list[DependencyView]) -> None:
 
 
 def _render_graph_label(
-    row: GraphDrawingRow, tasks: Mapping[str, TaskView], conditions: Mapping[str, Sequence[str]]
+    row: GraphDrawingLine, tasks: Mapping[str, TaskView], conditions: Mapping[str, Sequence[str]]
 ) -> Iterator[str | Text]:
     if len(row.tasks) > 1:
         states = Counter(tasks[name].state.value.replace("_", " ") for name in row.tasks)

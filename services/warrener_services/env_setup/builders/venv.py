@@ -21,8 +21,8 @@ from warrener.environments.base import (
 )
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.threads import run_in_thread
-from warrener_services.env_setup.builders.interpreter import PythonInterpreter, find_python
 from warrener_services.env_setup.builders.pip_config import translate_pip_config_to_uv
+from warrener_services.env_setup.builders.python_discovery import PythonInterpreter, find_python
 
 if TYPE_CHECKING:
     from warrener.config.settings import SiteSettings

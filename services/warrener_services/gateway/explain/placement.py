@@ -19,7 +19,7 @@ from warrener.core.site_location import SiteLocation
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.suspensions import PausesAndDrains, SuspensionKey, list_worker_suspension_keys
+from warrener.db.rows.suspensions import ActiveSuspensions, SuspensionKey, list_worker_suspension_keys
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.control import SchedulerDemand
 from warrener.scheduling.ordering import compute_decay, get_share_weight
@@ -343,7 +343,7 @@ class PlacementExplainer:
         return self.tx.tasks.list_ready_queues([row.shard for row in self.tx.shards.list_all()])
 
     @cached_property
-    def _suspensions(self) -> PausesAndDrains:
+    def _suspensions(self) -> ActiveSuspensions:
         return self.tx.suspensions.load(self.now)
 
     @cached_property

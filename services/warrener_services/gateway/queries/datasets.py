@@ -15,7 +15,7 @@ from warrener.db.queries.events import EventQueries
 from warrener.db.rows.events import DatasetRow, DatasetVersionRow
 from warrener.events.datasets import get_version_path
 from warrener.events.topics import get_display_name, split_data_path
-from warrener.scheduling.dataset_paths import matches_partition
+from warrener.scheduling.dataset_partitions import matches_partition
 
 MAX_LINEAGE_VERSIONS = 500
 _MAX_LISTED_RUNS = 20

@@ -9,7 +9,7 @@ from warrener.api.admin import SuspensionView, WorkerView
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Transaction
-from warrener.db.rows.suspensions import PauseOrDrainRow, PausesAndDrains, list_worker_suspension_keys
+from warrener.db.rows.suspensions import ActiveSuspensions, SuspensionRow, list_worker_suspension_keys
 from warrener.db.rows.workers import WORKER_TABLE_SHARD, WorkerRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, get_worker_resources
 from warrener.scheduling.fleet.quarantine import QUARANTINE_THRESHOLD, HostQuarantine, get_allowed_slots
@@ -71,13 +71,13 @@ def build_placement_nodes(workers: Sequence[WorkerRow], task_queue: TaskQueue) -
     return nodes
 
 
-def describe_planned_drain(drain: PauseOrDrainRow, now: datetime) -> str:
+def describe_planned_drain(drain: SuspensionRow, now: datetime) -> str:
     """Describe when a scheduled drain, during which workers get no new tasks, begins and ends."""
     return f"a drain scheduled from {format_time(drain.begins_at or drain.at, now)}{_format_drain_end(drain, now)}"
 
 
 def _build_restricted_view(
-    row: WorkerRow, suspensions: PausesAndDrains, quarantine: HostQuarantine | None, now: datetime
+    row: WorkerRow, suspensions: ActiveSuspensions, quarantine: HostQuarantine | None, now: datetime
 ) -> WorkerView:
     worker, keys = _build_view(row, now), list_worker_suspension_keys(row)
     if (drain := suspensions.find_active(keys)) is not None:
@@ -114,5 +114,5 @@ def _apply_quarantine(worker: WorkerView, quarantine: HostQuarantine, now: datet
     return worker.model_copy(update={"note": f"{capacity} after failures: {quarantine.reason}"})
 
 
-def _format_drain_end(drain: PauseOrDrainRow, now: datetime) -> str:
+def _format_drain_end(drain: SuspensionRow, now: datetime) -> str:
     return "" if drain.ends_at is None else f" until {format_time(drain.ends_at, now)}"

@@ -11,7 +11,7 @@ from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.datasets_and_events import AffectedCountResponse, CircuitBreakerActionRequest, CircuitBreakerView
 from warrener.core.errors import InvalidRequestError
 from warrener.core.validation_messages import format_name
-from warrener.events import circuits
+from warrener.events import target_circuits
 from warrener.scheduling.circuits import CIRCUIT_NAME_PATTERN
 from warrener_services.gateway.context import PROPAGATION_DELAY_S
 from warrener_services.gateway.routes.dependencies import GatewayDep
@@ -34,7 +34,9 @@ async def open_circuit(name: str, request: CircuitBreakerActionRequest, gateway:
     """
     _validate_name(name)
     await gateway.write_journal(
-        lambda journal: circuits.open_circuit(journal, name, f"{request.by}: {request.reason or 'opened manually'}")
+        lambda journal: target_circuits.open_circuit(
+            journal, name, f"{request.by}: {request.reason or 'opened manually'}"
+        )
     )
     await asyncio.sleep(PROPAGATION_DELAY_S)
     return AffectedCountResponse(count=1)
@@ -44,7 +46,7 @@ async def open_circuit(name: str, request: CircuitBreakerActionRequest, gateway:
 async def close_circuit(name: str, request: CircuitBreakerActionRequest, gateway: GatewayDep) -> AffectedCountResponse:
     """Close a circuit breaker. The response contains 0 if the circuit was not open."""
     _validate_name(name)
-    was_open = await gateway.write_journal(lambda journal: circuits.close_circuit(journal, name, request.by))
+    was_open = await gateway.write_journal(lambda journal: target_circuits.close_circuit(journal, name, request.by))
     return AffectedCountResponse(count=int(was_open))
 
 

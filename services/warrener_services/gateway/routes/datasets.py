@@ -25,7 +25,7 @@ from warrener.db.rows.events import DatasetVersionRow
 from warrener.events import datasets as versions
 from warrener.events.journal import EventJournal
 from warrener.events.topics import format_topic, split_data_path
-from warrener.scheduling.dataset_paths import DatasetVersionState
+from warrener.scheduling.dataset_partitions import DatasetVersionState
 from warrener.workflow.spec.data_fields import MAX_CHECKS
 from warrener_services.gateway.queries.datasets import (
     build_dataset_detail,

@@ -39,7 +39,7 @@ from warrener.events.journal import publish_event
 from warrener.messages.base import NameText
 from warrener.workflow.spec.triggers import MAX_SOURCES, parse_sources
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.events import callbacks, consumers, ingestion
+from warrener_services.gateway.events import consumers, deferred_task_callbacks, ingestion
 from warrener_services.gateway.events.webhook_signatures import load_webhook_signer
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 
@@ -70,7 +70,7 @@ async def _validate_callback_token(token: str, gateway: GatewayDep) -> str:
 
     As a FastAPI dependency, this runs before the body is validated, which can be slow.
     """
-    await callbacks.check_token(gateway, token)
+    await deferred_task_callbacks.check_token(gateway, token)
     return token
 
 
@@ -84,7 +84,7 @@ async def complete(
 
     Only the first callback for a token is applied. It may arrive before the task's own process has exited.
     """
-    return await callbacks.handle_callback(gateway, token, request)
+    return await deferred_task_callbacks.handle_callback(gateway, token, request)
 
 
 @router.post("/sources/{source}/events", status_code=202, summary="Store an event")
@@ -113,7 +113,7 @@ async def signal(request: SignalRequest, project: ProjectDep, gateway: GatewayDe
 
     Repeating the request creates another event. If you need deduplication, send the event through a source instead.
     """
-    event = callbacks.validate_output_json(request.event, "event")
+    event = deferred_task_callbacks.validate_output_json(request.event, "event")
     offset = await gateway.write_journal(
         lambda journal: publish_event(journal, project, request.name, request.key or "", event)
     )

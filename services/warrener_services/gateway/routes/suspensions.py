@@ -14,7 +14,7 @@ from warrener.core.ids import is_valid_name
 from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.validation_messages import format_name, suggest_name
-from warrener.db.rows.suspensions import WORKER_SCOPES, PauseOrDrainRow, SuspensionScope, list_worker_suspension_keys
+from warrener.db.rows.suspensions import WORKER_SCOPES, SuspensionRow, SuspensionScope, list_worker_suspension_keys
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, get_limit_maximum
 from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext
 from warrener_services.gateway.queries.runs import build_views
@@ -51,7 +51,7 @@ async def suspend(
         raise NotFoundError(
             f"unknown {scope} {format_name(name)!r}{suggest_name(name, known)}; see `warrener {list_command}`"
         )
-    row = PauseOrDrainRow(
+    row = SuspensionRow(
         scope, name, request.by, request.reason, gateway.clock.now(), request.begins_at, request.ends_at
     )
     if request.ends_at is not None and request.ends_at <= max(row.at, request.begins_at or row.at):

@@ -42,7 +42,7 @@ class IncidentChange:
 
 
 @dataclass(slots=True)
-class NotificationContent:
+class IncidentDigest:
     """The content of a notification: the IDs of the first incidents that started or ended, and counts by kind."""
 
     raised: list[int] = field(default_factory=list)
@@ -71,12 +71,12 @@ class NotificationContent:
         return dump_json({"raised": self.raised, "resolved": self.resolved, "counts": self.counts})
 
     @classmethod
-    def from_json(cls, text: str) -> NotificationContent:
+    def from_json(cls, text: str) -> IncidentDigest:
         """Parse the output of `to_json`, ignoring fields from newer versions. Raise `ValueError` if it is invalid."""
         return _CONTENT_ADAPTER.validate_json(text)
 
 
-_CONTENT_ADAPTER = TypeAdapter(NotificationContent)
+_CONTENT_ADAPTER = TypeAdapter(IncidentDigest)
 
 
 def classify_alerts(
@@ -139,7 +139,7 @@ def group_into_notifications(
     `latest` has the most recent notification for each pair of destination and group key.
     """
     known = dict(latest)
-    touched: dict[tuple[str, str], tuple[NotificationRow, NotificationContent]] = {}
+    touched: dict[tuple[str, str], tuple[NotificationRow, IncidentDigest]] = {}
     for change in changes:
         for destination in get_destinations(change.row.alert):
             key = (destination.address, get_group_key(change.row.alert, destination))
@@ -155,10 +155,10 @@ def _open_notification(
     destination: AlertDestination,
     now: datetime,
     new_token: Callable[[], str],
-) -> tuple[NotificationRow, NotificationContent]:
+) -> tuple[NotificationRow, IncidentDigest]:
     if last is not None and not last.sealed and last.ended_at is None:
         with suppress(ValueError):  # Nothing is added to a notification that cannot be parsed.
-            return last, NotificationContent.from_json(last.content)
+            return last, IncidentDigest.from_json(last.content)
     due_at, span = compute_due_time(last, key[1], destination, now)
     notification = NotificationRow(
         token=new_token(),
@@ -170,7 +170,7 @@ def _open_notification(
         next_try_at=due_at,
         window_s=span.total_seconds(),
     )
-    return notification, NotificationContent()
+    return notification, IncidentDigest()
 
 
 def compute_due_time(

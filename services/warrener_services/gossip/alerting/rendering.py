@@ -25,7 +25,7 @@ from warrener.scheduling.alerts import (
     to_single_line,
     truncate_to_tail,
 )
-from warrener_services.gossip.alerting.grouping import NotificationContent
+from warrener_services.gossip.alerting.grouping import IncidentDigest
 
 _MAX_SUBJECT_CHARS = 150
 _COLOURS = {
@@ -51,7 +51,7 @@ class NotificationWithAlerts:
     """A notification together with the alerts that it lists as started or resolved."""
 
     row: NotificationRow
-    content: NotificationContent
+    content: IncidentDigest
     alert_rows: Sequence[AlertRow]
 
     @property
@@ -75,7 +75,7 @@ class NotificationWithAlerts:
         )
 
 
-def list_alert_ids(content: NotificationContent) -> list[int]:
+def list_alert_ids(content: IncidentDigest) -> list[int]:
     """Return the distinct IDs of the alerts that a notification lists."""
     return list(dict.fromkeys([*content.raised, *content.resolved]))
 
@@ -96,7 +96,7 @@ def format_headline(notification: NotificationWithAlerts) -> str:
     return f"{labels.singular[0].upper()}{labels.singular[1:]}: {row.alert.subject}{state}{site}"
 
 
-def _format_counts(content: NotificationContent) -> Iterator[str]:
+def _format_counts(content: IncidentDigest) -> Iterator[str]:
     for kind, (raised, ended) in sorted(content.counts.items(), key=lambda item: -sum(item[1])):
         labels = get_alert_kind_info(kind)
         if raised:

@@ -25,7 +25,7 @@ from warrener.db.rows.alerts import CONFIRMATION_GROUP_PREFIX, AlertRow, Notific
 from warrener.runtime.crash_points import crash_point, register_crash_points
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gossip.alerting.channels import NotificationChannels, get_retry_delay
-from warrener_services.gossip.alerting.grouping import IncidentChange, NotificationContent
+from warrener_services.gossip.alerting.grouping import IncidentChange, IncidentDigest
 from warrener_services.gossip.alerting.rendering import NotificationWithAlerts, list_alert_ids
 from warrener_services.gossip.alerting.routing import AlertDestination, AlertRouter
 from warrener_services.gossip.alerting.smtp import NotificationSendResult
@@ -203,10 +203,10 @@ class NotificationSender:
     async def _try_send(self, notification: NotificationRow) -> tuple[NotificationWithAlerts, NotificationSendResult]:
         """Try to send a notification. Return as much of its content as could be loaded, and the result."""
         try:
-            content = NotificationContent.from_json(notification.content)
+            content = IncidentDigest.from_json(notification.content)
         except ValueError as error:
             log.error("cannot parse notification", notification=notification.token, reason=str(error))
-            return NotificationWithAlerts(notification, NotificationContent(), ()), NotificationSendResult(
+            return NotificationWithAlerts(notification, IncidentDigest(), ()), NotificationSendResult(
                 "unconfirmed", "this version of Warrener cannot parse the notification"
             )
         loaded = NotificationWithAlerts(notification, content, ())
@@ -314,7 +314,7 @@ class DatabaseOutageNotifier:
         self, alert: Alert, since: datetime, destination: AlertDestination
     ) -> NotificationWithAlerts:
         row = AlertRow(0, alert, since, alert.incident)
-        content = NotificationContent()
+        content = IncidentDigest()
         content.add(IncidentChange(row, resolved=False))
         token = hashlib.blake2b(f"{since.isoformat()} {self._process_id}".encode(), digest_size=12).hexdigest()
         return NotificationWithAlerts(

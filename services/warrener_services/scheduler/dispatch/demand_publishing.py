@@ -24,7 +24,7 @@ from warrener_services.scheduler.dispatch.slot_budget import (
     count_within_limits,
     has_strict_reserve,
 )
-from warrener_services.scheduler.state.peers import (
+from warrener_services.scheduler.state.peer_demand import (
     MIN_PUBLISH_INTERVAL,
     PUBLISH_INTERVAL,
     REPUBLISH_INTERVAL,

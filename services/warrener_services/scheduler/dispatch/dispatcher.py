@@ -21,7 +21,7 @@ from warrener.core.task_states import TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION
 from warrener.scheduling.ordering import FAIR_SHARE_QUANTUM_S
-from warrener.scheduling.placement.costs import BackfillWindow
+from warrener.scheduling.placement.costs import ReservedWorkerBackfillWindow
 from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import CorruptTaskPolicy
@@ -115,7 +115,7 @@ class _QueueDispatcher:
         self._steps = 0
         self._blocked_priority = -1
         """The highest priority of a task for which no worker had capacity in this pass."""
-        self._backfill: BackfillWindow | None = None
+        self._backfill: ReservedWorkerBackfillWindow | None = None
         """The conditions under which a task may overtake a large task that is waiting for enough unreserved slots."""
 
     def run(self) -> None:
@@ -369,7 +369,7 @@ class _QueueDispatcher:
         else:
             self._state.ready_queues.block(ready_queue, (BLOCKED_BY_RESERVE, self._task_queue), ready_queue.key)
 
-    def _try_backfill(self, window: BackfillWindow, row: TaskRow, scheduling_key: SchedulingKey) -> bool:
+    def _try_backfill(self, window: ReservedWorkerBackfillWindow, row: TaskRow, scheduling_key: SchedulingKey) -> bool:
         """Return whether a task can start without delaying a waiting large task, and deduct spare slots it uses."""
         if (
             self._budget.get_reserved_free(scheduling_key.task_class)
@@ -378,7 +378,7 @@ class _QueueDispatcher:
             return True
         if row.slots > window.spare.slots:
             return False
-        self._backfill = BackfillWindow(window.within_s, ResourceVector(window.spare.slots - row.slots))
+        self._backfill = ReservedWorkerBackfillWindow(window.within_s, ResourceVector(window.spare.slots - row.slots))
         return True
 
     def _handle_unplaced(

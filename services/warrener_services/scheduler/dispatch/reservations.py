@@ -14,8 +14,8 @@ from warrener.core.field_types import MAX_DURATION_S
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.control import WorkerReservationHint
-from warrener.scheduling.placement.costs import BackfillWindow, PlacementCandidate
+from warrener.messages.control import PeerWorkerReservationNotice
+from warrener.scheduling.placement.costs import PlacementCandidate, ReservedWorkerBackfillWindow
 from warrener.scheduling.placement.greedy_placement import (
     ExpectedRelease,
     FreeCapacity,
@@ -25,7 +25,7 @@ from warrener.scheduling.placement.greedy_placement import (
 )
 from warrener.scheduling.placement.resources import UNLIMITED, ResourceVector
 from warrener_services.scheduler.state.attempts import WorkerReservation
-from warrener_services.scheduler.state.peers import DEMAND_TTL
+from warrener_services.scheduler.state.peer_demand import DEMAND_TTL
 from warrener_services.scheduler.state.run_times import get_max_duration_s
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -54,10 +54,10 @@ def can_reserve(tick: Tick, row: TaskRow, candidate: PlacementCandidate, workers
     return _build_reservation_key(row, candidate)[1] not in ahead and 2 * len(ahead) < workers
 
 
-def get_backfill_windows(tick: Tick, task_queue: TaskQueue) -> dict[str, BackfillWindow]:
+def get_backfill_windows(tick: Tick, task_queue: TaskQueue) -> dict[str, ReservedWorkerBackfillWindow]:
     """Return, for each worker that any scheduler has reserved, the time and resources other tasks may still use."""
     found = {
-        worker: BackfillWindow(
+        worker: ReservedWorkerBackfillWindow(
             max(0.0, (reservation.within_s or 0.0) - DEMAND_TTL.total_seconds()), ResourceVector(*reservation.spare)
         )
         for demand in tick.state.peers.list_demands(tick.now)
@@ -112,7 +112,7 @@ def _get_remaining_s(tick: Tick, row: TaskRow) -> float:
     )
 
 
-def get_unreserved_backfill_window(tick: Tick, large_task: TaskRow, free: int) -> BackfillWindow:
+def get_unreserved_backfill_window(tick: Tick, large_task: TaskRow, free: int) -> ReservedWorkerBackfillWindow:
     """Return the conditions under which other tasks may overtake a task that is waiting for unreserved slots.
 
     Args:
@@ -135,10 +135,10 @@ def get_unreserved_backfill_window(tick: Tick, large_task: TaskRow, free: int) -
     return compute_vacancy(ResourceVector(need), ResourceVector(free), releases).backfill
 
 
-def iter_published_reservations(tick: Tick) -> Iterator[tuple[str, WorkerReservationHint]]:
+def iter_published_reservations(tick: Tick) -> Iterator[tuple[str, PeerWorkerReservationNotice]]:
     """Yield this scheduler's reservations, by worker name, in the form used by demand messages."""
     for load in tick.state.attempts.queue_loads.values():
         for task, worker, (in_s, _, spare), at in load.reservations.values():
             within_s = max(0.0, in_s - (tick.now - at).total_seconds()) if in_s <= MAX_DURATION_S else None
             amounts = [min(max(0, amount), UNLIMITED) for amount in spare]
-            yield worker, WorkerReservationHint(run=task.run, n=task.n, within_s=within_s, spare=amounts)
+            yield worker, PeerWorkerReservationNotice(run=task.run, n=task.n, within_s=within_s, spare=amounts)

@@ -11,7 +11,7 @@ from warrener.core.task_queues import TaskQueue
 from warrener.scheduling.dispatch_credit import choose_next_scheduler, compute_credit, divide_strict_slots
 from warrener.scheduling.ordering import get_share_weight
 from warrener.scheduling.placement.costs import AffinityCost
-from warrener_services.scheduler.state.peers import MIN_PUBLISH_INTERVAL, PUBLISH_INTERVAL
+from warrener_services.scheduler.state.peer_demand import MIN_PUBLISH_INTERVAL, PUBLISH_INTERVAL
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.models import WorkerRecord

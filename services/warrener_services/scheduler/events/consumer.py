@@ -26,12 +26,12 @@ from warrener.db.rows.events import (
 )
 from warrener.events.journal import EventJournal, build_dead_letter_alert
 from warrener.scheduling.alerts import to_single_line
-from warrener.scheduling.dataset_paths import rank_version_state
+from warrener.scheduling.dataset_partitions import rank_version_state
 from warrener.workflow.spec.triggers import get_quorum
 from warrener_services.scheduler.events.consumer_actions import (
-    BlockReason,
     EventConsumerActions,
-    ParsedJournalEntry,
+    EventConsumerBlockReason,
+    ParsedEventJournalEntry,
     RunCreationContext,
     parse_entry,
 )
@@ -130,13 +130,13 @@ class EventConsumer:
         self._rate_windows = defaultdict[str, deque[float]](
             deque, {name: deque(timestamps) for name, timestamps in json.loads(row.recent).items()}
         )
-        self._parsed: dict[int, ParsedJournalEntry | None] = {}
+        self._parsed: dict[int, ParsedEventJournalEntry | None] = {}
         self._deliveries: dict[int, EventDeliveryRow] = {}
         self._originals: dict[str | None, EventDeliveryRow] = {}
         """The latest event for each key that was not a duplicate."""
         self._revived = 0
         """The number of entries that an earlier pass counted as superseded and that get a new outcome in this one."""
-        self._blocked: BlockReason | None = None
+        self._blocked: EventConsumerBlockReason | None = None
         self._retry_at = journal.now
 
     def process(self) -> None:
@@ -234,7 +234,7 @@ class EventConsumer:
         With `may_stop`, parsing stops when it has used up a budget of its own, which leaves time to process those
         entries.
         """
-        journal, initial_cost, found = self._journal, self._journal.cost, dict[int, ParsedJournalEntry | None]()
+        journal, initial_cost, found = self._journal, self._journal.cost, dict[int, ParsedEventJournalEntry | None]()
         for entry in entries:
             with journal.open_budget() as eval_budget:
                 found[entry.offset] = parse_entry(self._rule, entry, eval_budget)
@@ -253,7 +253,7 @@ class EventConsumer:
         self._parsed |= found
         return len(found)
 
-    def _load_valid_entries(self, offsets: Sequence[int]) -> list[ParsedJournalEntry]:
+    def _load_valid_entries(self, offsets: Sequence[int]) -> list[ParsedEventJournalEntry]:
         """Return the parsed journal entries at these offsets, except those that the consumer should no longer act on.
 
         An outcome is recorded for each entry that is left out, for example because its data set version was retracted
@@ -290,7 +290,7 @@ class EventConsumer:
                     [parsed], entry.at
                 )
 
-    def _add_to_quorum(self, parsed: ParsedJournalEntry) -> None:
+    def _add_to_quorum(self, parsed: ParsedEventJournalEntry) -> None:
         """Collect a data set announcement for a trigger that needs several data sets for the same key.
 
         Once enough of them have been announced, the announcements are passed on together to `_add_to_batch`.
@@ -311,7 +311,7 @@ class EventConsumer:
                 key, _list_offsets(members), at, at + rule["wait"] * SECOND if "wait" in rule else None, is_quorum=True
             )
 
-    def _add_to_batch(self, group: Sequence[ParsedJournalEntry], at: datetime) -> None:
+    def _add_to_batch(self, group: Sequence[ParsedEventJournalEntry], at: datetime) -> None:
         """Add events to the consumer's pending batch, which is due now unless its rule batches or debounces events.
 
         With `debounce` or `consume: latest`, the events replace the older ones in the batch.
@@ -372,7 +372,7 @@ class EventConsumer:
                 self._record_outcome(entries, EventDeliveryOutcome.DEAD, str(error))
         return True
 
-    def _fall_back(self, row: PendingEventBatchRow) -> list[ParsedJournalEntry]:
+    def _fall_back(self, row: PendingEventBatchRow) -> list[ParsedEventJournalEntry]:
         """Return the newest usable data set announcements among those that a batch's announcements had replaced.
 
         They are used if the batch's own announcements were retracted or failed a quality check.
@@ -385,7 +385,7 @@ class EventConsumer:
                 return taken
         return []
 
-    def _filter_complete(self, group: list[ParsedJournalEntry]) -> list[ParsedJournalEntry]:
+    def _filter_complete(self, group: list[ParsedEventJournalEntry]) -> list[ParsedEventJournalEntry]:
         """Return the announcements whose key still has enough data sets for the trigger to fire.
 
         A retraction can leave a key with too few. Its announcements then go back to waiting for the missing data sets.
@@ -404,7 +404,7 @@ class EventConsumer:
     def _is_blocked(self) -> bool:
         now = self._journal.now
         if (free_at := self._get_next_allowed_at("throttle", now)) > now:
-            self._blocked, self._retry_at = BlockReason("its throttle rate limit is reached"), free_at
+            self._blocked, self._retry_at = EventConsumerBlockReason("its throttle rate limit is reached"), free_at
         elif block_reason := self._actions.get_block_reason():
             self._blocked = block_reason
             self._retry_at = now + (_SHORT_RETRY_DELAY if block_reason.is_brief else SECOND)
@@ -429,7 +429,9 @@ class EventConsumer:
         """Prefix a deduplication key with the consumer's name, so that it is unique and one index can find it."""
         return key and f"{self._row.name} {key}"
 
-    def _supersede_older(self, group: Sequence[ParsedJournalEntry], held: Sequence[ParsedJournalEntry]) -> bool:
+    def _supersede_older(
+        self, group: Sequence[ParsedEventJournalEntry], held: Sequence[ParsedEventJournalEntry]
+    ) -> bool:
         """Mark the older of two groups of events as superseded, and return whether `group` is newer than `held`.
 
         `held` is the group that is already in a pending batch. It can be the newer one if `group` is being replayed.
@@ -444,7 +446,7 @@ class EventConsumer:
 
     def _record_outcome(
         self,
-        group: Iterable[ParsedJournalEntry],
+        group: Iterable[ParsedEventJournalEntry],
         outcome: EventDeliveryOutcome,
         detail: str = "",
         run: RunId | None = None,
@@ -473,9 +475,9 @@ class EventConsumer:
                 del self._originals[parsed.key]
 
 
-def _list_offsets(group: Iterable[ParsedJournalEntry]) -> list[int]:
+def _list_offsets(group: Iterable[ParsedEventJournalEntry]) -> list[int]:
     return [parsed.entry.offset for parsed in group]
 
 
-def _count_datasets(members: Iterable[ParsedJournalEntry]) -> int:
+def _count_datasets(members: Iterable[ParsedEventJournalEntry]) -> int:
     return len({n for parsed in members for n in parsed.patterns})

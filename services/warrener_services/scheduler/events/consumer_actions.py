@@ -32,7 +32,7 @@ from warrener.events.topics import format_topic, get_display_name
 from warrener.external.base import DatasetVersionAnnounced, ExternalJobAdapter, ExternalJobEnded
 from warrener.external.registry import call_with_timeout, get_adapter, wrap_plugin_errors
 from warrener.messages.submissions import RunSubmission
-from warrener.scheduling.dataset_paths import matches_partition, rank_version_state
+from warrener.scheduling.dataset_partitions import matches_partition, rank_version_state
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.run_admission import RunQuotaTracker, SubmissionPlanner
 from warrener.workflow.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
@@ -42,7 +42,7 @@ from warrener.workflow.templates.filters import TemplateCostBudget, TemplateOutp
 from warrener_services.scheduler.events.data_templates import render_announcement, render_line, wrap_template_errors
 
 
-class ParsedJournalEntry(NamedTuple):
+class ParsedEventJournalEntry(NamedTuple):
     """A journal entry as one consumer sees it.
 
     Attributes:
@@ -73,12 +73,12 @@ class ParsedJournalEntry(NamedTuple):
 
 def parse_entry(
     rule: Mapping[str, Json], entry: EventJournalEntryRow, eval_budget: TemplateCostBudget
-) -> ParsedJournalEntry | None:
+) -> ParsedEventJournalEntry | None:
     """Parse an entry according to a consumer's rule. Return None if the entry is irrelevant to the trigger."""
     body, budget, found = (
         json.loads(entry.body),
         TemplateOutputBudget(eval_budget=eval_budget),
-        ParsedJournalEntry(entry, {}),
+        ParsedEventJournalEntry(entry, {}),
     )
     if "datasets" in rule:
         value = body["value"]
@@ -92,7 +92,7 @@ def parse_entry(
             )
             is_announcement = patterns and entry.offset == value["offset"]
             return found._replace(outcome=EventDeliveryOutcome.FILTERED, detail=message) if is_announcement else None
-        found = ParsedJournalEntry(
+        found = ParsedEventJournalEntry(
             entry, {"announcement": value, "partition": value["partition"]}, patterns, value["partition"]
         )
     try:
@@ -142,7 +142,7 @@ _RUN_COST, _NOTIFICATION_COST, _COPY_CHARACTER_COST = 500_000, 50_000, 50
 _MAX_NOTIFICATIONS = 1_000
 
 
-class BlockReason(NamedTuple):
+class EventConsumerBlockReason(NamedTuple):
     """Why a consumer cannot start its next run, and whether that normally ends within a scheduler tick."""
 
     message: str
@@ -178,7 +178,7 @@ class EventConsumerActions:
         self._reads: list[DatasetReadRow] = []
         self._announced: list[DatasetAnnouncement] = []
 
-    def get_block_reason(self) -> BlockReason | None:
+    def get_block_reason(self) -> EventConsumerBlockReason | None:
         """Return why this consumer may not start another run yet, such as a full quota, or None if it may.
 
         This keeps a flood of events in the journal, instead of turning it into runs that delay other users' runs.
@@ -187,15 +187,15 @@ class EventConsumerActions:
             return None
         last = self._last_run
         if last is not None and last.state == RunState.ACCEPTED and not last.blocked:
-            return BlockReason("its previous run has not started yet", is_brief=True)
+            return EventConsumerBlockReason("its previous run has not started yet", is_brief=True)
         if self._is_latest and (active := self._unfinished_runs):
-            return BlockReason(f"run {active[0]} is still active (consume: latest)")
+            return EventConsumerBlockReason(f"run {active[0]} is still active (consume: latest)")
         owner, run_factory = self._deployed[0], self._run_factory
         max_queued = run_factory.active_policy.policy.get_quota(owner).max_queued
         rejection = run_factory.quota_tracker.try_admit(self._journal.tx, owner, 1, max_queued, self._journal.now)
-        return BlockReason(rejection) if rejection else None
+        return EventConsumerBlockReason(rejection) if rejection else None
 
-    def apply(self, entries: Sequence[ParsedJournalEntry]) -> RunId | None:
+    def apply(self, entries: Sequence[ParsedEventJournalEntry]) -> RunId | None:
         """Apply the consumer's action to the entries, and return the ID of the run that it starts, if any.
 
         Raises:
@@ -290,7 +290,7 @@ class EventConsumerActions:
         )
         return RunSubmission(key=key, params=params, logical_time=logical)
 
-    def _start_run(self, entries: Sequence[ParsedJournalEntry], request: RunSubmission) -> RunId:
+    def _start_run(self, entries: Sequence[ParsedEventJournalEntry], request: RunSubmission) -> RunId:
         journal, run_factory = self._journal, self._run_factory
         if self._deployed is None:
             raise TaskFailedError(

@@ -24,7 +24,7 @@ from warrener.events.wait_conditions import (
     dump_conditions,
     parse_condition,
 )
-from warrener.scheduling.dataset_paths import validate_partition_path
+from warrener.scheduling.dataset_partitions import validate_partition_path
 from warrener.scheduling.timetables.relative_windows import MAX_WINDOW_MEMBERS, parse_window
 from warrener.workflow.spec.data_fields import CONDITION_TEMPLATE_FIELDS, SELF_WORKFLOW, get_condition_type
 from warrener.workflow.templates import TEMPLATE_OPEN

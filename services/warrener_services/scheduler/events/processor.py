@@ -27,7 +27,6 @@ from warrener.db.rows.events import (
     TaskWaitTopicRow,
     TaskWakeReason,
 )
-from warrener.events.circuits import close_circuit, grant_probe, record_failure
 from warrener.events.datasets import DatasetAnnouncement, alert_stale_datasets, announce
 from warrener.events.journal import (
     TIME_SLICE_S,
@@ -38,6 +37,7 @@ from warrener.events.journal import (
     open_journal,
 )
 from warrener.events.result_cache import finish_leader, release_leader
+from warrener.events.target_circuits import close_circuit, grant_probe, record_failure
 from warrener.events.topics import EVENT_WAIT_TYPES
 from warrener.events.wait_conditions import (
     CallbackCondition,
@@ -51,7 +51,7 @@ from warrener.events.wait_conditions import (
 )
 from warrener.messages.sensors import SensorResult
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_services.scheduler.events.conditions.base import ConditionResult, SensorCache, SensorRequest
+from warrener_services.scheduler.events.conditions.base import SensorCache, SensorRequest, WaitConditionResult
 from warrener_services.scheduler.events.conditions.events import EXPECTED_TOPIC_PREFIX
 from warrener_services.scheduler.events.conditions.sensors import SENSOR_TOPIC
 from warrener_services.scheduler.events.consumer import EventConsumer
@@ -379,7 +379,7 @@ def _quarantine_first_row(table: str, error_text: str, last_consumer: str | None
     for wait in rows.waits.list_due(journal.now, 1) if table == "waits" else ():
         rows.interests.delete_where(wait=wait.name)
         waits, name = WaitChangeSet(journal, ()), f"the wait {wait.name}"
-        end_wait(journal, waits, wait._replace(progress="[]"), ConditionResult(TaskWakeReason.REJECTED, message))
+        end_wait(journal, waits, wait._replace(progress="[]"), WaitConditionResult(TaskWakeReason.REJECTED, message))
         waits.save()
     for consumer in rows.consumers.get([last_consumer]).values() if table == "consumers" and last_consumer else ():
         rows.consumers.put(

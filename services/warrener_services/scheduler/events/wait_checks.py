@@ -24,11 +24,11 @@ from warrener.events.wait_conditions import (
 )
 from warrener.scheduling.alerts import Alert, AlertKind, to_single_line
 from warrener.scheduling.retries import format_duration
-from warrener_services.scheduler.events.conditions.base import ConditionResult, SensorCache, WaitCheckContext
+from warrener_services.scheduler.events.conditions.base import SensorCache, WaitCheckContext, WaitConditionResult
 from warrener_services.scheduler.events.conditions.events import check_events, check_partitions
+from warrener_services.scheduler.events.conditions.result_cache_lookup import check_cache
 from warrener_services.scheduler.events.conditions.run_windows import check_run_window
 from warrener_services.scheduler.events.conditions.sensors import check_deferred_result, check_sensor
-from warrener_services.scheduler.events.conditions.single_flight import check_cache
 from warrener_services.scheduler.events.wait_changes import WaitChangeSet
 
 _SUCCESS_REASONS = (TaskWakeReason.MET, TaskWakeReason.LEAD, TaskWakeReason.HIT)
@@ -79,7 +79,7 @@ def check_waits(
         results = _check_conditions(check_context, wait, conditions)
         failure = next((item for item in results if item.reason not in (None, *_SUCCESS_REASONS)), None)
         if failure is not None or all(item.reason for item in results):
-            combined = ConditionResult(
+            combined = WaitConditionResult(
                 results[0].reason, "; ".join(item.message for item in results), [item.value for item in results]
             )
             for condition in conditions:
@@ -106,7 +106,7 @@ def check_waits(
     return [("owner", max(by_owner_s, key=by_owner_s.__getitem__)), ("root", max(by_run_s, key=by_run_s.__getitem__))]
 
 
-def end_wait(journal: EventJournal, waits: WaitChangeSet, wait: TaskWaitRow, result: ConditionResult) -> None:
+def end_wait(journal: EventJournal, waits: WaitChangeSet, wait: TaskWaitRow, result: WaitConditionResult) -> None:
     """End a wait and wake its task."""
     reason = result.reason or TaskWakeReason.REJECTED
     message = to_single_line(result.message, _MAX_MESSAGE_LENGTH)
@@ -123,7 +123,7 @@ def end_wait(journal: EventJournal, waits: WaitChangeSet, wait: TaskWaitRow, res
 
 def _check_conditions(
     check_context: WaitCheckContext, wait: TaskWaitRow, conditions: Sequence[Condition]
-) -> list[ConditionResult]:
+) -> list[WaitConditionResult]:
     results, total_length = [], 0
     for condition in conditions:
         results.append(_check_condition(check_context, wait, condition, conditions))
@@ -136,22 +136,24 @@ def _check_conditions(
     return results
 
 
-def _fail_conditions(conditions: Sequence[Condition], reason: TaskWakeReason, message: str) -> list[ConditionResult]:
+def _fail_conditions(
+    conditions: Sequence[Condition], reason: TaskWakeReason, message: str
+) -> list[WaitConditionResult]:
     for condition in conditions:
         condition.reset_progress()
-    return [ConditionResult(reason, message)] * len(conditions)
+    return [WaitConditionResult(reason, message)] * len(conditions)
 
 
 def _check_condition(
     check_context: WaitCheckContext, wait: TaskWaitRow, condition: Condition, all_conditions: Sequence[Condition]
-) -> ConditionResult:
+) -> WaitConditionResult:
     if (met := condition.progress.met) is not None:
-        return ConditionResult(TaskWakeReason.MET, met.message, met.value)
+        return WaitConditionResult(TaskWakeReason.MET, met.message, met.value)
     try:
         result = _run_check(check_context, wait, condition, all_conditions)
     except TaskFailedError as error:
         condition.reset_progress()
-        return ConditionResult(TaskWakeReason(error.cause), str(error))
+        return WaitConditionResult(TaskWakeReason(error.cause), str(error))
     # The awaited event may be on the next page.
     is_behind = isinstance(condition, EventCondition) and result.recheck_at is not None
     timeout = condition.timeout
@@ -163,7 +165,7 @@ def _check_condition(
 
 def _run_check(
     check_context: WaitCheckContext, wait: TaskWaitRow, condition: Condition, all_conditions: Sequence[Condition]
-) -> ConditionResult:
+) -> WaitConditionResult:
     match condition:
         case RunWindowCondition():
             return check_run_window(check_context, wait, condition)
@@ -181,7 +183,7 @@ def _run_check(
 
 
 def _update_pending_wait(
-    journal: EventJournal, wait: TaskWaitRow, conditions: Sequence[Condition], results: Sequence[ConditionResult]
+    journal: EventJournal, wait: TaskWaitRow, conditions: Sequence[Condition], results: Sequence[WaitConditionResult]
 ) -> TaskWaitRow:
     """Return the updated row of a wait that is still pending.
 

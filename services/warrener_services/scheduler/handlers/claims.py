@@ -23,7 +23,7 @@ from warrener_services.scheduler.lifecycle.site_pinning import (
 from warrener_services.scheduler.lifecycle.start_timeout import expire_if_late
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.state.workers.pending_claims import HEARTBEAT_WAIT
-from warrener_services.scheduler.state.workers.site_directories import build_stable_location
+from warrener_services.scheduler.state.workers.site_directory_conflicts import build_stable_location
 from warrener_services.scheduler.tick.tick import Tick
 
 RECLAIM_WINDOW = timedelta(milliseconds=500)

@@ -10,7 +10,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import NO_ATTEMPT, get_run_shard
 from warrener.core.task_queues import TaskQueue, get_queue_app
 from warrener.core.task_states import LEASED_STATES, TaskState, TaskTransition
-from warrener.messages.base import AttemptMessagePart
+from warrener.messages.base import AttemptScopedModel
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.dispatches import DuplicateWorkerNotice, StopAttemptCommand
 from warrener.messages.heartbeats import EndedWorkerInstance, Heartbeat, HeartbeatAttempt, HeartbeatRequest
@@ -37,7 +37,7 @@ def handle_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
     """Register the worker, extend the leases for which it has valid tokens, and tell it which attempts to stop."""
     tick.state.peers.record_delivery(tick.now)
     _register_heartbeat(tick, heartbeat)
-    extended: list[AttemptMessagePart] = []
+    extended: list[AttemptScopedModel] = []
     for held in heartbeat.attempts:
         if not tick.owns(get_run_shard(held.run)):
             continue
@@ -54,7 +54,7 @@ def handle_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
         if held.progress is not None:
             record_progress(tick, row, held.progress)
             record_reachability(tick, row, held.progress)
-        extended.append(AttemptMessagePart(run=held.run, n=held.n, attempt=held.attempt))
+        extended.append(AttemptScopedModel(run=held.run, n=held.n, attempt=held.attempt))
     if extended:
         tick.outbox.extend(heartbeat.worker, heartbeat.instance_id, heartbeat.seq, extended)
     if tick.state.fleet.duplicates and (duplicate := tick.state.fleet.duplicates.get(heartbeat.worker)) is not None:

@@ -18,7 +18,7 @@ import structlog
 from pydantic_core import to_json
 
 from warrener.broker.base import BrokerDelivery
-from warrener.core.cpu_limit import CpuLimit
+from warrener.core.cpu_limit import CpuTimeLimit
 from warrener.core.errors import InvalidMessageError, InvalidWorkflowError
 from warrener.core.ids import RunIdempotencyKey
 from warrener.core.run_states import RunState, RunTransition
@@ -93,14 +93,16 @@ def handle_submit(
         The results so far. If there are fewer results than runs, the CPU budget has postponed the remaining runs.
     """
     name = message.workflow.get("workflow")
-    sender = _SubmissionSender(message.owner, name[:_MAX_NAME_LENGTH] if isinstance(name, str) else "", message.project)
+    sender = _SubmitterIdentity(
+        message.owner, name[:_MAX_NAME_LENGTH] if isinstance(name, str) else "", message.project
+    )
     if not tick.cpu.allows(sender):
         return [*earlier]
     with tick.cpu.step(sender):
         return [*earlier, *_accept_runs(tick, message, message.runs[len(earlier) :])]
 
 
-class _SubmissionSender(NamedTuple):
+class _SubmitterIdentity(NamedTuple):
     owner: str
     workflow: str
     project: str
@@ -203,7 +205,7 @@ def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
         return
     work = TemplateCostBudget()
     try:
-        with CpuLimit(tick.config.cpu_clock, MAX_INLINE_PARSE_S) as limit:
+        with CpuTimeLimit(tick.config.cpu_clock, MAX_INLINE_PARSE_S) as limit:
             plan = tick.prepare_plan(
                 WorkflowDefinition.load_stored(text).plan(
                     json.loads(run.params), run=get_run_context(run), eval_budget=work

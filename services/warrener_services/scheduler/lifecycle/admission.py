@@ -274,7 +274,7 @@ def _choose_admitted(
             break
         chosen.append(run)
     if others := [run for run in queue[len(chosen) :] if _may_be_awaited(run)]:
-        awaiters = _IdleActiveRuns(tick, holders)
+        awaiters = _AwaitingRunFinder(tick, holders)
         for run in others if awaiters.idle else ():
             if (idle := awaiters.count(run)) and _has_free_slot(len(holders) + len(chosen) - idle, get_maximum(run)):
                 chosen.append(run)
@@ -455,7 +455,7 @@ class _AwaitedRunsAndDatasets:
     datasets: set[str] = field(default_factory=set)
 
 
-class _IdleActiveRuns:
+class _AwaitingRunFinder:
     """Finds the active runs that count against a run limit but are only waiting for other runs or for data sets.
 
     Only the oldest active runs are examined.

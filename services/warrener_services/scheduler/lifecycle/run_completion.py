@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import dump_json
-from warrener.core.run_states import COUNTS_AS_CANCELLED, InterimRunResult, compute_interim_result
+from warrener.core.run_states import COUNTS_AS_CANCELLED, RunResultBeforeFinally, compute_interim_result
 from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag
 from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL
 from warrener.db.rows.runs import RunRow
@@ -33,7 +33,7 @@ def reads_run_outcome(row: TaskRow) -> bool:
     return row.templated and row.policy.is_finally and "run_status" in json.loads(row.spec)
 
 
-def store_run_outcome(tick: Tick, row: TaskRow, outcome: InterimRunResult) -> None:
+def store_run_outcome(tick: Tick, row: TaskRow, outcome: RunResultBeforeFinally) -> None:
     """Write the run's outcome so far into the spec of a `finally` task, if the task reads it."""
     if reads_run_outcome(row):
         tick.tasks.replace_spec(

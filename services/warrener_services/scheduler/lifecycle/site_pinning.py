@@ -1,6 +1,7 @@
 """Pins runs to sites, decides where each task must run, and handles runs whose site is unavailable.
 
-`state/workers/site_directories.py` describes stable and current locations. Decision record 040 explains the design.
+`state/workers/site_directory_conflicts.py` describes stable and current locations. Decision record 040 explains the
+design.
 
 The first task that uses files pins its run to the site where it runs. If that task is lost with its host and no other
 task has succeeded there, the run needs nothing from the site. It is then unpinned, so that another site can take it.
@@ -25,7 +26,7 @@ from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import RunSite
-from warrener_services.scheduler.state.workers.site_directories import build_stable_location
+from warrener_services.scheduler.state.workers.site_directory_conflicts import build_stable_location
 from warrener_services.scheduler.tick.scheduling_keys import compute_initial_key
 from warrener_services.scheduler.tick.tick import Tick
 

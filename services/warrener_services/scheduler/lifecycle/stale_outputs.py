@@ -21,7 +21,7 @@ from warrener.messages.dispatches import MAX_STALE_RANGES
 from warrener_services.scheduler.tick.tick import Tick
 
 
-class _StaleOutputRange(NamedTuple):
+class _StaleOutputTaskRange(NamedTuple):
     """A range of task numbers, `first` to `last`, whose outputs are stale up to and including `attempt`."""
 
     first: int
@@ -33,12 +33,12 @@ class _StaleOutputRange(NamedTuple):
 
 def mark_replaced_items(run: RunRow, items: Iterable[TaskRow]) -> None:
     """Mark the outputs of these items as stale, because their map is computing a new list."""
-    ranges: list[_StaleOutputRange] = []
+    ranges: list[_StaleOutputTaskRange] = []
     for row in sorted(filter(_has_outputs, items), key=lambda row: row.n):
         if ranges and (ranges[-1].last + 1, ranges[-1].after_map) == (row.n, row.parent):
             ranges[-1] = ranges[-1]._replace(last=row.n, attempt=max(ranges[-1].attempt, row.attempt))
         else:
-            ranges.append(_StaleOutputRange(row.n, row.n, row.attempt, row.parent))
+            ranges.append(_StaleOutputTaskRange(row.n, row.n, row.attempt, row.parent))
     if ranges:
         known = _parse_ranges(run)
         starts = {entry.first for entry in ranges}
@@ -64,7 +64,7 @@ def mark_ended_task(tick: Tick, row: TaskRow) -> None:
         # An operator who skipped the task may rely on its files, and a loop keeps those of its finished iterations.
         return
     if (run := tick.runs.get_for_update(row.run)) is not None:
-        ranges, new = _parse_ranges(run), _StaleOutputRange(row.n, row.n, row.first_attempt - 1)
+        ranges, new = _parse_ranges(run), _StaleOutputTaskRange(row.n, row.n, row.first_attempt - 1)
         if ranges and ranges[-1][1:] == (row.n - 1, new.attempt, None):
             new = new._replace(first=ranges.pop().first)
         _store_ranges(run, [*(entry for entry in ranges if entry[:2] != new[:2]), new])
@@ -87,9 +87,11 @@ def _has_outputs(row: TaskRow) -> bool:
     return ("items" if row.kind == TaskKind.STAGE else "outputs") in spec.get("template", spec)
 
 
-def _parse_ranges(run: RunRow) -> list[_StaleOutputRange]:
-    return [] if run.stale_outputs is None else [_StaleOutputRange(*entry) for entry in json.loads(run.stale_outputs)]
+def _parse_ranges(run: RunRow) -> list[_StaleOutputTaskRange]:
+    return (
+        [] if run.stale_outputs is None else [_StaleOutputTaskRange(*entry) for entry in json.loads(run.stale_outputs)]
+    )
 
 
-def _store_ranges(run: RunRow, ranges: list[_StaleOutputRange]) -> None:
+def _store_ranges(run: RunRow, ranges: list[_StaleOutputTaskRange]) -> None:
     run.stale_outputs = dump_json([list(entry) for entry in ranges[-MAX_STALE_RANGES:]])

@@ -34,15 +34,15 @@ from functools import partial
 from warrener.core.clock import Clock
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.limits import TokenBucketRow, compute_limit_usage, subtract_holds
-from warrener.scheduling.limits import LimitAllocation, compute_limit_share, find_limit_entry, get_limit_maximum
+from warrener.scheduling.limits import SchedulerLimitShare, compute_limit_share, find_limit_entry, get_limit_maximum
 from warrener.scheduling.retries import MAX_DURATION
 from warrener_services.scheduler.engine import SchedulerEngine
-from warrener_services.scheduler.state.limits import TOKEN_TTL, DrawnRateTokens, LimitAllocations, get_shard_leaders
+from warrener_services.scheduler.state.limits import TOKEN_TTL, DrawnRateTokens, SchedulerLimitShares, get_shard_leaders
 
 _REBALANCE_INTERVAL_S = 1.0
 """How often schedulers that share limits check whether to grow or shrink their allocations."""
 _FAST_INTERVAL_S = 0.1
-_EMPTY_ALLOCATION = LimitAllocation()
+_EMPTY_ALLOCATION = SchedulerLimitShare()
 
 
 class LimitAllocator:
@@ -116,7 +116,7 @@ class LimitAllocator:
         return any(size > cap for cap, size in found.values())
 
 
-def draw_tokens(tx: Transaction, limits: LimitAllocations, now: datetime) -> dict[str, DrawnRateTokens]:
+def draw_tokens(tx: Transaction, limits: SchedulerLimitShares, now: datetime) -> dict[str, DrawnRateTokens]:
     """Return unused rate tokens to their buckets, and draw new ones for the waiting tasks.
 
     Returns:
@@ -142,7 +142,7 @@ def draw_tokens(tx: Transaction, limits: LimitAllocations, now: datetime) -> dic
 
 
 def rebalance_allocations(
-    tx: Transaction, scheduler: str, epochs: Mapping[int, int], requests: Mapping[str, tuple[LimitAllocation, int]],
+    tx: Transaction, scheduler: str, epochs: Mapping[int, int], requests: Mapping[str, tuple[SchedulerLimitShare, int]],
     is_stale: Callable[[], bool] = lambda: False,
 ) -> dict[str, tuple[int, int]]:  # fmt: skip
     """Grow or shrink a scheduler's stored share of each concurrency limit according to its requests.
@@ -164,7 +164,7 @@ def rebalance_allocations(
         tx.limits.delete_other_allocations({leader for leader in leaders if leader is not None})
     maximums = subtract_holds(tx.limits.list_all(), tx.limits.list_holds())
     stored = tx.limits.get_allocations(requests)
-    new: dict[str, LimitAllocation] = {}
+    new: dict[str, SchedulerLimitShare] = {}
     found: dict[str, tuple[int, int]] = {}
     awaits = False  # Whether the scheduler is about to obtain a limit whose name sorts later.
     for name, (own, in_use) in sorted(requests.items(), reverse=True):

@@ -61,7 +61,7 @@ from warrener_services.scheduler.loop.publisher import OutboxPublisher
 from warrener_services.scheduler.loop.retention import RetentionCleaner, RetentionPolicy, serve_run_end_requests
 from warrener_services.scheduler.loop.shard_leases import ShardLeaseManager
 from warrener_services.scheduler.loop.tick_loop import TickLoop
-from warrener_services.scheduler.loop.worker_table import WorkerTableWriter
+from warrener_services.scheduler.loop.worker_table_writer import WorkerTableWriter
 from warrener_services.scheduler.tick.alerts import build_clock_skew_alert
 
 log = structlog.get_logger(__name__)

@@ -18,7 +18,7 @@ _MAX_CIRCUITS = 10_000
 
 
 @dataclass(slots=True)
-class EventProcessorView:
+class CircuitAndSubscriptionCache:
     """The event processor's circuits and subscriptions, which ticks reload once a second.
 
     `probed` holds each circuit's `next_try_at` at the time of our last probe, and `probe_requested` holds when we last

@@ -18,8 +18,8 @@ from warrener.scheduling.limits import (
     KEEP_FOR_ATTEMPT,
     MAX_LIMIT_VALUE,
     QUOTA_PREFIX,
-    LimitAllocation,
     LimitUse,
+    SchedulerLimitShare,
     StartRateLimit,
     find_limit_entry,
     get_limit_maximum,
@@ -33,7 +33,7 @@ TOKEN_TTL = timedelta(seconds=2)
 _MAX_OVERDUE = 100
 
 
-class LimitDemand(NamedTuple):
+class ReadyQueueLimitWait(NamedTuple):
     """The limits that a ready queue is waiting for, the condition that last blocked it, and when it began to wait."""
 
     uses: Sequence[LimitUse]
@@ -50,7 +50,7 @@ class LimitDemand(NamedTuple):
         return self.is_heavy or sum(use.units for use in self.uses) > 1
 
 
-class _StarvedReadyQueue(NamedTuple):
+class _LimitStarvedReadyQueue(NamedTuple):
     """A ready queue whose tasks have been overtaken for too long while waiting for a concurrency limit.
 
     Other tasks with at most its `priority` must leave `units` of that limit free.
@@ -71,7 +71,7 @@ class DrawnRateTokens:
 
 
 @dataclass(slots=True)
-class LimitAllocations:
+class SchedulerLimitShares:
     """One scheduler's allocation and usage of each limit, by name. `LimitAllocator` supplies allocations and tokens."""
 
     maximums: Mapping[str, int] = field(default_factory=dict)
@@ -85,8 +85,8 @@ class LimitAllocations:
     tokens: dict[str, DrawnRateTokens] = field(default_factory=dict)
     retained: dict[TaskRef, dict[str, int]] = field(default_factory=dict)
     """For each task, the amount of each limit that it retains across attempts."""
-    demands: dict[SchedulingKey, LimitDemand] = field(default_factory=dict)
-    overdue: dict[str, _StarvedReadyQueue] = field(default_factory=dict)
+    demands: dict[SchedulingKey, ReadyQueueLimitWait] = field(default_factory=dict)
+    overdue: dict[str, _LimitStarvedReadyQueue] = field(default_factory=dict)
     last_acquired_at: dict[str, datetime] = field(default_factory=dict)
     """When a task last acquired each limit that other tasks are waiting for."""
     relaxed_conditions: deque[BlockCondition] = field(default_factory=deque)
@@ -118,7 +118,7 @@ class LimitAllocations:
         if None in get_shard_leaders(tx, scheduler, shards).values():
             sizes |= {name: max(sizes[name], allocation.size) for name, allocation in previous.items()}
         tx.limits.save_allocations(
-            scheduler, {name: LimitAllocation(size, self.used[name]) for name, size in sizes.items()}
+            scheduler, {name: SchedulerLimitShare(size, self.used[name]) for name, size in sizes.items()}
         )
         # Unused allocations get an entry too, so that the next rebalance releases them.
         self.caps = {name: self.used[name] for name, size in sizes.items() if size}
@@ -226,7 +226,7 @@ class LimitAllocations:
         before, uses = self.demands.get(ready_queue), self.list_needed(row)
         since = now if before is None else before.since
         is_heavy = row.scheduling_key.need != ONE_SLOT
-        self.demands[ready_queue] = LimitDemand(uses, tasks, condition, since, row.priority, is_heavy)
+        self.demands[ready_queue] = ReadyQueueLimitWait(uses, tasks, condition, since, row.priority, is_heavy)
         self.needs_rebalance |= any(
             self.caps.get(use.name, 0) < (get_limit_maximum(use.name, self.maximums) or 0) for use in uses
         )
@@ -263,10 +263,10 @@ class LimitAllocations:
         for ready_queue, demand in nsmallest(_MAX_OVERDUE, old, key=lambda entry: (-entry[1].priority, entry[1].since)):
             if all(use.name not in self.overdue for use in demand.uses) and has_worker(ready_queue):
                 self.overdue |= {
-                    name: _StarvedReadyQueue(ready_queue, units, demand.priority) for name, units, _ in demand.uses
+                    name: _LimitStarvedReadyQueue(ready_queue, units, demand.priority) for name, units, _ in demand.uses
                 }
 
-    def _is_overtaken(self, demand: LimitDemand) -> bool:
+    def _is_overtaken(self, demand: ReadyQueueLimitWait) -> bool:
         """Return whether a ready queue is starving because other tasks keep taking the limit units that it waits for.
 
         It is not if it only lacks a rate token, or waits for one long-running task.
@@ -298,7 +298,7 @@ class LimitAllocations:
         )
         return min(remaining, default=MAX_LIMIT_VALUE)
 
-    def build_requests(self) -> dict[str, tuple[LimitAllocation, int]]:
+    def build_requests(self) -> dict[str, tuple[SchedulerLimitShare, int]]:
         """Return this scheduler's usage and demand for each concurrency limit, and the most units it may be using.
 
         These are the inputs for dividing the limits among the schedulers.
@@ -312,7 +312,7 @@ class LimitAllocations:
                     max_units[name] = max(max_units[name], units)
         return {
             name: (
-                LimitAllocation(0, self.used[name], wanted[name], max_units[name]),
+                SchedulerLimitShare(0, self.used[name], wanted[name], max_units[name]),
                 max(self.used[name], self.caps.get(name, 0)),
             )
             for name in self.caps.keys() | self.used.keys() | wanted.keys()

@@ -25,7 +25,7 @@ from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.ordering import StarvationGuard, TaskSortKey, compute_decay
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflow.scheduling_policy import FairShareSpec
-from warrener_services.scheduler.state.peers import PeerSchedulers
+from warrener_services.scheduler.state.peer_demand import PeerSchedulerDemand
 from warrener_services.scheduler.state.priority_bands import (
     WINDOW_CAPACITY,
     FairShareClock,
@@ -214,7 +214,7 @@ class ReadyQueues:
         self.partition_keys = frozenset(keys & {"owner", "project"})
 
     def sync_share_usage(
-        self, tx: Transaction, peers: PeerSchedulers, now: datetime, changes: LimitUsageChanges
+        self, tx: Transaction, peers: PeerSchedulerDemand, now: datetime, changes: LimitUsageChanges
     ) -> None:
         """Save this scheduler's fair-share usage, merge in that of the others, and let all usage decay.
 

@@ -86,7 +86,7 @@ class ChunkedRunExpansion:
     chunks: deque[ExpansionChunk] = field(default_factory=deque)
 
 
-class RunTaskCursors:
+class LargeRunOperationCursors:
     """Remembers, for each large run, at which task a cancel, pause or resume continues in the next tick."""
 
     def __init__(self) -> None:
@@ -128,7 +128,7 @@ class UnfinishedRuns:
     throttles: dict[RunId, RunThrottle] = field(default_factory=dict)
     affinity_anchors: dict[RunId, dict[Hashable, AttributeValue]] = field(default_factory=dict)
     """The attribute values that `together` has bound each run's tasks to."""
-    cursors: RunTaskCursors = field(default_factory=RunTaskCursors)
+    cursors: LargeRunOperationCursors = field(default_factory=LargeRunOperationCursors)
     expansions: dict[RunId, ChunkedRunExpansion] = field(default_factory=dict)
     """The runs that are being written in chunks because they are too large for one tick."""
     quotas: RunQuotaTracker = field(default_factory=RunQuotaTracker)

@@ -31,11 +31,11 @@ from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.attempts import InFlightAttempts
 from warrener_services.scheduler.state.corrupt_rows import CorruptRowQuarantine, find_row_fault
 from warrener_services.scheduler.state.crashes import WorkerCrashesByTask
-from warrener_services.scheduler.state.event_processor_view import EventProcessorView
-from warrener_services.scheduler.state.limits import LimitAllocations
+from warrener_services.scheduler.state.event_processor_view import CircuitAndSubscriptionCache
+from warrener_services.scheduler.state.limits import SchedulerLimitShares
 from warrener_services.scheduler.state.lost_queues import LostQueueTracker
 from warrener_services.scheduler.state.maps import ActiveMaps
-from warrener_services.scheduler.state.peers import PeerSchedulers
+from warrener_services.scheduler.state.peer_demand import PeerSchedulerDemand
 from warrener_services.scheduler.state.ready_queues import ReadyQueues, TaskQueueAlertState
 from warrener_services.scheduler.state.run_times import RunTimeHistory
 from warrener_services.scheduler.state.runs import UnfinishedRuns
@@ -89,9 +89,9 @@ class SchedulerState:
     ready_queues: ReadyQueues = field(default_factory=ReadyQueues)
     runs: UnfinishedRuns = field(default_factory=UnfinishedRuns)
     maps: ActiveMaps = field(default_factory=ActiveMaps)
-    limits: LimitAllocations = field(default_factory=LimitAllocations)
+    limits: SchedulerLimitShares = field(default_factory=SchedulerLimitShares)
     crashes: WorkerCrashesByTask = field(default_factory=WorkerCrashesByTask)
-    events: EventProcessorView = field(default_factory=EventProcessorView)
+    events: CircuitAndSubscriptionCache = field(default_factory=CircuitAndSubscriptionCache)
     schedules: SchedulePollTimer = field(default_factory=SchedulePollTimer)
     targets: ActiveTargetsConfig = NO_ACTIVE_TARGETS
     """The targets file as of the last time that a run was planned."""
@@ -101,7 +101,7 @@ class SchedulerState:
 
     # These fields are kept across a reload (see `create_successor`).
     fleet: WorkerRegistry = field(default_factory=WorkerRegistry)
-    peers: PeerSchedulers = field(default_factory=PeerSchedulers)
+    peers: PeerSchedulerDemand = field(default_factory=PeerSchedulerDemand)
     history: RunTimeHistory = field(default_factory=RunTimeHistory)
     quarantine: CorruptRowQuarantine = field(default_factory=CorruptRowQuarantine)
     lost_queues: LostQueueTracker = field(default_factory=LostQueueTracker)

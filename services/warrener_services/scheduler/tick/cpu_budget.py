@@ -23,7 +23,7 @@ from contextlib import contextmanager
 from datetime import datetime, timedelta
 from typing import NamedTuple, Protocol
 
-from warrener.core.cpu_limit import LONG_S, MAX_STEP_S, CpuClock, CpuLimit
+from warrener.core.cpu_limit import LONG_S, MAX_STEP_S, CpuClock, CpuTimeLimit
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.runs import RunExclusionFilter
 from warrener.scheduling.alerts import Alert, AlertKind
@@ -54,7 +54,7 @@ class CpuChargeable(Protocol):
 class _CpuBudgetStep(NamedTuple):
     key: tuple[str, str]
     """The owner and the workflow name."""
-    limit: CpuLimit
+    limit: CpuTimeLimit
 
 
 class TickCpuBudget:
@@ -107,7 +107,7 @@ class TickCpuBudget:
         if outer is not None and outer.key == key:
             yield
             return
-        with CpuLimit(self._clock, MAX_STEP_S - self._by_workflow[key]) as limit:
+        with CpuTimeLimit(self._clock, MAX_STEP_S - self._by_workflow[key]) as limit:
             self._running = _CpuBudgetStep(key, limit)
             try:
                 yield

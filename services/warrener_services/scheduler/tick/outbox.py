@@ -25,7 +25,7 @@ from warrener.core.ids import DEFAULT_PROJECT, InstanceId, RunId, TaskRef, get_r
 from warrener.core.task_states import SkipReason, TaskState, TaskTransition
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.base import MAX_REPLY_ITEMS, AttemptMessagePart, MessageBody, encode
+from warrener.messages.base import MAX_REPLY_ITEMS, AttemptScopedModel, MessageBody, encode
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.dispatches import (
     ClaimGrant,
@@ -115,7 +115,7 @@ class TickOutbox:
             stop = StopAttemptCommand(run=row.run, n=row.n, attempt=row.attempt, reason=reason)
             self.get_replies(row.worker, row.instance_id).stops.append(stop)
 
-    def extend(self, worker: str, instance_id: str, seq: int, attempts: list[AttemptMessagePart]) -> None:
+    def extend(self, worker: str, instance_id: str, seq: int, attempts: list[AttemptScopedModel]) -> None:
         self.get_replies(worker, instance_id).extensions.append(LeaseExtension(seq=seq, attempts=attempts))
 
     def add_dispatch(self, shard: int, message: Message) -> None:
@@ -141,9 +141,9 @@ class TickOutbox:
             )
         )  # fmt: skip
 
-    def forward(self, message: MessageBody, field: str, parts: Sequence[AttemptMessagePart]) -> None:
+    def forward(self, message: MessageBody, field: str, parts: Sequence[AttemptScopedModel]) -> None:
         """Forward the parts of a message that were misrouted or arrived after a rebalance to their shard leaders."""
-        by_shard: dict[int, list[AttemptMessagePart]] = {}
+        by_shard: dict[int, list[AttemptScopedModel]] = {}
         for part in parts:
             by_shard.setdefault(get_run_shard(part.run), []).append(part)
         for shard, batch in by_shard.items():

@@ -39,10 +39,10 @@ from warrener_services.scheduler.state.maps import ActiveMap
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.alerts import build_dead_letter_alert
 from warrener_services.scheduler.tick.attempts import TickAttempts
-from warrener_services.scheduler.tick.config_files import TickConfigFiles
 from warrener_services.scheduler.tick.cpu_budget import TickCpuBudget
 from warrener_services.scheduler.tick.maps import TickMaps
 from warrener_services.scheduler.tick.outbox import EVENT_TRANSITIONS, TickOutbox
+from warrener_services.scheduler.tick.plan_configuration import TickConfigFiles
 from warrener_services.scheduler.tick.runs import TickRuns
 from warrener_services.scheduler.tick.scheduling_keys import compute_initial_key
 from warrener_services.scheduler.tick.tasks import TickTasks

@@ -12,7 +12,7 @@ from warrener.db.rows.alerts import AlertRow, NotificationRow
 from warrener.scheduling.alerts import Alert, AlertKind, Severity
 from warrener_services.gossip.alerting.grouping import (
     MAX_LISTED_ALERTS,
-    NotificationContent,
+    IncidentDigest,
     classify_alerts,
     compute_due_time,
     get_group_key,
@@ -66,7 +66,7 @@ class GroupingState:
         counts: dict[str, list[int]] = {}
         for notification in self.notifications:
             if notification.destination == destination:
-                for kind, (raised, ended) in NotificationContent.from_json(notification.content).counts.items():
+                for kind, (raised, ended) in IncidentDigest.from_json(notification.content).counts.items():
                     sums = counts.setdefault(kind, [0, 0])
                     sums[0] += raised
                     sums[1] += ended
@@ -129,7 +129,7 @@ def test_burst_of_alerts_yields_one_notification_with_truncated_list() -> None:
         state.process([row(n, subject=str(n)) for n in range(start, start + 500)], NOW)
 
     (notification,) = state.notifications
-    content = NotificationContent.from_json(notification.content)
+    content = IncidentDigest.from_json(notification.content)
     assert (content.raised_count, len(content.raised)) == (10_000, MAX_LISTED_ALERTS)
     assert len(notification.content) < 300
 
@@ -145,7 +145,7 @@ def test_alerts_after_sent_notification_are_batched_for_one_window() -> None:
     first, second = state.notifications
     assert (first.due_at, second.due_at) == (due_at, due_at + WINDOW)
     assert second.window_s == 600
-    content = NotificationContent.from_json(second.content)
+    content = IncidentDigest.from_json(second.content)
     assert (content.raised, content.resolved) == ([2, 3], [3])
 
 
@@ -191,7 +191,7 @@ def test_alert_without_quiet_hours_is_not_grouped_with_delayed_alerts() -> None:
         state.process([row(number, subject=str(number))], NOW)
 
     assert [
-        (NotificationContent.from_json(notification.content).raised, notification.due_at)
+        (IncidentDigest.from_json(notification.content).raised, notification.due_at)
         for notification in state.notifications
     ] == [([2, 3], NOW + WINDOW / 10), ([1, 4], NOW.replace(hour=22))]
 
@@ -202,7 +202,7 @@ def test_sealed_notification_accepts_no_more_alerts() -> None:
     state.notifications[0].sealed = True  # Sending has started, and its outcome is unknown.
     state.process([row(2, subject="b")], NOW)
 
-    assert [NotificationContent.from_json(notification.content).raised for notification in state.notifications] == [
+    assert [IncidentDigest.from_json(notification.content).raised for notification in state.notifications] == [
         [1],
         [2],
     ]

@@ -29,7 +29,7 @@ from warrener.db.store import SqlStore
 from warrener.runtime.messaging import build_alert_message
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gossip.alerting.channels import NotificationChannels, WebhookSender
-from warrener_services.gossip.alerting.grouping import NotificationContent
+from warrener_services.gossip.alerting.grouping import IncidentDigest
 from warrener_services.gossip.alerting.processor import AlertProcessor
 from warrener_services.gossip.alerting.routing import load_alert_router
 from warrener_services.gossip.alerting.smtp import NotificationSendResult, SendStatus
@@ -492,9 +492,7 @@ def test_unreadable_notification_stays_pending_and_blocks_no_others() -> None:
 
 
 def test_unknown_fields_in_notification_content_are_ignored() -> None:
-    content = NotificationContent.from_json(
-        '{"raised": [1], "resolved": [], "counts": {"backlog": [1, 0]}, "muted": true}'
-    )
+    content = IncidentDigest.from_json('{"raised": [1], "resolved": [], "counts": {"backlog": [1, 0]}, "muted": true}')
 
     assert (content.raised, content.raised_count) == ([1], 1)
 

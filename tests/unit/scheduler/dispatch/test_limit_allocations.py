@@ -22,10 +22,10 @@ from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, TaskChanges
 from warrener.db.rows.limits import LimitRow
 from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
-from warrener.scheduling.limits import LimitAllocation, LimitUse
+from warrener.scheduling.limits import LimitUse, SchedulerLimitShare
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.scheduler.loop.limit_allocator import inherit_allocations, rebalance_allocations
-from warrener_services.scheduler.state.limits import LimitAllocations
+from warrener_services.scheduler.state.limits import SchedulerLimitShares
 
 LIMIT_SIZE = 5
 SHARDS = 4
@@ -39,10 +39,10 @@ class Scheduler:
     """
 
     name: str
-    limits: LimitAllocations = field(default_factory=LimitAllocations)
+    limits: SchedulerLimitShares = field(default_factory=SchedulerLimitShares)
     epochs: Mapping[int, int] = field(default_factory=dict)
     rows: list[TaskRow] = field(default_factory=list)
-    pending_request: tuple[LimitAllocations, dict[str, tuple[LimitAllocation, int]]] | None = None
+    pending_request: tuple[SchedulerLimitShares, dict[str, tuple[SchedulerLimitShare, int]]] | None = None
 
 
 class SharedLimitModel:
@@ -103,7 +103,7 @@ class SharedLimitModel:
         def load(tx: Transaction) -> None:
             epochs = {row.shard: row.epoch for row in tx.shards.list_all() if row.leader == one.name}
             tx.shards.fence(epochs)
-            one.limits, one.epochs = LimitAllocations(), epochs
+            one.limits, one.epochs = SchedulerLimitShares(), epochs
             one.rows = list(tx.tasks.list_in_flight(epochs)) if epochs else []
             one.limits.load(tx, one.name, epochs, one.rows)
 

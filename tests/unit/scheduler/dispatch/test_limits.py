@@ -18,7 +18,7 @@ from warrener.core.task_states import TaskState
 from warrener.db.rows.limits import LimitRow
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
-from warrener.scheduling.limits import LimitAllocation
+from warrener.scheduling.limits import SchedulerLimitShare
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener_services.scheduler.loop import limit_allocator
 from warrener_services.scheduler.loop.limit_allocator import rebalance_allocations
@@ -179,7 +179,7 @@ def test_attempts_in_leaderless_shard_still_count_against_limit(harness: Schedul
     harness.transact(lambda tx: tx.shards.release({shard: harness.epochs[shard]}))
     stored = {one: epoch for one, epoch in harness.epochs.items() if one != shard}
     # The scheduler's reloaded state does not include the attempt in the released shard.
-    request = {"tape": (LimitAllocation(wanted=3, max_units=1), 0)}
+    request = {"tape": (SchedulerLimitShare(wanted=3, max_units=1), 0)}
     assert harness.transact(lambda tx: rebalance_allocations(tx, "scheduler-a", stored, request)) == {"tape": (2, 3)}
 
 
@@ -191,13 +191,15 @@ def test_schedulers_each_holding_one_of_two_limits_do_not_swap_them_forever(harn
     harness.transact(lambda tx: tx.shards.acquire(tx.shards.list_all()[:1], "scheduler-b"))
     harness.transact(
         lambda tx: [
-            tx.limits.save_allocations(scheduler, {n: LimitAllocation(c, 0, 1, 1) for n, c in caps[scheduler].items()})
+            tx.limits.save_allocations(
+                scheduler, {n: SchedulerLimitShare(c, 0, 1, 1) for n, c in caps[scheduler].items()}
+            )
             for scheduler in caps
         ]
     )
     had_both = set()
     for scheduler in [*caps] * 12:
-        request = {name: (LimitAllocation(wanted=1, max_units=1), cap) for name, cap in caps[scheduler].items()}
+        request = {name: (SchedulerLimitShare(wanted=1, max_units=1), cap) for name, cap in caps[scheduler].items()}
         epochs = {
             row.shard: row.epoch for row in harness.transact(lambda tx: tx.shards.list_all()) if row.leader == scheduler
         }
@@ -210,10 +212,10 @@ def test_schedulers_each_holding_one_of_two_limits_do_not_swap_them_forever(harn
 
 def test_unused_allocation_kept_during_shard_move_is_rebalanced(harness: SchedulerHarness) -> None:
     limits = harness.engine.state.limits
-    harness.transact(lambda tx: tx.limits.save_allocations("scheduler-a", {"tape": LimitAllocation(1)}))
+    harness.transact(lambda tx: tx.limits.save_allocations("scheduler-a", {"tape": SchedulerLimitShare(1)}))
     harness.transact(lambda tx: tx.shards.release({0: harness.epochs[0]}))
     harness.transact(lambda tx: limits.load(tx, "scheduler-a", harness.epochs, ()))
-    assert limits.build_requests() == {"tape": (LimitAllocation(), 0)}
+    assert limits.build_requests() == {"tape": (SchedulerLimitShare(), 0)}
 
 
 async def test_inherited_allocation_is_rebalanced_without_demand(
@@ -235,7 +237,7 @@ async def test_inherited_allocation_is_rebalanced_without_demand(
 async def test_scheduler_releases_no_allocation_before_its_state_is_loaded(
     harness: SchedulerHarness, state: str
 ) -> None:
-    harness.transact(lambda tx: tx.limits.save_allocations("scheduler-a", {"tape": LimitAllocation(3)}))
+    harness.transact(lambda tx: tx.limits.save_allocations("scheduler-a", {"tape": SchedulerLimitShare(3)}))
     harness.engine.state.limits.caps = {"tape": 1}
     harness.engine.state.limits.is_declared = state != "half read"
     epochs = (
@@ -245,7 +247,7 @@ async def test_scheduler_releases_no_allocation_before_its_state_is_loaded(
     )
     await limit_allocator.LimitAllocator(harness.engine, harness.store, epochs, bool)._rebalance()
     assert harness.transact(lambda tx: tx.limits.get_scheduler_allocations("scheduler-a")) == {
-        "tape": LimitAllocation(3)
+        "tape": SchedulerLimitShare(3)
     }
 
 
@@ -269,7 +271,7 @@ async def test_rebalance_interrupted_by_state_reload_changes_nothing(
         await limit_allocator.LimitAllocator(harness.engine, harness.store, harness.epochs, bool)._rebalance()
     assert (
         harness.transact(lambda tx: tx.limits.get_scheduler_allocations("scheduler-a"))
-        .get("tape", LimitAllocation())
+        .get("tape", SchedulerLimitShare())
         .size
         == running
     )

@@ -16,7 +16,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
 from warrener.core.ids import RunId
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
-from warrener.db.rows.suspensions import PauseOrDrainRow
+from warrener.db.rows.suspensions import SuspensionRow
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.placement.strategies import GreedyStrategy, PlacementSolution
 from warrener_services.scheduler.dispatch import placer
@@ -187,7 +187,7 @@ def test_only_tasks_that_finish_in_time_start_before_planned_drain() -> None:
     cluster = ClusterHarness()
     cluster.add_worker("a")
     now = cluster.first_scheduler.now
-    drain = PauseOrDrainRow("host", "a", "anna", "", now, now + timedelta(seconds=10), now + timedelta(seconds=20))
+    drain = SuspensionRow("host", "a", "anna", "", now, now + timedelta(seconds=10), now + timedelta(seconds=20))
     cluster.first_scheduler.transact(lambda tx: tx.suspensions.set(drain))
     cluster.run_for(1)
     cluster.submit({"long": sleep_job(30, expected_duration=30), "short": sleep_job(3, expected_duration=3)})

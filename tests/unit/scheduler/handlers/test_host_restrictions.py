@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, make_job_worker
 from warrener.core.task_states import TaskState
-from warrener.db.rows.suspensions import PauseOrDrainRow, PausesAndDrains
+from warrener.db.rows.suspensions import ActiveSuspensions, SuspensionRow
 
 
 def test_drained_worker_is_notified_and_gets_no_dispatches(harness: SchedulerHarness) -> None:
@@ -138,8 +138,8 @@ def test_dispatch_is_redirected_even_if_drained_worker_sends_heartbeat(harness: 
     harness.submit({"a": job(slots=2)})
     assert harness.routes[-1][0] == "worker.one"
     harness.drain("worker", "one")
-    harness.engine.state.fleet.restrictions.suspensions = PausesAndDrains(
-        [PauseOrDrainRow("worker", "one", "anna", "", harness.now)]
+    harness.engine.state.fleet.restrictions.suspensions = ActiveSuspensions(
+        [SuspensionRow("worker", "one", "anna", "", harness.now)]
     )
     harness.deliver(one.heartbeat(), two.heartbeat())
     harness.advance(seconds=2)

@@ -9,10 +9,10 @@ import pytest
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
-from warrener.db.rows.suspensions import PauseOrDrainRow
+from warrener.db.rows.suspensions import SuspensionRow
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.messages.dispatches import ClaimGrant
-from warrener_services.scheduler.state.peers import PeerSchedulers
+from warrener_services.scheduler.state.peer_demand import PeerSchedulerDemand
 
 
 @pytest.fixture
@@ -90,7 +90,7 @@ def test_no_alert_for_worker_that_left_is_drained_or_whose_host_failed(
     failing, survivor = two_workers
     drained, cut_off = FakeWorker("job-c", TaskKind.JOB), FakeWorker("job-d", TaskKind.JOB)
     harness.add_workers(drained, cut_off)
-    harness.transact(lambda tx: tx.suspensions.set(PauseOrDrainRow("worker", "job-c", "ada", "", harness.now)))
+    harness.transact(lambda tx: tx.suspensions.set(SuspensionRow("worker", "job-c", "ada", "", harness.now)))
     advance_with_heartbeats(harness, 3, failing, survivor, drained, cut_off)
     harness.deliver(failing.heartbeat(state="leaving"))
     harness.deliver(
@@ -119,7 +119,7 @@ def test_broker_outage_does_not_mark_workers_as_lost(
     failing, _ = two_workers
     run, _ = harness.start_job(failing)
     with monkeypatch.context() as cut:
-        cut.setattr(PeerSchedulers, "record_demand", lambda *_: None)
+        cut.setattr(PeerSchedulerDemand, "record_demand", lambda *_: None)
         advance_with_heartbeats(harness, 25)
     advance_with_heartbeats(harness, 5)
     assert harness.get_task(run).state is TaskState.RUNNING

@@ -13,7 +13,7 @@ from warrener.core.ids import InstanceId
 from warrener.db.rows.workers import WORKER_RETENTION, WORKER_TABLE_SHARD
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, HEARTBEAT_TTL, Heartbeat, HostAttributes
 from warrener_services.gateway.queries.workers import build_worker_views
-from warrener_services.scheduler.loop.worker_table import REFRESH_INTERVAL, WorkerTableWriter
+from warrener_services.scheduler.loop.worker_table_writer import REFRESH_INTERVAL, WorkerTableWriter
 
 SECOND = timedelta(seconds=1)
 

@@ -13,7 +13,7 @@ from warrener.core.task_states import TaskState
 from warrener.messages.base import decode, encode
 from warrener.messages.control import QueueDemand, SchedulerDemand, SchedulerWakeupMessage
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission
-from warrener_services.scheduler.state.peers import DEMAND_TTL
+from warrener_services.scheduler.state.peer_demand import DEMAND_TTL
 
 TASK_QUEUE = "call.demo"
 

@@ -8,12 +8,12 @@ from hypothesis import strategies as st
 from tests.support.databases import make_task_row
 from warrener.core.ids import RunId
 from warrener.db.rows.tasks import TaskRow
-from warrener_services.scheduler.state.runs import RunTaskCursors
+from warrener_services.scheduler.state.runs import LargeRunOperationCursors
 
 RUN = RunId("0" * 16)
 
 
-def process_all_tasks(left: list[int], limit: int, cursors: RunTaskCursors) -> int:
+def process_all_tasks(left: list[int], limit: int, cursors: LargeRunOperationCursors) -> int:
     """Process tasks in batches until the cursor reports the end, and return the number of full scans.
 
     `left` holds the task numbers in the order in which the database returns them.
@@ -34,11 +34,11 @@ def process_all_tasks(left: list[int], limit: int, cursors: RunTaskCursors) -> i
 
 @given(st.lists(st.integers(0, 60), unique=True), st.integers(1, 7), st.integers(0, 60))
 def test_no_task_is_missed_for_any_order_or_stale_cursor(left: list[int], limit: int, old: int) -> None:
-    cursors = RunTaskCursors()
+    cursors = LargeRunOperationCursors()
     cursors.read_next(RUN, 1, lambda _: [make_task_row(RUN, old)])
     process_all_tasks(left, limit, cursors)
     assert left == []
 
 
 def test_large_run_needs_only_two_full_scans() -> None:
-    assert process_all_tasks([*range(200)], 5, RunTaskCursors()) == 2
+    assert process_all_tasks([*range(200)], 5, LargeRunOperationCursors()) == 2

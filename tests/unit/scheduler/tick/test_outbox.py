@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.support.scheduler_harness import SchedulerHarness
-from warrener.messages.base import AttemptMessagePart, decode, encode
+from warrener.messages.base import AttemptScopedModel, decode, encode
 from warrener.messages.control import SchedulerDemand
 from warrener.messages.dispatches import SchedulerReplyToWorker, StopAttemptCommand
 from warrener_services.scheduler.tick.outbox import TickOutbox
@@ -14,7 +14,7 @@ RUN = "0" * 16
 def test_worker_receives_all_stop_commands_when_many_jobs_are_cancelled(harness: SchedulerHarness) -> None:
     out = TickOutbox(harness.config, harness.now, lambda _: 7)
     for seq in range(8):
-        out.extend("w", "b", seq, [AttemptMessagePart(run=RUN, n=n, attempt=1) for n in range(3_000)])
+        out.extend("w", "b", seq, [AttemptScopedModel(run=RUN, n=n, attempt=1) for n in range(3_000)])
     out.get_replies("w", "b").stops += [
         StopAttemptCommand(run=RUN, n=n, attempt=1, reason="cancelled") for n in range(12_000)
     ]

@@ -8,7 +8,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.scheduling.fleet.rendezvous import get_assigned_shards
+from warrener.scheduling.fleet.shard_assignment import get_assigned_shards
 
 NAMES = st.sets(st.from_regex(r"[a-z][a-z0-9-]{0,8}", fullmatch=True), min_size=1, max_size=12)
 SHARDS = st.sampled_from([1, 2, 7, 64, 100])

@@ -22,7 +22,7 @@ from warrener.core.ids import InstanceId
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.worker.executor import AssignedAttempt
-from warrener.worker.functions import process_state
+from warrener.worker.functions import process_globals
 from warrener.worker.functions.thread_pool import FunctionThreadPool
 from warrener.worker.functions.worker import FunctionCallExecutor, Worker
 
@@ -152,11 +152,11 @@ async def call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
     (tmp_path / "apart_app.py").write_text(APP)
     monkeypatch.syspath_prepend(tmp_path)
     # This makes `worker.run()` at the end of the module exit immediately.
-    monkeypatch.setattr(process_state, "is_subprocess", True)
+    monkeypatch.setattr(process_globals, "is_subprocess", True)
     with pytest.raises(SystemExit):
         import_module("apart_app")
-    monkeypatch.setattr(process_state, "is_subprocess", False)
-    caller = Caller(process_state.workers["apart"])
+    monkeypatch.setattr(process_globals, "is_subprocess", False)
+    caller = Caller(process_globals.workers["apart"])
     yield caller
     caller.executor.close()
 

@@ -17,7 +17,7 @@ The error classes correspond to what the caller can do next:
     ├── SerfProtocolError      The peer does not speak Serf's protocol. The connection was closed.
     ├── SerfStreamOverflowError    Events were read too slowly. Fetch the full state and open a new stream.
     └── SerfCommandRejectedError   The agent rejected the command. Retrying will not help.
-        └── SerfKeyRejectedError   The RPC key is wrong or missing.
+        └── SerfRpcAuthError   The RPC key is wrong or missing.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class SerfCommandRejectedError(SerfError):
         super().__init__(f"the Serf agent refused {command}: {reason}")
 
 
-class SerfKeyRejectedError(SerfCommandRejectedError):
+class SerfRpcAuthError(SerfCommandRejectedError):
     """The agent rejected a command because the RPC key is wrong or missing."""
 
 
@@ -68,7 +68,7 @@ _KEY_REASONS = frozenset({"Invalid authentication token", "Authentication requir
 def build_rejection_error(command: str, reason: str) -> SerfCommandRejectedError:
     """Build the error for a rejected command, with the agent's message collapsed to one line."""
     reason = " ".join(reason.split())
-    return (SerfKeyRejectedError if reason in _KEY_REASONS else SerfCommandRejectedError)(command, reason)
+    return (SerfRpcAuthError if reason in _KEY_REASONS else SerfCommandRejectedError)(command, reason)
 
 
 RPC_VERSION = 1

@@ -1,1 +1,1 @@
-"""The checks of wait conditions. Each updates the progress of its condition, and returns a `ConditionResult`."""
+"""The checks of wait conditions. Each updates the progress of its condition, and returns a `WaitConditionResult`."""

@@ -23,7 +23,7 @@ _MAX_LISTED_NAMES = 5
 _QUERY_COST = 500_000
 
 
-class ConditionResult(NamedTuple):
+class WaitConditionResult(NamedTuple):
     """The result of checking one condition.
 
     Attributes:

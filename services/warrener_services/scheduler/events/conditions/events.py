@@ -26,13 +26,13 @@ from warrener.events.wait_conditions import (
     EventCondition,
     dump_conditions,
 )
-from warrener.scheduling.dataset_paths import rank_version_state
+from warrener.scheduling.dataset_partitions import rank_version_state
 from warrener.workflow.templates.compiler import evaluate_condition
 from warrener.workflow.templates.filters import TemplateOutputBudget
 from warrener_services.scheduler.events.conditions.base import (
     MAX_INTEREST_KEYS,
-    ConditionResult,
     WaitCheckContext,
+    WaitConditionResult,
     format_names,
 )
 from warrener_services.scheduler.events.data_templates import wrap_template_errors
@@ -44,7 +44,7 @@ _EVENT_COST, _CHARACTER_COST = 20_000, 50
 
 def check_events(
     check_context: WaitCheckContext, wait: TaskWaitRow, condition: EventCondition, taken: Container[int]
-) -> ConditionResult:
+) -> WaitConditionResult:
     """Check whether the events that a task waits for have arrived, reading the journal from where the last check ended.
 
     `taken` holds the offsets of the events that the conditions of the same wait have already consumed.
@@ -74,7 +74,7 @@ def check_events(
         events, progress.events = progress.events, []
         value = dict(zip(found.values(), events, strict=True)) if len(topics) > 1 else events
         value = events[0] if len(topics) == 1 and condition.first is None else value
-        return ConditionResult(TaskWakeReason.MET, f"the event {format_names([*found.values()])}{key}", value)
+        return WaitConditionResult(TaskWakeReason.MET, f"the event {format_names([*found.values()])}{key}", value)
     missing = [name for name in condition.names if len(topics) == 1 or name not in found.values()]
     summary = f"the event {format_names(missing)}{key}"
     if condition.match is not None:
@@ -83,7 +83,7 @@ def check_events(
         summary += f" ({len(found)} of {needed} received)"
     if progress.unmatched_count:
         summary += f" ({progress.unmatched_count:,} did not match, most recently {progress.last_unmatched})"
-    return ConditionResult(
+    return WaitConditionResult(
         None,
         summary,
         interests=[(name, ANY_KEY if condition.key is None else condition.key) for name in topics],
@@ -148,7 +148,7 @@ _PARTITION_COST = 30_000
 
 def check_partitions(
     check_context: WaitCheckContext, wait: TaskWaitRow, condition: DatasetCondition
-) -> ConditionResult:
+) -> WaitConditionResult:
     """Check whether enough of the data set partitions that a task waits for have a usable version.
 
     The runs that are expected to produce the missing partitions inherit the waiting task's priority.
@@ -159,9 +159,11 @@ def check_partitions(
     )
 
 
-def _evaluate_partitions(check_context: WaitCheckContext, project: str, condition: DatasetCondition) -> ConditionResult:
+def _evaluate_partitions(
+    check_context: WaitCheckContext, project: str, condition: DatasetCondition
+) -> WaitConditionResult:
     if not condition.paths:
-        return ConditionResult(TaskWakeReason.MET, "an empty list of times", [])
+        return WaitConditionResult(TaskWakeReason.MET, "an empty list of times", [])
     journal, partitions = check_context.journal, {path: split_data_path(project, path) for path in condition.paths}
     journal.cost += _PARTITION_COST * len(partitions)
     newest, name = journal.rows.get_latest_versions(partitions.values()), partitions[condition.paths[0]][0]
@@ -175,7 +177,7 @@ def _evaluate_partitions(check_context: WaitCheckContext, project: str, conditio
     if len(usable) >= (condition.at_least or len(partitions)):
         message = format_names([path for path in partitions if path not in blockers]) + count
         value = [*map(serialize_version, usable)] if condition.is_window else serialize_version(usable[0])
-        return ConditionResult(TaskWakeReason.MET, message, value, read_offsets=[row.offset for row in usable])
+        return WaitConditionResult(TaskWakeReason.MET, message, value, read_offsets=[row.offset for row in usable])
     keys = [partitions[path][1] for path in blockers]
     producers = {
         row.wait.partition("/")[0]
@@ -184,7 +186,7 @@ def _evaluate_partitions(check_context: WaitCheckContext, project: str, conditio
     interests = [(name, key) for key in (keys if len(keys) <= MAX_INTEREST_KEYS else [ANY_KEY])]
     message = format_names([f"{path} ({blocker})" for path, blocker in blockers.items()]) + count
     message += f"; it is expected from run {format_names(sorted(producers))}" * bool(producers)
-    return ConditionResult(
+    return WaitConditionResult(
         None, message, interests=interests + [(INHERITANCE_TOPIC, run) for run in sorted(producers)[:MAX_INTEREST_KEYS]]
     )
 

@@ -47,8 +47,8 @@ from warrener.workflow.planning.graph import format_cycle
 from warrener.workflow.spec.schedule import load_schedule
 from warrener_services.scheduler.events.conditions.base import (
     MAX_INTEREST_KEYS,
-    ConditionResult,
     WaitCheckContext,
+    WaitConditionResult,
     format_names,
 )
 from warrener_services.scheduler.events.wait_changes import list_open_waits
@@ -78,7 +78,7 @@ def get_time_key(logical: datetime | None) -> str:
 
 def check_run_window(
     check_context: WaitCheckContext, wait: TaskWaitRow, condition: RunWindowCondition
-) -> ConditionResult:
+) -> WaitConditionResult:
     """Check whether the runs that a task waits for, such as a workflow's runs in `TODAY-6..TODAY`, have succeeded.
 
     Raises:
@@ -118,7 +118,7 @@ def _get_awaited_runs(check_context: WaitCheckContext, run: str) -> set[str]:
 
 def _evaluate_window(
     journal: EventJournal, project: str, condition: RunWindowCondition
-) -> tuple[ConditionResult, RunWindowMembers | None]:
+) -> tuple[WaitConditionResult, RunWindowMembers | None]:
     """Evaluate a wait for a workflow's runs, and return the result and the runs or times that fall within its window.
 
     The second value is None if those must be determined again at the next check.
@@ -154,7 +154,7 @@ def _evaluate_window(
     found = (
         _decide_window(condition, member_states)
         if member_states
-        else ConditionResult(None, f"a run of {condition.workflow} in {condition.runs}")
+        else WaitConditionResult(None, f"a run of {condition.workflow} in {condition.runs}")
     )
     interests = [
         *found.interests,
@@ -382,7 +382,7 @@ def _get_state_without_run(
     )
 
 
-def _decide_window(condition: RunWindowCondition, member_states: Mapping[str, _Member]) -> ConditionResult:
+def _decide_window(condition: RunWindowCondition, member_states: Mapping[str, _Member]) -> WaitConditionResult:
     """Decide from the states of the awaited runs whether the wait for them is met, has failed or is still pending."""
     outcomes: dict[str, str] = {
         RunState.SUCCEEDED: "met",
@@ -406,7 +406,7 @@ def _decide_window(condition: RunWindowCondition, member_states: Mapping[str, _M
     message = f"{condition.workflow} in {condition.runs}: {len(by_outcome['met']):,} of {len(states):,}{others}"
     needed = condition.at_least or len(states) - len(by_outcome["ignore"])
     if len(by_outcome["met"]) >= needed:
-        return ConditionResult(
+        return WaitConditionResult(
             TaskWakeReason.MET, message, [run for state, run in member_states.values() if state == RunState.SUCCEEDED]
         )
     if (spare := len(by_outcome["met"]) + len(by_outcome["wait"]) - needed) < 0:
@@ -415,13 +415,13 @@ def _decide_window(condition: RunWindowCondition, member_states: Mapping[str, _M
         )
         advice = f". Backfill the missing runs and retry, or accept them with {fields}" if fields else ""
         lacking = format_names(by_outcome["fail"] or by_outcome["ignore"])
-        return ConditionResult(
+        return WaitConditionResult(
             TaskWakeReason.UPSTREAM_FAILED, f"the wait cannot be satisfied: {message}; unavailable: {lacking}{advice}"
         )
     active = [run for state, run in member_states.values() if run and state not in outcomes][:MAX_INTEREST_KEYS]
     running = {run for state, run in member_states.values() if state == RunState.RUNNING}
     inheritances = [(INHERITANCE_TOPIC, run) for run in active if run in running]
-    return ConditionResult(
+    return WaitConditionResult(
         None,
         f"{message}; missing: {format_names(by_outcome['wait'])}",
         interests=inheritances,

@@ -20,7 +20,7 @@ from warrener.core.ids import TaskRef
 from warrener.core.task_kinds import TaskKind
 from warrener.core.timezones import format_timestamp
 from warrener.db.rows.events import TaskWaitRow, TaskWakeReason
-from warrener.events.circuits import CIRCUIT_TOPIC, grant_probe
+from warrener.events.target_circuits import CIRCUIT_TOPIC, grant_probe
 from warrener.events.topics import compute_short_digest, format_deferred_topic, format_topic
 from warrener.events.wait_conditions import (
     CallbackCondition,
@@ -33,7 +33,7 @@ from warrener.events.wait_conditions import (
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.circuits import MAX_PROBE_DELAY, Circuit, get_circuit_name
 from warrener.scheduling.retries import format_duration
-from warrener_services.scheduler.events.conditions.base import ConditionResult, SensorRequest, WaitCheckContext
+from warrener_services.scheduler.events.conditions.base import SensorRequest, WaitCheckContext, WaitConditionResult
 
 SENSOR_TOPIC = "sensor"
 """The topic through which waits are notified of sensor results."""
@@ -47,7 +47,7 @@ def poll_sensor(
     request: SensorRequest,
     interval: timedelta,
     progress: PollingWaitState,
-) -> tuple[SensorResult | None, ConditionResult]:
+) -> tuple[SensorResult | None, WaitConditionResult]:
     """Return a worker's new result for a file, URL or job check, and request another check if one is due.
 
     Returns:
@@ -55,7 +55,7 @@ def poll_sensor(
     """
     journal, now, name = check_context.journal, check_context.journal.now, compute_short_digest(repr(request))
     last = progress.seen_at
-    pending = ConditionResult(
+    pending = WaitConditionResult(
         None,
         progress.message or f"not yet checked by a {request.task_queue} worker",
         interests=[(SENSOR_TOPIC, name), *([(CIRCUIT_TOPIC, request.circuit)] if request.circuit else ())],
@@ -94,14 +94,14 @@ def _is_blocked_by_circuit(circuit: Circuit, progress: PollingWaitState, now: da
     return is_recent and progress.failures >= _MIN_FAILURES_TO_BLOCK
 
 
-def check_sensor(check_context: WaitCheckContext, wait: TaskWaitRow, condition: SensorCondition) -> ConditionResult:
+def check_sensor(check_context: WaitCheckContext, wait: TaskWaitRow, condition: SensorCondition) -> WaitConditionResult:
     """Check whether a file or URL exists and has been unchanged for long enough."""
     progress = condition.progress
     check = SensorCheck(type=condition.type, location=condition.location, done_marker=condition.done)
     request = SensorRequest(check, TaskKind.STAGE.value, condition.site, _get_host_circuit(condition.location))
     result, pending = poll_sensor(check_context, wait, request, condition.every, progress)
     if result is not None and result.state == "rejected":
-        return ConditionResult(TaskWakeReason.REJECTED, f"{condition.display_location}: {result.message}")
+        return WaitConditionResult(TaskWakeReason.REJECTED, f"{condition.display_location}: {result.message}")
     if result is not None and result.state != "down":
         assert progress.seen_at is not None
         if progress.stable_since is None or (progress.state, progress.fingerprint) != (
@@ -112,7 +112,7 @@ def check_sensor(check_context: WaitCheckContext, wait: TaskWaitRow, condition: 
             progress.stable_since = progress.seen_at
         is_complete = condition.done or progress.seen_at - progress.stable_since >= condition.stable
         if result.state == "present" and is_complete:
-            return ConditionResult(TaskWakeReason.MET, condition.display_location, result.output)
+            return WaitConditionResult(TaskWakeReason.MET, condition.display_location, result.output)
     hint = "; not yet stable for long enough" if progress.state == "present" else ""
     return pending._replace(message=f"{condition.display_location} ({pending.message}{hint})")
 
@@ -129,7 +129,7 @@ _CANCEL_POLL_INTERVAL, _CANCEL_TIMEOUT = timedelta(seconds=2), timedelta(hours=1
 
 def check_deferred_result(
     check_context: WaitCheckContext, wait: TaskWaitRow, condition: CallbackCondition
-) -> ConditionResult:
+) -> WaitConditionResult:
     """Check for the result of a deferred task, which is `{"output": …}` or `{"error": …}`."""
     rows, subjects = check_context.journal.rows, [(format_deferred_topic(TaskRef(wait.run, wait.n)), condition.key)]
     if condition.job is not None:
@@ -143,10 +143,10 @@ def check_deferred_result(
     if entries and condition.progress.cancellation is None:
         result = json.loads(entries[0].body)
         if result.get("error") is not None:
-            return ConditionResult(TaskWakeReason.FAILED, result["error"])
-        return ConditionResult(TaskWakeReason.MET, "the deferred result", result.get("output"))
+            return WaitConditionResult(TaskWakeReason.FAILED, result["error"])
+        return WaitConditionResult(TaskWakeReason.MET, "the deferred result", result.get("output"))
     if condition.job is None:
-        return ConditionResult(
+        return WaitConditionResult(
             None, "the deferred result, sent with `warrener tasks complete TOKEN`", interests=subjects
         )
     job_result = _check_external_job(check_context, wait, condition, condition.job)
@@ -155,7 +155,7 @@ def check_deferred_result(
 
 def _check_external_job(
     check_context: WaitCheckContext, wait: TaskWaitRow, condition: CallbackCondition, job: ExternalJob
-) -> ConditionResult:
+) -> WaitConditionResult:
     now, task_queue = check_context.journal.now, task_queues.get_app_queue(job.system)
     subject = f"the job {job.id} of {job.system}"
     if condition.progress.cancellation is None and job.timeout and now >= wait.at + job.timeout:
@@ -170,7 +170,7 @@ def _check_external_job(
     interval = _CANCEL_POLL_INTERVAL if cancellation else condition.every
     result, pending = poll_sensor(check_context, wait, request, interval, condition.progress)
     if result is not None and result.state == "succeeded":
-        return ConditionResult(TaskWakeReason.MET, subject, result.output)
+        return WaitConditionResult(TaskWakeReason.MET, subject, result.output)
     if result is not None and result.state in ("failed", "absent"):
         detail = (
             f"{cancel_reason}, and was terminated"
@@ -179,7 +179,7 @@ def _check_external_job(
             if result.state == "failed"
             else "is unknown to the external system"
         )
-        return ConditionResult(
+        return WaitConditionResult(
             TaskWakeReason.TIMEOUT if cancel_reason else TaskWakeReason.FAILED,
             f"{subject} {detail}{': ' * bool(result.message)}{result.message}",
         )
@@ -187,7 +187,7 @@ def _check_external_job(
     if cancellation:
         until = cancellation.at + _CANCEL_TIMEOUT
     if (result is not None and result.state == "rejected") or (until is not None and now >= until):
-        return ConditionResult(
+        return WaitConditionResult(
             TaskWakeReason.REJECTED,
             f"{subject} {cancel_reason or 'cannot be polled'}, and may still be running: {pending.message}",
         )

@@ -24,9 +24,9 @@ from cachetools import FIFOCache
 from warrener.core.ids import TaskRef
 from warrener.db.rows.suspensions import (
     WORKER_SCOPES,
-    PauseOrDrainRow,
-    PausesAndDrains,
+    ActiveSuspensions,
     SuspensionKey,
+    SuspensionRow,
     list_worker_suspension_keys,
 )
 from warrener.db.rows.tasks import TaskRow
@@ -41,7 +41,7 @@ _MAX_RESUMED = 1_000
 class HostRestrictions:
     """The worker drains, task pauses and host quarantines in effect, as last read from the database."""
 
-    suspensions: PausesAndDrains = field(default_factory=PausesAndDrains)
+    suspensions: ActiveSuspensions = field(default_factory=ActiveSuspensions)
     quarantines: dict[str, HostQuarantine] = field(default_factory=dict)
     polled_at: datetime | None = None
     is_stale: bool = True
@@ -53,13 +53,13 @@ class HostRestrictions:
     resumed: dict[SuspensionKey, datetime] = field(default_factory=dict)
     """The end times of recent pauses, from which start timeouts count again."""
 
-    def set_suspensions(self, suspensions: PausesAndDrains, now: datetime) -> None:
+    def set_suspensions(self, suspensions: ActiveSuspensions, now: datetime) -> None:
         """Replace the known drains and pauses, and record which pauses have ended."""
         self.suspensions = suspensions
         before, self.pauses = self.pauses, frozenset(key for key in suspensions.active if key[0] not in WORKER_SCOPES)
         self.resumed = dict(list(self.resumed.items())[-_MAX_RESUMED:]) | dict.fromkeys(before - self.pauses, now)
 
-    def find_drain(self, worker: WorkerRecord) -> PauseOrDrainRow | None:
+    def find_drain(self, worker: WorkerRecord) -> SuspensionRow | None:
         """Return the active drain that applies to a worker through its name, host, site or target, or None."""
         if not self.suspensions.active:
             return None

@@ -23,7 +23,7 @@ from warrener_services.scheduler.config import DEFAULT_MAX_WORKERS
 from warrener_services.scheduler.state.workers.hosts import HostFailureHistory, HostRestrictions, HostSpeedTracker
 from warrener_services.scheduler.state.workers.models import DuplicateWorkerDetector, WorkerRecord
 from warrener_services.scheduler.state.workers.pending_claims import PendingClaimBuffer
-from warrener_services.scheduler.state.workers.site_directories import SiteDirectoryTracker
+from warrener_services.scheduler.state.workers.site_directory_conflicts import SiteDirectoryTracker
 
 UNRESPONSIVE_PERIOD = timedelta(minutes=5)
 """How long a worker is the last choice for placement after it let a dispatch addressed to it time out."""

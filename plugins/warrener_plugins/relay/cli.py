@@ -12,7 +12,7 @@ from warrener_services.cli.formatting.terminal import format_json, print_line, p
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
-    from warrener_plugins.relay.submission_outbox import RelayedSubmissionResult, SubmissionOutboxTable
+    from warrener_plugins.relay.outbox_delivery import RelayedSubmissionResult, SubmissionOutboxTable
 
 _POLL_INTERVAL_S, _RETRY_DELAY_S = 0.5, 2.0
 _EPILOG = """
@@ -51,7 +51,7 @@ def relay(
     """
     import asyncio
 
-    from warrener_plugins.relay.submission_outbox import SubmissionOutboxTable
+    from warrener_plugins.relay.outbox_delivery import SubmissionOutboxTable
 
     async def work() -> int:
         async with SubmissionOutboxTable(database) as table:
@@ -72,7 +72,7 @@ async def _run_relay_loop(table: SubmissionOutboxTable, *, once: bool, as_json: 
     from warrener.client.async_client import AsyncClient
     from warrener.config.settings import Settings
     from warrener.messages.signing import read_submit_key
-    from warrener_plugins.relay.submission_outbox import deliver_pending
+    from warrener_plugins.relay.outbox_delivery import deliver_pending
 
     key, rejected, last_error = read_submit_key(Settings.read().keys_dir), False, ""
     async with AsyncClient(overload_timeout_s=0) as client:

@@ -25,11 +25,11 @@ from warrener.messages.base import MessageBody, encode
 from warrener.messages.heartbeats import HostAttributes
 from warrener.messages.signing import DispatchVerifier
 from warrener.runtime.crash_points import crash_point
-from warrener.worker.failover import FailoverCoordinator
 from warrener.worker.host.load_throttle import HostLoadSample, LoadThresholds
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.spool import WorkerStorage
 from warrener.worker.slots import JobResourcePool
+from warrener.worker.standby_takeover import WorkerFailoverCoordinator
 
 _MAX_REASON_CHARS = 1000
 
@@ -169,7 +169,7 @@ class WorkerDependencies:
     attributes: HostAttributes = field(default_factory=HostAttributes)
     load: Callable[[], float] = lambda: 0.0
     sample_host: Callable[[], HostLoadSample | None] = lambda: None
-    failover: FailoverCoordinator | None = None
+    failover: WorkerFailoverCoordinator | None = None
     """Holds the active role, if the worker can be replaced by a standby."""
     resource_pool: JobResourcePool | None = None
 

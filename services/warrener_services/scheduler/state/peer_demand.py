@@ -36,7 +36,7 @@ _LONG_AGO = timedelta.max
 
 
 @dataclass(slots=True)
-class PeerSchedulers:
+class PeerSchedulerDemand:
     """The latest demand for slots that each other scheduler has published, and this scheduler's own."""
 
     name: str = ""

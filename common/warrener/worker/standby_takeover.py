@@ -32,7 +32,7 @@ from warrener.core.field_types import MAX_SHORT_STRING_LENGTH
 from warrener.core.ids import InstanceId
 from warrener.messages.base import MessageModel
 from warrener.messages.heartbeats import MAX_ENDED_INSTANCES, MAX_STANDBY_HOSTS, EndedWorkerInstance
-from warrener.targets.base import ActiveWorkerRecord, FailoverStore
+from warrener.targets.base import FailoverHeartbeatRecord, FailoverStore
 from warrener.targets.processes import ProcessIdentity, get_current_process, is_alive
 from warrener.worker.persistence.spool import DirectoryWorkerStorage
 
@@ -57,15 +57,15 @@ def get_active_period_s(lease_s: float) -> float:
 
 
 @dataclass(frozen=True, slots=True)
-class FailoverDetector:
+class ActiveWorkerDeathDetector:
     """Lets a standby worker detect that the active worker is dead, by counting polls that find its record unchanged."""
 
     last_record: object = None
     unchanged_polls: int = 0
 
-    def observe(self, record: object) -> FailoverDetector:
+    def observe(self, record: object) -> ActiveWorkerDeathDetector:
         """Return the detector's state after another poll has returned `record`."""
-        return FailoverDetector(record, self.unchanged_polls + 1 if record == self.last_record else 0)
+        return ActiveWorkerDeathDetector(record, self.unchanged_polls + 1 if record == self.last_record else 0)
 
     @property
     def is_expired(self) -> bool:
@@ -73,7 +73,7 @@ class FailoverDetector:
         return self.unchanged_polls >= _POLLS_PER_LEASE
 
 
-class FailoverLeaseRecord(MessageModel):
+class WorkerFailoverLeaseRecord(MessageModel):
     """The record that the active worker keeps rewriting at the target, to show its standbys that it is alive.
 
     `token` is its fencing token, and `count` grows with every write.
@@ -92,7 +92,7 @@ class FailoverLeaseRecord(MessageModel):
     """The tokens of this worker instance, and of earlier ones whose end the schedulers may not know about."""
 
     @classmethod
-    def parse(cls, text: str) -> FailoverLeaseRecord:
+    def parse(cls, text: str) -> WorkerFailoverLeaseRecord:
         """Parse the record from JSON. A corrupt one gets the fencing token -1, which matches no worker."""
         try:
             return cls.model_validate_json(text)
@@ -107,12 +107,12 @@ class FailoverLeaseRecord(MessageModel):
         return self.released or (is_local and not is_alive(process))
 
 
-class FailoverCoordinator:
+class WorkerFailoverCoordinator:
     """Makes this worker the only active one among the workers with its name, by holding a lease at their target."""
 
     def __init__(self, store: FailoverStore, clock: Clock, *, name: str, host: str, lease_s: float) -> None:
         self._store, self._clock, self._name = store, clock, name
-        self._record = FailoverLeaseRecord(
+        self._record = WorkerFailoverLeaseRecord(
             host=host, lease_s=lease_s, process=tuple(get_current_process()), pid_namespace=_get_pid_namespace()
         )
         self._renewed_at_s = float("-inf")
@@ -153,11 +153,11 @@ class FailoverCoordinator:
 
     async def _wait_as_standby(self) -> None:
         """Wait until the active role is free, and acquire it."""
-        silence, logged_host = FailoverDetector(), ""
+        silence, logged_host = ActiveWorkerDeathDetector(), ""
         while True:
             try:
                 active_record = await self._store.read_active_record(self._record.host)
-                record = FailoverLeaseRecord.parse(active_record.payload)
+                record = WorkerFailoverLeaseRecord.parse(active_record.payload)
                 lease_s = min(record.lease_s, _MAX_LEASE_FACTOR * self._record.lease_s)
                 is_gone = not active_record.token or (record.token == active_record.token and record.has_exited)
                 silence = silence.observe((active_record.token, active_record.payload))
@@ -183,7 +183,7 @@ class FailoverCoordinator:
             await asyncio.sleep(get_active_period_s(lease_s))
         self._record = self._record.model_copy(update={"token": active_record.token + 1, "instances": record.instances})
 
-    async def _has_changed(self, active_record: ActiveWorkerRecord) -> bool:
+    async def _has_changed(self, active_record: FailoverHeartbeatRecord) -> bool:
         """Return whether the previous active worker wrote its record again just before the takeover."""
         try:
             return (await self._store.read_active_record("")).payload != active_record.payload
@@ -244,7 +244,7 @@ class FailoverCoordinator:
 
 
 class _FailoverReportSpool(DirectoryWorkerStorage):
-    def __init__(self, directory: Path, failover: FailoverCoordinator) -> None:
+    def __init__(self, directory: Path, failover: WorkerFailoverCoordinator) -> None:
         super().__init__(directory)
         self._failover = failover
 

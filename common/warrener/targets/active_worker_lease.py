@@ -23,7 +23,7 @@ from pathlib import Path
 
 from warrener.core.errors import FencedError
 from warrener.fs.safe_io import open_directory, open_for_append, read_regular_file, write_atomically
-from warrener.targets.base import ActiveWorkerRecord
+from warrener.targets.base import FailoverHeartbeatRecord
 
 _MAX_RECORD_BYTES = 1024 * 1024
 _MISSING_RECORD_ERRNOS = frozenset({errno.ENOENT, errno.EINVAL, errno.EFBIG, errno.ELOOP})
@@ -50,7 +50,7 @@ class FailoverLeaseDirectory:
         self._next_check: asyncio.Task[bool] | None = None
         self._check_lock = asyncio.Lock()
 
-    async def read_active_record(self, host: str) -> ActiveWorkerRecord:
+    async def read_active_record(self, host: str) -> FailoverHeartbeatRecord:
         return await asyncio.get_running_loop().run_in_executor(self._thread, self._read_active_record, host)
 
     async def acquire(self, token: int) -> bool:
@@ -97,7 +97,7 @@ class FailoverLeaseDirectory:
             self._next_check = None
             return await asyncio.to_thread(self.is_fenced)
 
-    def _read_active_record(self, host: str) -> ActiveWorkerRecord:
+    def _read_active_record(self, host: str) -> FailoverHeartbeatRecord:
         if host:
             self._register_standby(re.sub(r"[^\w.-]", "-", host).lstrip("."))
         payload, age_s = b"", 0.0
@@ -109,7 +109,7 @@ class FailoverLeaseDirectory:
                 raise
         with contextlib.suppress(OSError):
             age_s = self._probe_disk_time_s() - self.heartbeat_file.stat().st_mtime
-        return ActiveWorkerRecord(self._read_latest_token(), payload.decode(errors="replace"), age_s)
+        return FailoverHeartbeatRecord(self._read_latest_token(), payload.decode(errors="replace"), age_s)
 
     def _register_standby(self, name: str) -> None:
         standby_dir = self.directory / "standbys"

@@ -97,7 +97,7 @@ def rebalance_slots(
     The total stays the same as in `assigned`, and the bounds are respected. `random_offset` is used for rounding, and
     should be drawn from [0, 1) for each call. It has no effect if this is the only worker.
     """
-    division = _SlotDivision(dict(assigned), task_queues, demands)
+    division = _SlotsByTaskQueue(dict(assigned), task_queues, demands)
     division.fit_largest_tasks()
     steps = _plan_fleet_shifts(division)
     donated = Counter(donor for donor, _ in steps)
@@ -111,7 +111,7 @@ def rebalance_slots(
     return division.assigned
 
 
-def _plan_fleet_shifts(division: _SlotDivision) -> list[tuple[str, str]]:
+def _plan_fleet_shifts(division: _SlotsByTaskQueue) -> list[tuple[str, str]]:
     """Return the slot moves that would balance the task queues across all workers, as (from, to) pairs of queues.
 
     Each pair moves one slot.
@@ -126,7 +126,7 @@ def _plan_fleet_shifts(division: _SlotDivision) -> list[tuple[str, str]]:
     return steps
 
 
-def _choose_shift(division: _SlotDivision, fleet: Mapping[str, int]) -> tuple[str, str] | None:
+def _choose_shift(division: _SlotsByTaskQueue, fleet: Mapping[str, int]) -> tuple[str, str] | None:
     def get_pressure(task_queue: str) -> float:
         return _compute_pressure(division.get_demand(task_queue).wanted, fleet[task_queue])
 
@@ -154,7 +154,7 @@ def _choose_shift(division: _SlotDivision, fleet: Mapping[str, int]) -> tuple[st
     return None
 
 
-class _SlotDivision:
+class _SlotsByTaskQueue:
     """The slots of each task queue, on this worker and in the whole fleet, during a rebalance."""
 
     def __init__(

@@ -26,7 +26,7 @@ from warrener.events.wait_conditions import (
     load_only_condition,
 )
 from warrener.scheduling.wait_state import CacheOutcome
-from warrener_services.scheduler.events.conditions.base import ConditionResult, WaitCheckContext
+from warrener_services.scheduler.events.conditions.base import WaitCheckContext, WaitConditionResult
 
 _MIN_IDLE, _MAX_IDLE = timedelta(seconds=5), timedelta(minutes=5)
 """How long a task waits for another that should compute its cached result but is not running, before it takes over.
@@ -35,7 +35,7 @@ The time starts at the minimum, and doubles each time that this task has itself 
 """
 
 
-def check_cache(check_context: WaitCheckContext, wait: TaskWaitRow, condition: CacheCondition) -> ConditionResult:
+def check_cache(check_context: WaitCheckContext, wait: TaskWaitRow, condition: CacheCondition) -> WaitConditionResult:
     """Return a task's cached result, or make the task wait for another that computes it, or let it compute it."""
     journal, key, counted = check_context.journal, condition.key, condition.progress.counted or condition.counted
     result = check_context.get_or_compute((CACHE_TOPIC, key), partial(journal.rows.results.get_one, key))
@@ -51,7 +51,7 @@ def check_cache(check_context: WaitCheckContext, wait: TaskWaitRow, condition: C
             "ticket": result.ticket,
             "counted": condition.progress.counted,
         }
-        return ConditionResult(TaskWakeReason.HIT, f"cache hit, computed by {result.run}/{result.task}", hit)
+        return WaitConditionResult(TaskWakeReason.HIT, f"cache hit, computed by {result.run}/{result.task}", hit)
     result = ResultCacheEntryRow(
         key,
         wait.project,
@@ -68,17 +68,17 @@ def check_cache(check_context: WaitCheckContext, wait: TaskWaitRow, condition: C
     journal.cache_stats[wait.project]["gone"] += is_missing
     message = f"cache miss{', because the cached files no longer exist' * is_missing}; the key is {key}"
     _count_lookup(check_context, wait, condition, "executed")
-    return ConditionResult(TaskWakeReason.LEAD, message, {"has_followed": counted == "waited"})
+    return WaitConditionResult(TaskWakeReason.LEAD, message, {"has_followed": counted == "waited"})
 
 
 def _follow_leader(
     check_context: WaitCheckContext, wait: TaskWaitRow, condition: CacheCondition, result: ResultCacheEntryRow
-) -> ConditionResult:
+) -> WaitConditionResult:
     """Keep a task waiting for the task that computes its cached result, and ask to take over if that one stays idle."""
     ref, now = TaskRef(result.run, result.n), check_context.journal.now
     _count_lookup(check_context, wait, condition, "waited")
     message = f"the result of {result.run}/{result.task}, which has the same cache key"
-    pending = ConditionResult(
+    pending = WaitConditionResult(
         None, message, interests=[(CACHE_TOPIC, result.key), (INHERITANCE_TOPIC, format_task_key(ref))]
     )
     is_idle, queue = check_context.get_or_compute(
