@@ -249,7 +249,7 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
         )
         return (
             f"It is ready, but {_explain_no_worker(task, eligible)}: "
-            f"{_suggest_worker_start(task)}{_format_start_deadline(task, now)}.{hint}"
+            f"{_suggest_undrain(eligible)}{_suggest_worker_start(task)}{_format_start_deadline(task, now)}.{hint}"
         )
     if site := task.site or (run.site if task.task_queue in SITE_BOUND_QUEUES else ""):
         at_site = [worker for worker in alive if worker.site == site]
@@ -393,6 +393,16 @@ def _describe_worker_state(worker: WorkerView) -> str:
     if worker.note.startswith(worker.state):
         return worker.note
     return f"{worker.state}: {worker.note}" if worker.note else worker.state
+
+
+def _suggest_undrain(workers: Sequence[WorkerView]) -> str:
+    """Suggest ending the drain of one of these workers instead of starting another. It is empty if there is none."""
+    for worker in workers:
+        drain = worker.suspension
+        if drain and drain.scope in ("worker", "host") and worker.state in ("draining", "drained"):
+            option = "--host " if drain.scope == "host" else ""
+            return f"end the drain with `warrener workers undrain {option}{drain.name}`, or "
+    return ""
 
 
 def _suggest_worker_start(task: TaskRow) -> str:
