@@ -116,17 +116,17 @@ def build_run_error(run: RunDetailView) -> TaskFailedError | None:
     """Return the exception that describes a finished run's failure, or `None` if the run succeeded."""
     if run.state == RunState.SUCCEEDED:
         return None
-    failed_task = next((task for task in run.tasks if task.state is TaskState.FAILED), None)
-    if failed_task is None:
+    failed = [task for task in run.tasks if task.state is TaskState.FAILED]
+    if not failed:
         if run.state == RunState.CANCELLED:
             return TaskFailedError(FailureCause.CANCELLED, f"run {run.id} was cancelled")
         return TaskFailedError(FailureCause.ERROR, f"run {run.id} has {run.state}")
+    failed_task = failed[0]
+    # A map's own message only counts its failed items, so add the message of the first one.
+    failed_items = [task for task in failed if task.name.startswith(f"{failed_task.name}[")]
+    details = "; ".join(f"task {task.name}: {task.message or task.cause}" for task in [failed_task, *failed_items[:1]])
     cause = FailureCause(failed_task.cause) if failed_task.cause in set(FailureCause) else FailureCause.ERROR
-    return TaskFailedError(
-        cause,
-        f"run {run.id}, task {failed_task.name}: {failed_task.message or failed_task.cause}",
-        exit_code=failed_task.exit_code,
-    )
+    return TaskFailedError(cause, f"run {run.id}, {details}", exit_code=failed_task.exit_code)
 
 
 def parse_response(response: httpx.Response, address: GatewayAddress) -> Json:

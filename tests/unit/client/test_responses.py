@@ -263,3 +263,21 @@ def test_overload_retries_stop_at_timeout() -> None:
 def test_wrong_workflow_type_is_rejected_with_expected_types(given: object) -> None:
     with pytest.raises(InvalidWorkflowError, match="expected a Workflow, a mapping"):
         requests.load_definition(given)  # type: ignore[arg-type]
+
+
+def test_error_of_failed_map_names_its_first_failed_item() -> None:
+    messages = {"count": "2 of its 3 items failed", "other": "timed out", "count[b]": "no input", "count[c]": "killed"}
+    common = {"kind": "job", "task_queue": "job", "state": "failed", "priority": 4}
+    tasks = [{"n": n, "name": name, "message": text, **common} for n, (name, text) in enumerate(messages.items())]
+    run = RunDetailView.model_validate(
+        {
+            "id": "r1",
+            "workflow": "w",
+            "owner": "ada",
+            "key": "k",
+            "state": "failed",
+            "accepted_at": "2026-01-01T00:00:00Z",
+            "tasks": tasks,
+        }
+    )
+    assert str(responses.build_run_error(run)) == "run r1, task count: 2 of its 3 items failed; task count[b]: no input"
