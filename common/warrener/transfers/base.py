@@ -279,5 +279,7 @@ def load_transfer_class(url: str) -> type[Transfer]:
     if scheme in ("ssh", "rsync"):
         hint = "; use sftp:, which the same servers support"
     else:
-        hint = suggest_name(scheme, installed) or "; install a transfer plug-in for this scheme"
+        hint = (
+            suggest_name(scheme, installed) or "; install a transfer plug-in for this scheme, and restart the services"
+        )
     raise ValueError(f"staging supports {', '.join(f'{name}:' for name in installed)}, not {scheme[:40]}:{hint}")

@@ -41,7 +41,9 @@ class CliCommandTestSuite:
     def test_help_has_description_and_example(self, name: str) -> None:
         for command in _iter_commands(typer.main.get_command(COMMANDS.load_instance(name))):
             assert command.help, f"{command.name} has no docstring"
-            assert re.search(r"Example|\n  .*warrener ", f"{command.help}{command.epilog}"), command.name
+            assert re.search(r"Example|\n  .*warrener ", f"{command.help}{command.epilog}"), (
+                f"add a line such as 'Example: warrener ...' to the docstring of {command.name}"
+            )
 
     def test_unknown_option_is_a_usage_error(self, name: str) -> None:
         result = CliRunner().invoke(app, [*name.split("."), "--no-such-option"])
@@ -54,7 +56,10 @@ class CliCommandTestSuite:
             for entry_point in plugins.list_entry_points()
             if (entry_point.group, entry_point.name) == (COMMANDS.group, name)
         )
-        assert _list_heavy_imports(module) == [], "import these inside the command's function"
+        assert _list_heavy_imports(module) == [], (
+            f"{module} imports these libraries, possibly through another module such as its settings; "
+            "move that import into the command's function"
+        )
 
 
 def _iter_commands(command: Any) -> Iterator[Any]:

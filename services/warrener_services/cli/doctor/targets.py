@@ -44,7 +44,7 @@ def evaluate_accounts(targets_config: TargetsConfig, settings: Settings) -> Iter
                 subject, message, "give the gateway's token and the right to submit over AMQP only to administrators"
             )
         else:
-            yield ok(subject, f"all jobs on {name} run under one account, and can read one another's files")
+            yield ok(subject, f"all jobs on target {name} run under one account, and can read one another's files")
         if name == settings.target and settings.account not in (target.accounts.values() or ("",)):
             remedy = "set WARRENER_ACCOUNT to one of its `accounts`" if target.accounts else "unset WARRENER_ACCOUNT"
             yield fault(subject, f"a worker with these settings would receive no jobs for {name}", remedy)

@@ -48,9 +48,8 @@ async def suspend(
     known = await _list_valid_names(gateway, scope, name)
     if name not in known:
         list_command = _LIST_COMMANDS.get(scope, "workers")
-        raise NotFoundError(
-            f"unknown {scope} {format_name(name)!r}{suggest_name(name, known)}; see `warrener {list_command}`"
-        )
+        hint = suggest_name(name, known) or f"; see `warrener {list_command}`"
+        raise NotFoundError(f"unknown {scope} {format_name(name)!r}{hint}")
     row = SuspensionRow(
         scope, name, request.by, request.reason, gateway.clock.now(), request.begins_at, request.ends_at
     )
