@@ -37,7 +37,7 @@ async def inspect_store(url: str) -> StoreDiagnostics:
     """Collect diagnostics about a database.
 
     Raises:
-        InvalidSettingsError: If the URL is invalid.
+        InvalidSettingsError: If the URL is invalid, or the database lacks a table or column.
         StoreUnavailableError: If the database cannot be used. The message gives the reason.
     """
     parsed = parse_database_url(url)
@@ -52,6 +52,8 @@ async def inspect_store(url: str) -> StoreDiagnostics:
 
 def _collect_diagnostics(connection: Connection, newest: str, known: Container[str]) -> StoreDiagnostics:
     revision = migrations.get_current_revision(connection)
+    if revision == newest:
+        migrations.check_schema(connection)
     name = connection.dialect.name
     if name == "postgresql":
         settings = {setting: str(connection.scalar(text(f"SHOW {setting}"))) for setting in _CHECKED_SETTINGS}

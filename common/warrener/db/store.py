@@ -96,6 +96,8 @@ class SqlStore(AsyncCloseable):
         if not done:
             migrations.import_alembic()
             await self._run(migrations.upgrade, "transact")
+        else:
+            await self._run(migrations.check_schema, "read")
         return await self._run(lambda connection: _ensure_installation(connection, shards), "transact")
 
     async def now(self) -> datetime:

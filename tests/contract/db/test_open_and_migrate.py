@@ -79,6 +79,21 @@ async def test_database_with_unknown_revision_is_rejected(store_factory: StoreFa
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
+@pytest.mark.parametrize(
+    ("change", "missing"),
+    [("DROP TABLE workers", "table workers"), ("ALTER TABLE tasks DROP COLUMN wait_type", "column tasks.wait_type")],
+)
+async def test_database_of_another_development_version_is_rejected(
+    store_factory: StoreFactory, change: str, missing: str
+) -> None:
+    store = store_factory()
+    await store.migrate(shards=SHARDS)
+    await store._run(lambda connection: connection.exec_driver_sql(change), "transact")
+    with pytest.raises(InvalidRequestError, match=f"has no {missing}, .* another development version"):
+        await store.migrate(shards=SHARDS)
+
+
+@pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 async def test_startup_detects_whether_migration_is_needed(store_factory: StoreFactory) -> None:
     store = store_factory()
     assert not await store.read_raw(migrations.is_up_to_date)

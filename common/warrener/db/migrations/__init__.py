@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING
 from sqlalchemy import Connection, inspect, text
 from sqlalchemy.exc import DBAPIError
 
-from warrener.core.errors import InvalidRequestError, StoreUnavailableError
+from warrener.core.errors import InvalidRequestError, InvalidSettingsError, StoreUnavailableError
+from warrener.db.tables import metadata
 
 if TYPE_CHECKING:
     from alembic.config import Config
@@ -35,6 +36,28 @@ def is_up_to_date(connection: Connection) -> bool:
         return False
     newest = max(path.name.partition("_")[0] for path in (_MIGRATIONS_DIR / "versions").glob("0*.py"))
     return bool(connection.scalar(text("SELECT version_num FROM alembic_version")) == newest)
+
+
+def check_schema(connection: Connection) -> None:
+    """Check that a database at the newest revision has every table and column.
+
+    Until the first release, the schema changes without a new revision.
+
+    Raises:
+        InvalidSettingsError: If a table or column is missing.
+    """
+    found = {
+        table: {column["name"] for column in columns}
+        for (_, table), columns in inspect(connection).get_multi_columns().items()
+    }
+    for table in metadata.tables.values():
+        if missing := [column.name for column in table.c if column.name not in found.get(table.name, ())]:
+            subject = f"column {table.name}.{missing[0]}" if table.name in found else f"table {table.name}"
+            raise InvalidSettingsError(
+                f"The database has no {subject}, so it was probably created by another development version of "
+                "Warrener. The database was not changed. Use that version, or set WARRENER_STATE or WARRENER_STORE "
+                "to a new, empty location."
+            )
 
 
 def import_alembic() -> None:
