@@ -17,8 +17,8 @@ from warrener_services.cli.options import RunArgument, open_client
 
 _EPILOG = """
 [bold]Examples[/bold]
-  warrener runs provenance 01h8xk2m --output crate    # a Provenance Run Crate
-  warrener runs provenance 01h8xk2m --format prov-json > run.json
+  warrener runs provenance k7f2 --output crate    # a Provenance Run Crate
+  warrener runs provenance k7f2 --format prov-json > run.json
 """
 
 

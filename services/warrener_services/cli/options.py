@@ -72,7 +72,7 @@ def split_run_and_task(text: str, task_argument: str | None = None) -> tuple[str
     """Return the run and the task, given as `RUN/TASK` or as two arguments. The task is `None` if it is omitted."""
     run, slash, task = text.partition("/")
     if not run or (slash and not task):
-        raise InvalidRequestError(f"{text!r} is not a valid run; use RUN or RUN/TASK, such as 01h8xk2m/plot")
+        raise InvalidRequestError(f"{text!r} is not a valid run; use RUN or RUN/TASK, such as k7f2/plot")
     if task and task_argument is not None:
         raise InvalidRequestError(f"{text} already includes a task; remove {task_argument!r}")
     return run, task_argument or task or None

@@ -31,13 +31,13 @@ _MAX_CONCURRENT_COMMANDS = 16
 
 _RERUN_EPILOG = """
 [bold]Examples[/bold]
-  warrener rerun 01h8xk2m                    # failed and cancelled tasks
-  warrener rerun 01h8xk2m --from clean       # clean and all tasks downstream
-  warrener rerun 01h8xk2m --only report      # this task only
-  warrener rerun 01h8xk2m --with plots.yaml  # failed and changed tasks
+  warrener rerun k7f2                    # failed and cancelled tasks
+  warrener rerun k7f2 --from clean       # clean and all tasks downstream
+  warrener rerun k7f2 --only report      # this task only
+  warrener rerun k7f2 --with plots.yaml  # failed and changed tasks
 
 [bold]To continue in a new run, for example in another installation[/bold]
-  warrener rerun 01h8xk2m --rescue-to plots.rescue
+  warrener rerun k7f2 --rescue-to plots.rescue
   warrener submit plots.yaml --rescue plots.rescue
 
 The new run skips the completed tasks, unless they or their dependencies have changed. It does not get the files in \

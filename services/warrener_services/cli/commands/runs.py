@@ -50,12 +50,12 @@ submitted, not defaults.
 _STATUS_EPILOG = """
 [bold]Examples[/bold]
   warrener status last               # the latest run and its tasks
-  warrener status 01h8xk2m/plot      # one task's attempts, output and errors
-  warrener status 01h8xk2m --watch
+  warrener status k7f2/plot      # one task's attempts, output and errors
+  warrener status k7f2 --watch
 """
 _CANCEL_EPILOG = """
 [bold]Examples[/bold]
-  warrener cancel 01h8xk2m --wait
+  warrener cancel k7f2 --wait
   warrener cancel $(warrener runs --state running --json | jq -r '.runs[].id')
 
 With --wait, Ctrl-C stops waiting but does not undo the cancellation.
@@ -63,7 +63,7 @@ With --wait, Ctrl-C stops waiting but does not undo the cancellation.
 
 _WHY_EPILOG = """
 [bold]Examples[/bold]
-  warrener why 01h8xk2m/plot      # one task
+  warrener why k7f2/plot      # one task
   warrener why last               # the latest run and its unfinished tasks
 
 The explanation says what is missing, which service to start, or when the wait will end.
@@ -187,7 +187,7 @@ RunOrScopeArgument = Annotated[
 
 _PAUSE_EPILOG = """
 [bold]Examples[/bold]
-  warrener runs pause 01h8xk2m --reason "the disk is full"
+  warrener runs pause k7f2 --reason "the disk is full"
   warrener runs pause class=batch
 
 Running tasks continue, and deadlines still apply.
@@ -196,9 +196,9 @@ Running tasks continue, and deadlines still apply.
 
 _UPDATE_EPILOG = """
 [bold]Examples[/bold]
-  warrener runs update 01h8xk2m --priority 9
-  warrener runs update 01h8xk2m -p year=2014
-  warrener runs update 01h8xk2m/plot --field timeout=2h
+  warrener runs update k7f2 --priority 9
+  warrener runs update k7f2 -p year=2014
+  warrener runs update k7f2/plot --field timeout=2h
 
 Tasks that have started are not affected. To run them again with changes, use `warrener rerun RUN --with FILE`.
 """
@@ -218,7 +218,7 @@ def pause(run: RunOrScopeArgument, *, reason: RunReasonOption = "", as_json: Jso
 def resume(run: RunOrScopeArgument, *, reason: RunReasonOption = "", as_json: JsonOption = False) -> None:
     """Resume a paused run, class, owner or other scope.
 
-    Example: warrener runs resume 01h8xk2m
+    Example: warrener runs resume k7f2
     """
     if "=" in run:
         _pause_or_resume_scope(run, None, as_json=as_json)

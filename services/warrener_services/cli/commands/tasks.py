@@ -34,12 +34,12 @@ from warrener_services.cli.options import (
 
 _TASKS_EPILOG = """
 [bold]Examples[/bold]
-  warrener tasks list 01h8xk2m --group resize --state failed  # failed items
-  warrener tasks list 01h8xk2m --after 99                     # the next page
+  warrener tasks list k7f2 --group resize --state failed  # failed items
+  warrener tasks list k7f2 --after 99                     # the next page
 """
 _SUMMARY_EPILOG = """
 [bold]Example[/bold]
-  warrener tasks summary 01h8xk2m
+  warrener tasks summary k7f2
 
 A task sets its group with the `group` field. The started items of a map form a group with the map's name.
 """
@@ -48,7 +48,7 @@ A task sets its group with the `group` field. The started items of a map form a 
 _GROUP_EPILOG = """
 [bold]Examples[/bold]
   warrener tasks list last --state failed
-  warrener tasks approve 01h8xk2m/review
+  warrener tasks approve k7f2/review
 
 To inspect one task, use `warrener status RUN/TASK` and `warrener logs RUN/TASK`.
 """
@@ -113,12 +113,12 @@ def summary(run: RunArgument, *, as_json: JsonOption = False) -> None:
 
 _SKIP_EPILOG = """
 [bold]Examples[/bold]
-  warrener tasks skip 01h8xk2m/thumbnails    # also skips its dependents
-  warrener tasks skip 01h8xk2m/fetch --as succeeded --output '{"rows": 7}'
+  warrener tasks skip k7f2/thumbnails    # also skips its dependents
+  warrener tasks skip k7f2/fetch --as succeeded --output '{"rows": 7}'
 """
 _ADD_EPILOG = """
 [bold]Example[/bold]
-  warrener tasks add 01h8xk2m more.yaml
+  warrener tasks add k7f2 more.yaml
 
 Like a workflow, the file has `tasks` and optionally `workflows`. The new tasks can depend on the run's existing tasks.
 """
@@ -191,7 +191,7 @@ def approve(
 ) -> None:
     """Approve or reject a task that is waiting for approval.
 
-    Example: warrener tasks approve 01h8xk2m/review --answer copies=3
+    Example: warrener tasks approve k7f2/review --answer copies=3
     """
     from warrener_services.cli.input_parsing import parse_pairs
 
@@ -255,9 +255,9 @@ def complete(
 _LOGS_EPILOG = """
 [bold]Examples[/bold]
   warrener logs last/plot
-  warrener logs 01h8xk2m/plot --follow
-  warrener logs 01h8xk2m/plot --attempt 1 --stderr
-  warrener logs 01h8xk2m/plot --full > plot.log
+  warrener logs k7f2/plot --follow
+  warrener logs k7f2/plot --attempt 1 --stderr
+  warrener logs k7f2/plot --full > plot.log
 
 The task's stdout and stderr are written to the same streams here, without control characters. Only the first and last \
 512 KiB of a long log are stored in the database; use --full for the rest.
