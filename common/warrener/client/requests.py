@@ -218,6 +218,6 @@ def build_path(*segments: object) -> str:
         if segment in ("", ".", "..") or (
             "/" in segment and not (previous == "tasks" and re.fullmatch(ITEM_NAME_PATTERN, segment))
         ):
-            hint = "; specify only the run, without a task" if "/" in segment else ""
+            hint = "; specify only the run, without a task" if previous == "runs" and "/" in segment else ""
             raise NotFoundError(f"there is nothing with the name {segment[:40]!r}{hint}")
     return "/" + "/".join(quote(str(segment), safe="") for segment in segments)

@@ -158,6 +158,13 @@ def test_path_segments_are_escaped_and_cannot_traverse() -> None:
             requests.build_path("runs", name)
 
 
+@pytest.mark.parametrize("collection", ["runs", "limits"])
+def test_only_run_name_with_slash_gets_hint_about_tasks(collection: str) -> None:
+    with pytest.raises(NotFoundError) as raised:
+        requests.build_path(collection, "a/b")
+    assert ("without a task" in str(raised.value)) == (collection == "runs")
+
+
 def make_nested_list(levels: int = 5_000) -> list[Any]:
     found: list[Any] = []
     for _ in range(levels):
