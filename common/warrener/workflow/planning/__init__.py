@@ -1,16 +1,16 @@
 """Turns workflow specs into validated definitions, and definitions into the plans of runs.
 
-definition.py           `WorkflowDefinition`, a workflow that has passed validation
-graph.py                the dependency graph: edges, cycles, and joins that would always be skipped
-cleanup_tasks.py        the dependencies of cleanup tasks
-file_conflicts.py       detects tasks that would write a file while other tasks read or write it
-converter_insertion.py  inserts converter tasks between external jobs with incompatible data formats
-sub_workflows.py        validates and orders the sub-workflows of a definition
-plan.py                 the plan of one run
-map_items.py            the items of `for_each` tasks
-unresolved_spec.py      task specs that can be rendered only at run time
-task_results.py         loads the results of upstream tasks for templates
-target_settings.py      applies a target's defaults and limits to a job
-run_admission.py        turns a submission into a run, and enforces quotas and `concurrency`
-revision.py             adds or changes tasks in the definition of an existing run
+definition.py               `WorkflowDefinition`, a workflow that has passed validation
+graph.py                    the dependency graph: edges, cycles, and joins that would always be skipped
+cleanup_tasks.py            the dependencies of cleanup tasks
+file_conflicts.py           detects tasks that would write a file while other tasks read or write it
+converter_insertion.py      inserts converter tasks between external jobs with incompatible data formats
+sub_workflow_validation.py  validates and orders the sub-workflows of a definition
+plan.py                     the plan of one run
+map_items.py                the items of `for_each` tasks
+unresolved_spec.py          task specs that can be rendered only at run time
+task_results.py             loads the results of upstream tasks for templates
+target_settings.py          applies a target's defaults and limits to a job
+run_admission.py            turns a submission into a run, and enforces quotas and `concurrency`
+revision.py                 adds or changes tasks in the definition of an existing run
 """

@@ -58,7 +58,7 @@ from warrener.workflow.planning.plan import (
     validate_constant_conditions,
     validate_constant_templates,
 )
-from warrener.workflow.planning.sub_workflows import (
+from warrener.workflow.planning.sub_workflow_validation import (
     build_sub_definition,
     list_called_workflows,
     propagate_code,

@@ -13,7 +13,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import describe_value, suggest_name
 from warrener.workflow.planning.plan import TaskPlan
-from warrener.workflow.planning.sub_workflows import list_called_workflows
+from warrener.workflow.planning.sub_workflow_validation import list_called_workflows
 from warrener.workflow.spec.secrets import find_secret_references
 from warrener.workflow.spec.workflow import MAX_GENERATOR_TASKS
 
