@@ -8,7 +8,7 @@ import pytest
 
 from warrener.core.errors import InvalidRequestError
 from warrener.fs.code_package import build_package, list_package_files
-from warrener_plugins.provenance.collector import SecretRedactor
+from warrener_plugins.provenance.collector import SecretNameRedactor
 
 
 @pytest.mark.parametrize("secret", [".env", ".ssh/id_ed25519", "state/dispatch.key", "private/token"])
@@ -33,11 +33,11 @@ def test_symlink_cannot_add_excluded_file_to_package(tmp_path: Path, secret: str
     ids=["within", "before", "longer"],
 )
 def test_provenance_redacts_secret_wherever_it_appears(params: dict[str, object]) -> None:
-    hidden = SecretRedactor().redact_value({**params, "year": 2026})
+    hidden = SecretNameRedactor().redact_value({**params, "year": 2026})
     assert "hunter2" not in str(hidden)
     assert hidden["year"] == 2026
 
 
 def test_secret_like_task_or_parameter_name_in_definition_is_not_redacted() -> None:
     definition = {"params": {"token": {"type": "string"}}, "tasks": {"get-token": {"job": {"argv": ["curl"]}}}}
-    assert SecretRedactor().redact_value(definition) == definition
+    assert SecretNameRedactor().redact_value(definition) == definition

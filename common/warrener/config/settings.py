@@ -564,7 +564,7 @@ def _format_problem(problem: Mapping[str, Any]) -> str:
     return f"{variable} {message}" if message.startswith("must ") else f"{variable}: {message}"
 
 
-class _SettingFilesSource(InitSettingsSource):
+class _FileVariableSource(InitSettingsSource):
     """Reads the files that `WARRENER_<SETTING>_FILE` variables name."""
 
     def __call__(self) -> dict[str, Any]:
@@ -602,7 +602,7 @@ class Settings(
     ) -> tuple[PydanticBaseSettingsSource, ...]:
         return (
             init_settings,
-            _SettingFilesSource(settings_cls, {}),
+            _FileVariableSource(settings_cls, {}),
             env_settings,
             _PresetSettingsSource(settings_cls, {}),
         )

@@ -37,7 +37,7 @@ _NAME_SUFFIX_CHARS = 20
 _DECLARATION_KEYS = ("tasks", "finally", "workflows", "params")
 
 
-class SecretRedactor:
+class SecretNameRedactor:
     """Redacts values whose names suggest a secret.
 
     The redactor also remembers those values, because a parameter can appear again in commands and error messages.
@@ -121,7 +121,7 @@ class RunProvenance:
     """
 
     def __init__(self, tx: Transaction, run: RunRow) -> None:
-        self._tx, self._redactor, self._remaining = tx, SecretRedactor(), dict(RECORD_LIMITS)
+        self._tx, self._redactor, self._remaining = tx, SecretNameRedactor(), dict(RECORD_LIMITS)
         self.run, self.omitted = run, set[str]()
         self.params: dict[str, Json] = self._redactor.redact_value(json.loads(run.params))
         self.definition = self._load_definition()

@@ -38,7 +38,7 @@ from warrener_services.gateway.cluster_status import (
 )
 from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.long_polling import RunChangeWaiterRegistry
-from warrener_services.gateway.submissions.validation import TargetsAndPolicy
+from warrener_services.gateway.submissions.validation import TargetsAndSchedulingPolicy
 from warrener_services.gateway.submissions.writer import RunBacklogLimiter, SubmissionWriter
 
 
@@ -153,7 +153,7 @@ class GatewayContext:
         rows = await self.store.read(lambda tx: tx.configuration.list_all())
         self.apply_config(get_setting_values(rows))
 
-    async def get_admin_files(self) -> TargetsAndPolicy:
+    async def get_admin_files(self) -> TargetsAndSchedulingPolicy:
         """Return the targets file and the scheduling policy, cached for up to one second.
 
         If a file cannot be read, its last known version is used. This is safe because the schedulers check each run
@@ -173,7 +173,7 @@ class GatewayContext:
                 )
             return self._known_targets
 
-        return TargetsAndPolicy((await self._targets_cache(load)).config, self._scheduling.policy)
+        return TargetsAndSchedulingPolicy((await self._targets_cache(load)).config, self._scheduling.policy)
 
     async def get_explainer_factory(self) -> Callable[[Transaction], PlacementExplainer]:
         """Return a function that takes a transaction and creates a `PlacementExplainer` for the current time."""

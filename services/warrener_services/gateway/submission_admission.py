@@ -24,7 +24,7 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.workers import build_placement_nodes
 from warrener_services.gateway.submissions.validation import (
     SerializedError,
-    TargetsAndPolicy,
+    TargetsAndSchedulingPolicy,
     ValidatedSubmission,
     parse_submission,
 )
@@ -221,7 +221,7 @@ def _validate_with_cpu_limit(
 
 
 async def _validate_in_subprocess(
-    body: bytes, now: datetime, shards: int, project: str, files: TargetsAndPolicy
+    body: bytes, now: datetime, shards: int, project: str, files: TargetsAndSchedulingPolicy
 ) -> ValidatedSubmission:
     """Validate a large submission in a subprocess, whose memory is released when it exits."""
     process = await asyncio.create_subprocess_exec(

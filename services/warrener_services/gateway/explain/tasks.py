@@ -396,7 +396,11 @@ def _describe_worker_state(worker: WorkerView) -> str:
 
 
 def _suggest_undrain(workers: Sequence[WorkerView]) -> str:
-    """Suggest ending the drain of one of these workers instead of starting another. It is empty if there is none."""
+    """Return advice to end the drain of the first of these workers that is drained by name or by host.
+
+    The text ends with ", or ", because the caller appends the advice to start another worker. It is empty if none of
+    the workers has such a drain.
+    """
     for worker in workers:
         drain = worker.suspension
         if drain and drain.scope in ("worker", "host") and worker.state in ("draining", "drained"):

@@ -47,7 +47,7 @@ _rng = SystemRandom()
 _MAX_CONSTRAINED_TASKS = 20
 
 
-class TargetsAndPolicy(NamedTuple):
+class TargetsAndSchedulingPolicy(NamedTuple):
     """The targets file and the scheduling policy."""
 
     targets: TargetsConfig = EMPTY_TARGETS_CONFIG
@@ -80,7 +80,7 @@ SerializedError = tuple[type[InvalidWorkflowError | MalformedRequestError], Sequ
 
 
 def parse_submission(
-    body: bytes, now: datetime, shards: int, project: str, files: TargetsAndPolicy
+    body: bytes, now: datetime, shards: int, project: str, files: TargetsAndSchedulingPolicy
 ) -> ValidatedSubmission:
     """Parse and validate a submission. `project` is the default project for its runs.
 
@@ -169,7 +169,9 @@ def _plan_rescue(
     return RescuePlan(definition, plan, get_reusable_outputs(plan, request.rescue))
 
 
-def _find_violations(plan: RunPlan, files: TargetsAndPolicy, constrained_tasks: list[TaskPlan] | None) -> Sequence[str]:
+def _find_violations(
+    plan: RunPlan, files: TargetsAndSchedulingPolicy, constrained_tasks: list[TaskPlan] | None
+) -> Sequence[str]:
     """Return the reasons why the targets file or the scheduling policy rejects a plan.
 
     If `constrained_tasks` is given, a sample of the tasks with placement constraints is appended to it.

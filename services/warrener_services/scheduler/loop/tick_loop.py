@@ -131,9 +131,7 @@ class TickLoop:
         """Raise `StoreUnavailableError` if a tick or its commit is stuck, so that the scheduler reloads its state."""
         for current in self._in_progress:
             if not current.task.done() and asyncio.get_running_loop().time() - current.started_s > _ROUND_TIMEOUT_S:
-                raise StoreUnavailableError(
-                    f"a scheduling round did not finish within {_ROUND_TIMEOUT_S:.0f} s and was abandoned"
-                )
+                raise StoreUnavailableError(f"a tick did not finish within {_ROUND_TIMEOUT_S:.0f} s and was abandoned")
 
     def _get_time_to_poll_s(self) -> float:
         poll_at = self._engine.state.next_poll_at
@@ -175,7 +173,7 @@ class TickLoop:
         started_s = asyncio.get_running_loop().time()
         if any(current.task.done() and not _has_succeeded(current.task) for current in self._in_progress):
             # The in-memory state has changes that were never committed.
-            raise DependentWriteError("the previous scheduling round failed after this one had started")
+            raise DependentWriteError("the previous tick failed after this one had started")
         await self._tick([*arrived, *submissions], computed)
         self._batch_sizer.adapt(submissions=len(submissions), seconds=asyncio.get_running_loop().time() - started_s)
         await self._ack(arrived, submissions)
@@ -272,9 +270,7 @@ class TickLoop:
                 return
         log.error("tick failed, retrying its messages individually", messages=len(deliveries), exc_info=error)
         if not deliveries:
-            raise StoreUnavailableError(
-                f"a scheduling round without any messages failed: {describe_error(error)}"
-            ) from error
+            raise StoreUnavailableError(f"a tick without any messages failed: {describe_error(error)}") from error
         for delivery in deliveries:
             for part in split_reports(delivery):
                 await self._handle_individually(part)

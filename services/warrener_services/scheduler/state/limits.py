@@ -160,7 +160,11 @@ class SchedulerLimitShares:
         self._add_usage(limit.name, limit.units)
 
     def acquire(self, row: TaskRow, ready_queue: SchedulingKey, now: datetime, changes: LimitUsageChanges) -> None:
-        """Spend the rate tokens of a task that is being dispatched, and take the limits it keeps across attempts."""
+        """Charge a task that is being dispatched to its rate limits, and to the limits that it keeps between attempts.
+
+        The task spends one token of each rate limit. Units that it keeps between attempts are taken unless it already
+        holds them, and are added to `changes` to be stored. Units held for one attempt only are added by `count`.
+        """
         self.record_start(row, ready_queue, now)
         for use in self.list_needed(row):
             if use.keep != KEEP_FOR_ATTEMPT:
