@@ -128,7 +128,7 @@ async def test_alerts_test_command_reports_delivery_result(testbed: AlertsTestbe
         server.answers = {"ada@example.org": "550 5.1.1 no such user"}
         code, text, _ = await testbed.run("admin", "alerts", "test")
         assert code == 1
-        assert "it refused the recipient: 550 5.1.1 no such user" in text
+        assert "it rejected the recipient: 550 5.1.1 no such user" in text
         _, listed, _ = await testbed.run("admin", "alerts", "list", "--open")
         assert listed == "No open alerts.\n"
 

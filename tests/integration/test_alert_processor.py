@@ -320,7 +320,7 @@ async def test_greylisted_email_is_retried_and_rejected_recipient_blocks_no_othe
     async with testbed.run_processors(testbed.make_processor(mail_to=to)):
         await server.wait_until(lambda: server.recipients == ["eve@example.org"] and server.tries >= 3)
         refused = await testbed.wait_for_notification(
-            lambda notification: (notification.outcome or "").startswith("refused")
+            lambda notification: (notification.outcome or "").startswith("rejected")
         )
         assert "550 5.1.1 no such user" in (refused.outcome or "")
         server.answers = {}

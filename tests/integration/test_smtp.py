@@ -96,9 +96,9 @@ async def test_nothing_is_sent_to_server_without_tls(authority: CertificateAutho
     ("answers", "verdict"),
     [
         ({ADA: "450 4.2.0 greylisted"}, "retry"),
-        ({ADA: "550 5.1.1 no such user"}, "refused"),
+        ({ADA: "550 5.1.1 no such user"}, "rejected"),
         ({"data": "451 4.3.0 later"}, "retry"),
-        ({"data": "554 5.7.1 spam"}, "refused"),
+        ({"data": "554 5.7.1 spam"}, "rejected"),
     ],
 )
 async def test_4xx_rejection_is_temporary_and_5xx_is_permanent(
@@ -208,8 +208,8 @@ async def test_webhook_is_signed_and_response_status_decides_result(secret: Path
     gone = await hooks.post(get_webhook_name(url), {"id": "a"})
     unknown = await hooks.post("elsewhere-1", {"id": "a"})
 
-    assert [result.status for result in results] == ["sent", "retry", "retry", "refused", "refused"]
-    assert (gone.status, unknown.status) == ("retry", "refused")
+    assert [result.status for result in results] == ["sent", "retry", "retry", "rejected", "rejected"]
+    assert (gone.status, unknown.status) == ("retry", "rejected")
     assert not any("hidden" in item.detail for item in [*results, gone])
     head, body = requests[0]
     signature = hmac.new(PASSWORD.encode(), body, hashlib.sha256).hexdigest()

@@ -128,7 +128,7 @@ class WorkflowVersionView(ResponseModel):
 
 
 class BackfillView(ResponseModel):
-    """A backfill. Each of its `total` logical times is eventually counted in `started`, `existing` or `refused`."""
+    """A backfill. Each of its `total` logical times is eventually counted in `started`, `existing` or `rejected`."""
 
     id: LongString
     workflow: LongString
@@ -143,7 +143,7 @@ class BackfillView(ResponseModel):
     only_failed: bool = Field(
         default=False, description="If true, `existing` counts the logical times that have no failed run."
     )
-    refused: Int64 = 0
+    rejected: Int64 = 0
     active_runs: Int64 = Field(default=0, description="The number of unfinished runs.")
     failed: Int64 = Field(default=0, description="The number of runs that failed or were cancelled.")
     times: list[UtcDatetime] = Field(

@@ -451,7 +451,7 @@ _LIMIT_EDITS = (
 # Schedules
 
 _SCHEDULE_COLUMNS = ("name", "cursor", "next_at", "due_at", "waiting", "backfilled_until", "is_lagging")
-_BACKFILL_COLUMNS = ("id", "cursor", "started", "existing", "refused", "finished_at")
+_BACKFILL_COLUMNS = ("id", "cursor", "started", "existing", "rejected", "finished_at")
 
 _SCHEDULE_EDITS = (
     _TableWriteSpec(

@@ -174,7 +174,7 @@ class BackfillRow:
     desired_state: BackfillDesiredState = "running"
     started: int = 0
     existing: int = 0
-    refused: int = 0
+    rejected: int = 0
     finished_at: datetime | None = None
     only_failed: bool = False
     """Whether only failed logical times are run. If so, `existing` counts all logical times that are skipped."""

@@ -171,7 +171,7 @@ class OccurrenceSkipReason(StrEnum):
     QUEUE_FULL = "queue_full"
     EXISTS = "exists"  # Its logical time already has a run.
     CHANGED = "changed"  # Its schedule was changed or removed.
-    REFUSED = "refused"  # Its parameters cannot be computed.
+    REJECTED = "rejected"  # Its parameters cannot be computed.
     CAUGHT_UP = "caught_up"
 
 

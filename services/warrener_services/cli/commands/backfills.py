@@ -174,7 +174,7 @@ def _watch_backfill(client: Client, view: BackfillView, *, as_json: bool) -> Non
             "Logical times that already have a run were skipped; use --failed to repeat the failed ones. "
             f"See `warrener workflows schedules history {view.workflow}`."
         )
-    if view.failed or view.refused or view.state == "cancelled":
+    if view.failed or view.rejected or view.state == "cancelled":
         print_stderr(
             f"For details: warrener workflows schedules history {view.workflow} --before "
             f"{format_timestamp(view.ends_at)}"

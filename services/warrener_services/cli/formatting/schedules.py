@@ -135,13 +135,13 @@ def print_history(page: ScheduleOccurrencePage) -> None:
 
 def format_backfill_progress(view: BackfillView) -> str:
     """Format the progress of a backfill."""
-    done = view.started - view.active_runs + view.existing + view.refused
+    done = view.started - view.active_runs + view.existing + view.rejected
     existing_label = "skipped" if view.only_failed else "already run"
     totals = {
         "running": view.active_runs,
         existing_label: view.existing,
         "failed": view.failed,
-        "rejected": view.refused,
+        "rejected": view.rejected,
     }
     counts = "".join(f", {number:,} {label}" for label, number in totals.items() if number)
     return f"Backfill {view.id} is {view.state}: {done:,} of {view.total:,} done{counts}."

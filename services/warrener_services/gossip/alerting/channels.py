@@ -31,13 +31,13 @@ _RETRYABLE_STATUSES = frozenset({408, 425, 429})
 
 
 def classify_http_status(status: int) -> SendStatus:
-    """Classify a webhook's HTTP status as `sent`, `retry` or `refused`.
+    """Classify a webhook's HTTP status as `sent`, `retry` or `rejected`.
 
-    A redirect counts as `refused`, because notifications go only to the configured URL.
+    A redirect counts as `rejected`, because notifications go only to the configured URL.
     """
     if 200 <= status < 300:  # noqa: PLR2004 - HTTP
         return "sent"
-    return "retry" if status >= 500 or status in _RETRYABLE_STATUSES else "refused"  # noqa: PLR2004 - HTTP
+    return "retry" if status >= 500 or status in _RETRYABLE_STATUSES else "rejected"  # noqa: PLR2004 - HTTP
 
 
 class WebhookSender:
@@ -58,7 +58,7 @@ class WebhookSender:
         """
         url = self._urls.get(name)
         if url is None:
-            return NotificationSendResult("refused", f"{name}: this webhook is no longer configured")
+            return NotificationSendResult("rejected", f"{name}: this webhook is no longer configured")
         raw = dump_json(body).encode()
         try:
             headers = {"Content-Type": "application/json", **self._build_signature_headers(raw)}

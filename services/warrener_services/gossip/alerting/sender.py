@@ -229,7 +229,7 @@ class NotificationSender:
         if result.status == "sent" or notification.group.startswith(f"{AlertKind.TEST}:"):
             tx.notifications.finish(notification, now, _format_outcome(result))
         elif (
-            result.status == "refused" or notification.group.startswith(CONFIRMATION_GROUP_PREFIX)
+            result.status == "rejected" or notification.group.startswith(CONFIRMATION_GROUP_PREFIX)
         ) and now - notification.due_at >= _REJECTED_GIVE_UP_AFTER:
             tx.notifications.finish(notification, now, f"given up: {result.detail}")
         else:
@@ -248,7 +248,7 @@ class NotificationSender:
 
 
 def _get_send_retry_delay(result: NotificationSendResult, tries: int) -> timedelta:
-    return _REJECTED_RETRY_DELAY if result.status == "refused" else get_retry_delay(tries)
+    return _REJECTED_RETRY_DELAY if result.status == "rejected" else get_retry_delay(tries)
 
 
 def _format_outcome(result: NotificationSendResult) -> str:
@@ -259,7 +259,7 @@ _STATUS_LABELS = {
     "sent": "sent",
     "retry": "pending",
     "unconfirmed": "unconfirmed, will be resent",
-    "refused": "refused",
+    "rejected": "rejected",
 }
 
 

@@ -32,7 +32,7 @@ _QUIT_TIMEOUT_S = 2.0
 _PORTS = {"smtp": 587, "smtps": 465, "plain": 25}
 _LOOPBACK = ("127.0.0.1", "::1", "localhost")
 _MAX_ERROR_CHARS = 200
-SendStatus = Literal["sent", "retry", "unconfirmed", "refused"]
+SendStatus = Literal["sent", "retry", "unconfirmed", "rejected"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class NotificationSendResult:
     """The result of trying to send a notification.
 
     `status` is `sent`, `retry` (no server accepted it), `unconfirmed` (a server may have accepted it) or
-    `refused` (it was rejected permanently).
+    `rejected` (it was rejected permanently).
     """
 
     status: SendStatus
@@ -194,7 +194,7 @@ class SmtpSender:
                 await client.quit(timeout=_QUIT_TIMEOUT_S)
             return NotificationSendResult("sent", f"{server}: {detail}")
         except (aiosmtplib.SMTPException, OSError, ValueError, InvalidSettingsError) as error:
-            if progress.status == "refused" and not _is_permanent(error):
+            if progress.status == "rejected" and not _is_permanent(error):
                 progress.status = "retry"
             reason = _describe_error(error, server, progress)
             return NotificationSendResult(progress.status, f"{server}: {reason}")
@@ -220,14 +220,14 @@ class SmtpSender:
         """Send the email, unless `raw` is `None`, and return a description of the server's response."""
         if raw is None:
             return f"accepts email from {self.sender}"
-        progress.step, progress.status = "recipient", "refused"
+        progress.step, progress.status = "recipient", "rejected"
         await client.rcpt(recipient)
         progress.step, progress.status = "mail", "unconfirmed"
         try:
             response = await client.data(raw)
         except aiosmtplib.SMTPDataError as error:
             # The server responded with an error, so it has not accepted the email.
-            progress.status = "refused" if _is_permanent(error) else "retry"
+            progress.status = "rejected" if _is_permanent(error) else "retry"
             raise
         return f"accepted ({to_single_line(response.message, 80)})"
 
@@ -243,7 +243,7 @@ class _SmtpSessionState:
 def _combine_statuses(statuses: Sequence[SendStatus]) -> SendStatus:
     if statuses[-1] in ("sent", "unconfirmed"):
         return statuses[-1]
-    return "refused" if all(status == "refused" for status in statuses) else "retry"
+    return "rejected" if all(status == "rejected" for status in statuses) else "retry"
 
 
 def _is_permanent(error: BaseException) -> bool:
@@ -269,7 +269,7 @@ def _describe_error(error: BaseException, server: SmtpServer, progress: _SmtpSes
     if progress.step == "STARTTLS":
         return f"it does not support STARTTLS, and email is never sent without TLS: {_format_server_reply(error)}"
     if progress.step in ("sender", "recipient", "mail") and isinstance(error, aiosmtplib.SMTPResponseException):
-        later = "refused" if _is_permanent(error) else "temporarily refused"
+        later = "rejected" if _is_permanent(error) else "temporarily rejected"
         return f"it {later} the {progress.step}: {_format_server_reply(error)}"
     if isinstance(error, (TimeoutError, aiosmtplib.SMTPTimeoutError)):
         return f"it did not respond in time (at the {progress.step} step)"

@@ -292,7 +292,7 @@ def advance_backfill(batch: ScheduleOccurrenceBatch, row: ScheduleRow, backfill:
             ).run
             is None
         ):
-            backfill.refused += 1
+            backfill.rejected += 1
         else:
             backfill.started += 1
             row.backfilled_until = max(logical_time, row.backfilled_until or logical_time)

@@ -100,13 +100,13 @@ class ScheduleOccurrenceBatch:
         schedule: Schedule,
         backfill: BackfillRow | None = None,
     ) -> ScheduleOccurrenceRow:
-        """Create the run of an occurrence. If that fails, the occurrence is skipped with the reason `refused`."""
+        """Create the run of an occurrence. If that fails, the occurrence is skipped with the reason `rejected`."""
         text, self._last_started = self._get_definition(deployed), deployed.schedule
         try:
             run = self._build_run(occurrence, deployed, schedule, WorkflowDefinition.load_stored(text), backfill)
         except InvalidWorkflowError as error:
             return self.skip(
-                occurrence, OccurrenceSkipReason.REFUSED, sanitize_for_storage(error.problems[0][:_MAX_DETAIL_LENGTH])
+                occurrence, OccurrenceSkipReason.REJECTED, sanitize_for_storage(error.problems[0][:_MAX_DETAIL_LENGTH])
             )
         accept_generated_run(self.tick, run, text)
         self.slots.assign_slot(run)

@@ -447,7 +447,7 @@ def test_notification_overdue_after_restart_waits_until_quiet_hours_end(tmp_path
 def test_rejected_notification_does_not_block_later_ones() -> None:
     async def main() -> None:
         testbed = AlertingTestbed()
-        testbed.mail.act = lambda mail: make_send_result("refused" if "run/1" in str(mail) else "sent")
+        testbed.mail.act = lambda mail: make_send_result("rejected" if "run/1" in str(mail) else "sent")
         async with testbed.running(testbed.make_processor()):
             await testbed.write_alerts(failed(1))
             await asyncio.sleep(60)

@@ -69,7 +69,7 @@ async def test_email_with_unknown_outcome_is_retried_on_same_server_first() -> N
 
 
 async def test_server_that_accepted_last_email_is_tried_first() -> None:
-    servers = ScriptedSmtpSender("refused", "sent", "sent")
+    servers = ScriptedSmtpSender("rejected", "sent", "sent")
 
     assert [await servers.send_email(name) for name in ("<1@x>", "<2@x>")] == ["sent", "sent"]
     assert servers.tried == "abb"

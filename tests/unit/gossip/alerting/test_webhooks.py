@@ -10,7 +10,7 @@ from warrener_services.gossip.alerting.channels import classify_http_status
 @pytest.mark.parametrize(
     ("status", "verdict"),
     [
-        (200, "sent"), (204, "sent"), (301, "refused"), (308, "refused"), (400, "refused"), (404, "refused"),
+        (200, "sent"), (204, "sent"), (301, "rejected"), (308, "rejected"), (400, "rejected"), (404, "rejected"),
         (408, "retry"), (425, "retry"), (429, "retry"), (500, "retry"), (503, "retry"),
     ],
 )  # fmt: skip

@@ -251,7 +251,7 @@ def test_invalid_parameters_are_rejected_at_deploy_or_raise_alert_when_due(
         schedules_harness.deploy(dividing(0), params={"n": 0})
     schedules_harness.deploy(dividing(1), params={"n": 0})
     schedules_harness.advance_to("12:02")
-    assert schedules_harness.format_history() == ["12:00 started", "12:01 refused", "12:02 started"]
+    assert schedules_harness.format_history() == ["12:00 started", "12:01 rejected", "12:02 started"]
     assert [alert.resolved for alert in schedules_harness.alerts if alert.kind == "schedule-lagging"] == [False, True]
 
 
