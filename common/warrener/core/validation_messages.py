@@ -113,7 +113,10 @@ def sort_problems(problems: Iterable[ValidationProblem], definition: Json) -> li
 
 
 def suggest_name(unknown: object, known_names: Iterable[object]) -> str:
-    """Return `; did you mean 'x'?` if a known name is similar to the unknown one, or else an empty string."""
+    """Return `; did you mean 'x'?` if a known name is similar to the unknown one, or else an empty string.
+
+    The suggestion ends with a question mark, so it must be the last part of a message.
+    """
     candidates = [str(name) for name in islice(known_names, MAX_SUGGESTION_CANDIDATES)]
     matches = difflib.get_close_matches(str(unknown)[:40], candidates, n=1, cutoff=0.6)
     return f"; did you mean '{format_name(matches[0])}'?" if matches else ""

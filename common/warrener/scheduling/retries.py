@@ -297,8 +297,8 @@ def _parse_cause(value: Any) -> str:
         raise ValueError(f"'{value}' {UNCOUNTED_CAUSES[value]}")
     suggestion = suggest_name(value, COUNTED_CAUSES)
     raise ValueError(
-        f"{format_name(value)!r} is not a failure cause{suggestion}; expected {', '.join(COUNTED_CAUSES)}, "
-        "or an exit code such as exit:75"
+        f"{format_name(value)!r} is not a failure cause; expected {', '.join(COUNTED_CAUSES)}, "
+        f"or an exit code such as exit:75{suggestion}"
     )
 
 

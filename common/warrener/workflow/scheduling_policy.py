@@ -359,8 +359,8 @@ def apply_task_classes(plan: RunPlan, scheduling_policy: SchedulingPolicy) -> Ru
 def _get_class_error(name: str, run: RunAttributes, scheduling_policy: SchedulingPolicy) -> str | None:
     if name not in scheduling_policy.classes:
         return (
-            f"class: there is no class '{name}'{suggest_name(name, scheduling_policy.classes)}; "
-            f"available classes: {', '.join(scheduling_policy.classes)}"
+            f"class: there is no class '{name}'; "
+            f"available classes: {', '.join(scheduling_policy.classes)}{suggest_name(name, scheduling_policy.classes)}"
         )
     allow, is_inherited = scheduling_policy.classes[name].allow, run.is_child and run.task_class
     if allow is None or is_inherited or run.owner in allow.owners or run.project in allow.projects:

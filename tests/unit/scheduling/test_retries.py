@@ -132,7 +132,7 @@ def test_invalid_cause_is_rejected(name):
 
 def test_misspelled_cause_error_suggests_nearest_and_lists_all():
     with pytest.raises(
-        ValidationError, match=f"did you mean 'exit'.*expected {', '.join(COUNTED_CAUSES)}, or an exit code"
+        ValidationError, match=f"expected {', '.join(COUNTED_CAUSES)}, or an exit code.*did you mean 'exit'"
     ):
         RetryPolicy.model_validate({"on": ["exti"]})
 

@@ -96,7 +96,7 @@ def validate_batch_option(name: str, value: str) -> None:
     if name not in BATCH_OPTION_PATTERNS:
         suggestion = suggest_name(name, BATCH_OPTION_PATTERNS)
         raise ValueError(
-            f"there is no option '{format_name(name)}'{suggestion}; valid options: {', '.join(BATCH_OPTION_PATTERNS)}"
+            f"there is no option '{format_name(name)}'; valid options: {', '.join(BATCH_OPTION_PATTERNS)}{suggestion}"
         )
     if not BATCH_OPTION_PATTERNS[name].fullmatch(value):
         raise ValueError(

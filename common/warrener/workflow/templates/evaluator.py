@@ -65,7 +65,7 @@ def format_unknown_name(name: str, known: Iterable[str]) -> str:
     """Return the error message for an unknown name."""
     names = sorted({*known, "params", "run", "tasks", "attempt"})
     listed = f"{', '.join(names[:-1])} and {names[-1]}"
-    return f"unknown name '{format_name(name)}'{suggest_name(name, names)}; templates can use {listed}"
+    return f"unknown name '{format_name(name)}'; templates can use {listed}{suggest_name(name, names)}"
 
 
 def _evaluate_lookup(node: Any, context: Mapping[str, Json], budget: TemplateOutputBudget) -> Json:

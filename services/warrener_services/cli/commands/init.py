@@ -49,7 +49,7 @@ def init(
         from warrener.core.validation_messages import suggest_name
 
         raise InvalidRequestError(
-            f"there is no template {template!r}{suggest_name(template, TEMPLATES)}; use {', '.join(TEMPLATES)}"
+            f"there is no template {template!r}; use {', '.join(TEMPLATES)}{suggest_name(template, TEMPLATES)}"
         )
     written = write_template(template, directory)
     if as_json:

@@ -170,7 +170,7 @@ def _validate_states(states: list[str]) -> list[str]:
     for state in states:
         if state not in set(RunState):
             raise InvalidRequestError(
-                f"--state {state}: there is no such state{suggest_name(state, RunState)}; use {', '.join(RunState)}"
+                f"--state {state}: there is no such state; use {', '.join(RunState)}{suggest_name(state, RunState)}"
             )
     return states
 

@@ -153,6 +153,6 @@ def _get_limit_view(tx: Transaction, name: str) -> LimitView:
     views = {view.name: view for view in list_limit_views(tx)}
     if name not in views:
         raise NotFoundError(
-            f"there is no limit {format_name(name)!r}{suggest_name(name, views)}; `warrener admin limits` lists them"
+            f"there is no limit {format_name(name)!r}; `warrener admin limits` lists them{suggest_name(name, views)}"
         )
     return views[name]

@@ -279,8 +279,8 @@ def test_all_problems_are_reported_together():
         ({**JOB, "timeout": "{{ params.t }}"}, "templates are allowed inside env, stage, job and call only"),
         ({**JOB, "on_lost": "retri"}, "did you mean 'retry'?"),
         ({**JOB, "retry": {"cuont": 1}}, "tasks.t.retry.cuont: unknown field 'cuont'; did you mean 'count'?"),
-        ({**JOB, "retry": {"on": ["exitt"]}}, ("tasks.t.retry.on[0]: 'exitt' is not a failure cause; "
-"did you mean 'exit'?")),
+        ({**JOB, "retry": {"on": ["exitt"]}}, "tasks.t.retry.on[0]: 'exitt' is not a failure cause; expected"),
+        ({**JOB, "retry": {"on": ["exitt"]}}, "such as exit:75; did you mean 'exit'?"),
         ({**JOB, "needs": "u"}, "tasks.t.needs: expected a list, got the text 'u'; write [u]"),
         ({**JOB, "needs": [{"task": "u", "case": 5}]}, "tasks.t.needs[0].case[0]: expected text, got the number 5"),
         ({**JOB, "when": 5}, "tasks.t.when: expected an expression such as params.size > 10, got the number 5"),
