@@ -5,8 +5,9 @@
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 
 from warrener.api.admin import LimitView, WorkerView
@@ -138,9 +139,15 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
 
 
 def explain_run_state(
-    run: RunRow, open_tasks: int, now: datetime, *, resume_pending: bool = False, others: Sequence[RunRow] = ()
+    run: RunRow,
+    open_tasks: int,
+    now: datetime,
+    *,
+    resume_pending: bool = False,
+    others: Sequence[RunRow] = (),
+    tasks: Iterable[TaskRow] = (),
 ) -> str:
-    """Explain what a run is waiting for.
+    """Explain what a run is waiting for, or why it failed.
 
     Args:
         run: The run to explain.
@@ -148,6 +155,7 @@ def explain_run_state(
         now: The current time.
         resume_pending: Whether the run has finished but has a pending command that will resume it.
         others: The first runs that hold, or are queued for, the concurrency slots that this run needs.
+        tasks: The run's tasks, among which the first failure is searched.
     """
     if run.state == RunState.ACCEPTED:
         return _explain_blocked_run(run, others, now) if run.blocked else _explain_accepted_run(run, now)
@@ -162,11 +170,7 @@ def explain_run_state(
             "run `warrener admin doctor`."
         )
     if run.finished_at is not None:
-        hint = (
-            f"see `warrener status {run.id}` for the cause"
-            if run.state == RunState.FAILED
-            else "it is not waiting for anything"
-        )
+        hint = _explain_first_failure(run, tasks) if run.state == RunState.FAILED else "it is not waiting for anything"
         return f"It {_FINAL_STATE_TEXT.get(run.state, 'ended')} at {format_time(run.finished_at, now)}; {hint}."
     if run.paused_at is not None:
         return (
@@ -175,6 +179,20 @@ def explain_run_state(
         )
     is_single = open_tasks == 1
     return f"It is waiting for {open_tasks} unfinished task{'' if is_single else 's'}."
+
+
+def _explain_first_failure(run: RunRow, tasks: Iterable[TaskRow]) -> str:
+    """Name the earliest failure that counts against a run, with its cause and the command that shows its log."""
+    failed = [task for task in tasks if task.has_failed and not task.excused]
+    # A map fails because of its items, which have the logs. Items of a map that did not fail were tolerated.
+    numbers = {task.n for task in failed}
+    failed_maps = {task.parent for task in failed}
+    causes = [task for task in failed if task.n not in failed_maps and (task.parent is None or task.parent in numbers)]
+    if not causes:
+        return f"see `warrener status {run.id}` for the cause"
+    first = min(causes, key=lambda task: (task.finished_at or NEVER, task.n))
+    command = f"warrener logs {shlex.quote(f'{run.id}/{first.name}')}"
+    return f"task {first.name} failed first{_format_reason(first)}; see `{command}`"
 
 
 def _explain_blocked_run(run: RunRow, others: Sequence[RunRow], now: datetime) -> str:

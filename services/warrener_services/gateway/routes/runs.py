@@ -242,7 +242,12 @@ async def explain_run(run: RunIdParam, gateway: GatewayDep) -> RunExplanationVie
                 upstream[n].append(tasks[need])
         explanations = explain_tasks(create_explainer(tx), row, unfinished[:_MAX_EXPLAINED_TASKS], upstream)
         explanation = explain_run_state(
-            row, len(unfinished), now, resume_pending=is_resume_pending(tx, row), others=_list_competing_runs(tx, row)
+            row,
+            len(unfinished),
+            now,
+            resume_pending=is_resume_pending(tx, row),
+            others=_list_competing_runs(tx, row),
+            tasks=tasks.values(),
         )
         if row.state == RunState.CANCELLED:
             reasons = [

@@ -266,6 +266,23 @@ def test_run_explanation_covers_accepted_running_and_failed_states() -> None:
     )
 
 
+def test_failed_run_names_its_first_failed_task_with_cause_and_log_command() -> None:
+    def failed(name: str, n: int, age_s: int, **fields: Any) -> TaskRow:
+        return task(name, n=n, state=TaskState.FAILED, finished_at=NOW - timedelta(seconds=age_s), **fields)
+
+    tasks = [
+        failed("later", 0, 1),
+        failed("allowed", 1, 9, excused=True),
+        failed("fit", 2, 5),
+        task("tolerant", n=3, state=TaskState.SUCCEEDED),
+        failed("tolerant[0]", 4, 9, parent=3),
+        failed("fit[7]", 5, 5, parent=2, message="out of memory"),
+    ]
+    assert explain_run_state(run(state="failed", finished_at=NOW), 0, NOW, tasks=tasks) == (
+        f"It failed at 12:00:00 UTC; task fit[7] failed first: out of memory; see `warrener logs '{RUN_ID}/fit[7]'`."
+    )
+
+
 def test_large_run_being_reopened_is_not_reported_as_finished_or_paused() -> None:
     reopening = run(state="failed", finished_at=NOW, paused_at=NOW, tasks=9_000)
     assert explain_run_state(reopening, 0, NOW) == (
