@@ -13,6 +13,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.db.rows.runs import RunFilter
 from warrener.db.tables import parse_headers
+from warrener.db.tables import tasks as tasks_table
 from warrener.messages.submissions import CancelRunsMessage
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 
@@ -51,6 +52,7 @@ DAMAGES = (
     "workflow = printf('%.300c', 'x')",
     "instance_id = NULL",
     "worker = NULL",
+    "join_verdicts = 'many'",
 )
 
 
@@ -184,6 +186,51 @@ def test_cancelling_run_with_corrupt_task_keeps_slot_count_correct(damage: str) 
     assert (harness.get_states(run), task_queue.in_flight) == ({"a": "cancelling", "b": "cancelled"}, before)
     harness.advance(minutes=1)
     assert (harness.get_run(run).state, task_queue.in_flight) == ("cancelled", 0)
+
+
+@pytest.mark.parametrize("column", [column.name for column in tasks_table.c if not column.primary_key])
+def test_run_can_be_cancelled_whatever_a_task_column_contains(column: str) -> None:
+    """Each value is written to a running, a ready and a waiting task, in a run of its own."""
+    harness, worker = SchedulerHarness(), FakeWorker("job-a", TaskKind.JOB)
+    harness.add_workers(worker)
+    runs = {}
+    for value in ("'nonsense'", "x'ff41'", "-7", "0"):
+        runs[value] = harness.submit({"a": job(), "b": call(), "c": job(needs=["a"])})
+        harness.grant(worker, harness.last_dispatch("a"))
+    for value, run in runs.items():
+        write = f"""UPDATE tasks SET "{column}" = {value} WHERE run = '{run}'"""
+        harness.transact(lambda tx, write=write: tx.tasks._connection.exec_driver_sql(write))
+    harness.crash()
+    harness.deliver(CancelRunsMessage(owner="me", runs=list(runs.values())))
+    for _ in range(3):
+        harness.advance(minutes=1)
+    assert {value: harness.get_run(run).state for value, run in runs.items()} == dict.fromkeys(runs, "cancelled")
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "tasks SET join_verdicts = 'many' WHERE n = 1 AND run",
+        """tasks SET policy = '{"repeats": true}' WHERE run""",
+        "runs SET site = x'ff41' WHERE id",
+        "runs SET site = 'local', site_directory = x'ff41' WHERE id",
+    ],
+)
+def test_value_that_is_used_when_a_task_ends_does_not_block_other_runs(
+    harness: SchedulerHarness, worker: FakeWorker, damage: str
+) -> None:
+    bad = harness.submit({"a": job(), "b": job(needs=["a"], join="all_done")})
+    grant = harness.grant(worker, harness.last_dispatch("a"))
+    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE {damage} = '{bad}'"))
+    harness.crash()
+    harness.add_workers(worker)
+    harness.deliver(worker.report(grant))
+    good = harness.submit({"c": job()})
+    harness.deliver(worker.report(harness.grant(worker, harness.last_dispatch("c"))))
+    assert harness.get_run(good).state == RunState.SUCCEEDED
+    harness.deliver(CancelRunsMessage(owner="me", runs=[bad]))
+    harness.advance(minutes=1)
+    assert harness.get_run(bad).state in FINAL_RUN_STATES
 
 
 def test_generating_tasks_in_run_with_corrupt_row_fails_with_reason(

@@ -87,6 +87,7 @@ class Transaction:
             StoreRejectedError: If the ID or the idempotency key of a new run already exists.
             FencedError: If a shard epoch is outdated, or a task is no longer in its expected state and attempt.
         """
+        self.tasks.replace_unreadable_guards(changes.tasks.updated)
         if self._connection.dialect.name == "postgresql":
             write_to_postgresql(self._connection, changes)
         else:

@@ -239,7 +239,9 @@ class RunQueries(BaseQueries):
         query = select(runs.c.id, runs.c.site, runs.c.site_directory).where(
             runs.c.shard.in_(sorted(shards)), runs.c.finished_at.is_(None), runs.c.site.is_not(None)
         )
-        return {run: SiteLocation(site, directory or "") for run, site, directory in self._connection.execute(query)}
+        rows = self._connection.execute(query)
+        # SQLite allows binary values in text columns, and they could not be written into a scheduling key.
+        return {run: SiteLocation(str(site), str(directory or "")) for run, site, directory in rows}
 
     def get_child(self, ref: TaskRef) -> RunRow | None:
         """Return the latest child run that a task started."""

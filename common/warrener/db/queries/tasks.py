@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import asdict
 from datetime import datetime, timedelta
 from functools import lru_cache
+from types import NoneType
 from typing import Any, cast
 
 from pydantic import TypeAdapter
 from sqlalchemy import (
     ColumnElement,
     Connection,
+    Double,
     Executable,
+    Integer,
     Select,
+    Text,
     and_,
     bindparam,
     case,
@@ -23,8 +27,10 @@ from sqlalchemy import (
     select,
     text,
     tuple_,
+    update,
 )
 
+from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import RunId, TaskRef, WorkerName
 from warrener.core.task_kinds import MAP_GROUP_SUFFIX
 from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState
@@ -45,6 +51,7 @@ from warrener.db.rows.tasks import (
     LARGE_COLUMNS,
     URGENCY_ADAPTER,
     AttemptUsageRow,
+    ConditionalTaskUpdate,
     EndedAttemptRow,
     TaskChangeCursor,
     TaskDurationRow,
@@ -90,7 +97,21 @@ _LIST_COLUMNS = (
 _SELECT_SMALL = select(*_SMALL_COLUMNS)
 """A query for tasks without their `message` and `output` columns, which can be large."""
 _SELECT_BY_RUN = select(*_COLUMNS).where(tasks.c.run == bindparam("run")).order_by(tasks.c.n)
-_STATES = {state.value: state for state in TaskState}
+_CHECKED_TYPES: dict[str, type] = {
+    column.name: column.type.python_type
+    for column in _COLUMNS
+    if isinstance(column.type, Text | Integer | Double) and column.name not in ("scheduling_key", "policy")
+}
+"""The type of each column whose reader does not already accept any value."""
+_PARSERS: dict[str, Callable[[Any], object]] = {
+    "state": lru_cache(TaskState),  # Calling an enum is slow.
+    "flags": lru_cache(TaskFlag),
+    "wait_type": DeferredWaitType,
+    "wait_state": parse_wait_state,
+    "base_urgency": URGENCY_ADAPTER.validate_json,
+}
+_PLACEHOLDERS: dict[str, object] = {"flags": TaskFlag.NONE, "attempt": 1, "name": "?"}
+"""The replacements for unreadable values, where an empty value would not do."""
 _NAMES_ADAPTER = TypeAdapter(list[str])
 _DISPLAY_ORDER = (
     TaskState.FAILED,
@@ -110,7 +131,7 @@ _DISPLAY_ORDER = (
 _IS_VISIBLE_WHEN_COLLAPSED = or_(
     tasks.c.parent.is_(None), and_(tasks.c.state.in_([TaskState.FAILED, TaskState.EXPIRED]), ~IS_REPLACED)
 )
-_OPEN_STATES = sorted({*TaskState} - FINAL_TASK_STATES - {TaskState.CANCELLING})
+_IS_OPEN = tasks.c.state.not_in(sorted({*FINAL_TASK_STATES, TaskState.CANCELLING}))  # Includes unreadable states.
 _STARTED_STATES = sorted({*TaskState} - FINAL_TASK_STATES - {TaskState.WAITING})
 
 _CORRECT_READY_TIMES = text(
@@ -131,8 +152,8 @@ Long ones that were set with a correct clock are left unchanged.
 class TaskQueries(BaseQueries):
     """Queries for tasks and their dependencies.
 
-    A row that cannot be parsed, for example because of an unknown state, is omitted from the result and recorded in
-    `unreadable` with its error.
+    A row with an unreadable value is returned with a placeholder and a `fault`, so that its run can always be ended.
+    Only a row whose primary key is unreadable is omitted from the result, and recorded in `unreadable` with its error.
 
     A map item is replaced when its map gets a new list. Its row remains, but counts, pages, collapsed lists and lookups
     by name omit it.
@@ -235,9 +256,7 @@ class TaskQueries(BaseQueries):
 
     def list_open(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
         """Return a run's tasks that are neither finished nor being cancelled, optionally only those in `numbers`."""
-        return self._select(
-            _SELECT_SMALL.where(_build_run_condition(run, numbers), tasks.c.state.in_(_OPEN_STATES)).limit(limit)
-        )
+        return self._select(_SELECT_SMALL.where(_build_run_condition(run, numbers), _IS_OPEN).limit(limit))
 
     def list_started(self, run: RunId, limit: int) -> Sequence[TaskRow]:
         """Return a run's first tasks that are neither waiting nor finished."""
@@ -268,7 +287,7 @@ class TaskQueries(BaseQueries):
     def list_open_items(self, ref: TaskRef, limit: int) -> Sequence[TaskRow]:
         """Return a map's items that are neither finished nor being cancelled."""
         conditions = (tasks.c.run == ref.run, tasks.c.parent == ref.n)
-        return self._select(_SELECT_SMALL.where(*conditions, tasks.c.state.in_(_OPEN_STATES)).limit(limit))
+        return self._select(_SELECT_SMALL.where(*conditions, _IS_OPEN).limit(limit))
 
     def list_numbers(self, run: RunId) -> Collection[int]:
         """Return the numbers of all stored tasks of a run."""
@@ -413,6 +432,15 @@ class TaskQueries(BaseQueries):
             for statement in (_CORRECT_READY_TIMES, _CORRECT_RETRY_TIMES)
         )
 
+    def replace_unreadable_guards(self, changes: Iterable[ConditionalTaskUpdate]) -> None:
+        """Store the values that these updates expect in those rows that are corrupt, so that the updates apply."""
+        for change in changes:
+            if (row := change.row).fault is not None:
+                statement = update(tasks).where(tasks.c.run == row.run, tasks.c.n == row.n)
+                self._connection.execute(
+                    statement.values(state=change.old_state, attempt=change.old_attempt, shard=row.shard)
+                )
+
     def list_attempts(self, ref: TaskRef) -> Sequence[EndedAttemptRow]:
         query = select(attempts).where(attempts.c.run == ref.run, attempts.c.n == ref.n)
         return self._fetch_all(EndedAttemptRow, query.order_by(attempts.c.attempt))
@@ -498,19 +526,50 @@ def _to_condition(on: str | None, cases: str | None) -> EdgeCondition | None:
 
 
 def _to_task_row(row: Sequence[Any]) -> TaskRow:
-    """Convert a database row, and raise `ValueError` if it is unreadable."""
+    """Convert a database row. Each unreadable value is replaced by a placeholder, and sets `TaskRow.fault`.
+
+    Raises:
+        ValueError: If the primary key is unreadable, so that the row cannot be identified as a task.
+    """
     task: Any = TaskRow(*row)
+    for name in _find_mistyped_columns(tuple(map(type, row))):
+        _replace_unreadable(task, name)
+    if not 0 <= task.attempt < MAX_INT32:
+        _replace_unreadable(task, "attempt")
     task.scheduling_key = decode_scheduling_key(row[_KEY_INDEX])
-    # Calling an enum is slow, so the common values avoid it.
-    task.state = _STATES.get(task.state) or TaskState(task.state)
-    task.flags = TaskFlag(task.flags) if task.flags else TaskFlag.NONE
     task.policy = parse_policy(task.policy)
-    task.wait_state = INITIAL_WAIT_STATE if task.wait_state is None else parse_wait_state(task.wait_state)
-    if task.wait_type is not None:
-        task.wait_type = DeferredWaitType(task.wait_type)
-    if task.base_urgency is not None:
-        task.base_urgency = URGENCY_ADAPTER.validate_json(task.base_urgency)
+    for name, parse in _PARSERS.items():
+        if (stored := getattr(task, name)) is not None:
+            try:
+                setattr(task, name, parse(stored))
+            except ValueError:
+                _replace_unreadable(task, name)
+    if task.wait_state is None:
+        task.wait_state = INITIAL_WAIT_STATE
     return cast("TaskRow", task)
+
+
+@lru_cache  # Rows have few combinations of types, so this avoids a check of each value.
+def _find_mistyped_columns(types: tuple[type, ...]) -> list[str]:
+    """Return the columns whose values have the wrong type, which SQLite allows in any column."""
+    return [
+        name
+        for name, found in zip(_COLUMN_NAMES, types, strict=False)
+        if (expected := _CHECKED_TYPES.get(name))
+        and found not in (expected, NoneType, int if expected is float else expected)
+    ]
+
+
+def _replace_unreadable(task: TaskRow, name: str) -> None:
+    """Mark a task as corrupt, and replace an unreadable value by one with which it can be shown and cancelled."""
+    fault, column = f"its column `{name}` cannot be read", tasks.c[name]
+    if column.primary_key:
+        raise ValueError(fault)
+    task.fault = fault
+    if name == "state":  # Nothing starts a deferred task without checking its row, and it is cancelled at once.
+        task.state = TaskState.DEFERRED if task.finished_at is None else TaskState.FAILED
+    else:
+        setattr(task, name, None if column.nullable else _PLACEHOLDERS.get(name, _CHECKED_TYPES[name]()))
 
 
 class TaskDurationQueries(BaseQueries):

@@ -117,7 +117,7 @@ class RunRow:
     @property
     def location(self) -> SiteLocation | None:
         """The location to which the run is pinned, which is stored in `site` and `site_directory`."""
-        return None if self.site is None else SiteLocation(self.site, self.site_directory or "")
+        return None if self.site is None else SiteLocation(str(self.site), str(self.site_directory or ""))
 
     @location.setter
     def location(self, location: SiteLocation | None) -> None:

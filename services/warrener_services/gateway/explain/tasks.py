@@ -101,6 +101,8 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
         context: The state of the run's groups, maps, waits and circuit breakers.
         explainer: Adds details about placement and queue position for a ready task.
     """
+    if task.fault is not None and task.finished_at is None:
+        return f"Its database row is corrupt: {task.fault}; repair it, or end the run with `warrener cancel {run.id}`."
     context = context or RunExplanationContext()
     match task.state:
         case TaskState.WAITING:

@@ -56,7 +56,7 @@ def handle_wakeups(tick: Tick) -> None:
     tick.cpu.next_phase()
     for wakeup in wakeups:
         tick.current_row = ref = TaskRef(wakeup.run, wakeup.n)
-        if state.quarantine.holds(ref, tick.now) or ref in tick.tx.tasks.unreadable or not tick.owns(wakeup.shard):
+        if state.quarantine.holds(ref, tick.now) or not tick.owns(wakeup.shard):
             continue
         row = tick.tasks.get_current(rows[ref]) if ref in rows else None
         if row is not None and not tick.cpu.allows(row):

@@ -278,11 +278,11 @@ def _handle_unmatched_reports(tick: Tick, message: ReportBatch, reports: list[At
 def _is_task_quarantined(tick: Tick, report: AttemptReport, row: TaskRow | None) -> bool:
     """Return whether a report is for a running attempt that the scheduler ignores because its task row is corrupt."""
     if row is None:
-        return report.task in tick.tx.tasks.unreadable
+        return False
     return (
         report.task not in tick.state.attempts.in_flight
-        and row.attempt == report.attempt
-        and row.state in IN_FLIGHT_STATES
+        and row.finished_at is None
+        and (row.fault is not None or (row.attempt == report.attempt and row.state in IN_FLIGHT_STATES))
     )
 
 

@@ -34,6 +34,12 @@ def repeat_if_needed(tick: Tick, row: TaskRow, output: str) -> bool:
         save_page(tick, row, output)
         return True
     unresolved_spec, problem = parse_unresolved_spec(row), None
+    if "repeat" not in unresolved_spec:
+        if row.state is TaskState.CANCELLING:
+            return False
+        message = "its database row is corrupt: its policy repeats it, but its task spec has no `repeat`"
+        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.ERROR, message=message)
+        return True
     repeat, iteration = unresolved_spec["repeat"], unresolved_spec["item"]["iteration"]
     is_last = iteration >= repeat["max"]
     done = is_last and repeat["until"] is None

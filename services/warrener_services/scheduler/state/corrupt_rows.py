@@ -29,8 +29,6 @@ log = structlog.get_logger(__name__)
 ROW_QUARANTINE_TIME = timedelta(minutes=1)
 """How long a row that cannot be processed is ignored before it is tried again."""
 
-_INTEGER_TYPES = (int,) * 5
-
 
 class CorruptRowQuarantine:
     """The corrupt database rows that the scheduler ignores for a while, by a key such as a `TaskRef` or run ID."""
@@ -89,21 +87,21 @@ def find_row_fault(row: TaskRow) -> str | None:
             return "it is running but has no worker"
     except (ValueError, TypeError) as error:
         return describe_error(error)
-    return None if has_valid_numbers(row) else "it has an invalid number or timestamp"
+    return None if has_valid_numbers(row) else row.fault or "it has an invalid number or timestamp"
 
 
 def has_valid_numbers(row: TaskRow) -> bool:
-    """Return whether the numbers and timestamps in a task's row have valid types and ranges.
-
-    The types need checking because SQLite also accepts text and floats in integer columns.
-    """
-    kinds = type(row.priority), type(row.slots), type(row.attempt), type(row.tries), type(row.unmet_needs)
+    """Return whether all values in a task's row could be read, and its numbers and timestamps are valid."""
     return (
-        kinds == _INTEGER_TYPES and type(row.minus_path_s) in (int, float)
-        and 0 <= row.priority <= MAX_PRIORITY and 1 <= row.slots <= MAX_INT32 and 0 <= row.attempt < MAX_INT32
-        and type(row.requeues) is int and row.tries >= 0 and row.unmet_needs >= 0 and math.isfinite(row.minus_path_s)
+        row.fault is None
+        and 0 <= row.priority <= MAX_PRIORITY
+        and 1 <= row.slots <= MAX_INT32
+        and 0 <= row.attempt < MAX_INT32
+        and row.tries >= 0
+        and row.unmet_needs >= 0
+        and math.isfinite(row.minus_path_s)
         and ((row.ready_at is not None and row.queued_at is not None) or row.state is not TaskState.READY)
-    )  # fmt: skip
+    )
 
 
 def _build_alert(name: Hashable, fault: str) -> Alert:

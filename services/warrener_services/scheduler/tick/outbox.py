@@ -16,6 +16,7 @@ from json.encoder import encode_basestring_ascii as quoted
 from typing import Any, TypeVar
 
 import structlog
+from pydantic import ValidationError
 
 from warrener.broker.base import MAX_BODY_BYTES, Message
 from warrener.broker.topology import CONTROL_EXCHANGE, EVENTS_EXCHANGE, REPORTS_EXCHANGE
@@ -111,9 +112,14 @@ class TickOutbox:
 
     def stop(self, row: TaskRow, reason: str) -> None:
         """Tell the worker that holds a task's attempt, if any, to stop it."""
-        if row.worker is not None and row.instance_id is not None:
+        if row.worker is None or row.instance_id is None:
+            return
+        try:
             stop = StopAttemptCommand(run=row.run, n=row.n, attempt=row.attempt, reason=reason)
-            self.get_replies(row.worker, row.instance_id).stops.append(stop)
+            SchedulerReplyToWorker(to=row.worker, instance_id=row.instance_id)
+        except ValidationError:
+            return  # The row is corrupt, so no valid message can be addressed to its worker. Its timer ends the task.
+        self.get_replies(row.worker, row.instance_id).stops.append(stop)
 
     def extend(self, worker: str, instance_id: str, seq: int, attempts: list[AttemptScopedModel]) -> None:
         self.get_replies(worker, instance_id).extensions.append(LeaseExtension(seq=seq, attempts=attempts))
