@@ -49,4 +49,10 @@ def test_every_occurrence_announcement_and_run_is_accounted_for() -> None:
     done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
     assert done.returncode == 0, done.stderr
     sums = json.loads(done.stdout.splitlines()[-1])
-    assert [sums[name] for name in ("fires", "events", "announcements", "succeeded", "failed")] == [2, 10, 14, 10, 2]
+    assert [sums[name] for name in ("occurrences", "events", "announcements", "succeeded", "failed")] == [
+        2,
+        10,
+        14,
+        10,
+        2,
+    ]
