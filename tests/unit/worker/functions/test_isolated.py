@@ -276,11 +276,11 @@ def test_subprocess_exits_when_worker_is_killed(tmp_path: Path) -> None:
     script = f"""
 import asyncio, sys
 sys.path[:0] = {[str(Path(__file__).parents[4]), str(tmp_path)]!r}
-from tests.unit.worker.functions.test_isolated import Caller, process_state
-process_state.is_subprocess = True
+from tests.unit.worker.functions.test_isolated import Caller, process_globals
+process_globals.is_subprocess = True
 try: import apart_app
 except SystemExit: pass
-asyncio.run(Caller(process_state.workers["apart"])("spins", file={str(file)!r}))
+asyncio.run(Caller(process_globals.workers["apart"])("spins", file={str(file)!r}))
 """
     worker = subprocess.Popen([sys.executable, "-c", script])
     wait_until_sync(lambda: file.exists() and file.read_text())
