@@ -294,7 +294,7 @@ class RunQueries(BaseQueries):
         bound = build_text_parameter(self._dialect)
         query = _build_select_filtered(criteria).join(bound.table, runs.c.id == bound.table.c.text)
         query = query.where(*build_search_conditions(criteria, self._dialect))
-        # Sort by the bound IDs. To sort by `runs.id`, PostgreSQL would scan all newer runs.
+        # Sort by the bound IDs. To sort by the IDs in `runs`, PostgreSQL would scan all newer runs.
         query = query.order_by(None).order_by(build_creation_key(bound.table.c.text).desc())
         rows = self._fetch_all(_to_run_row, query, bound.bind_values(ids))
         if len(rows) == criteria.limit:
