@@ -16,7 +16,7 @@ from warrener.core.json_utils import Json
 from warrener.fs.safe_io import read_text_limited
 from warrener.scheduling.retries import parse_duration
 from warrener.workflow.loader import load_workflow, parse_yaml
-from warrener.workflow.spec.params import STRING_PARAM_TYPES
+from warrener.workflow.spec.params import STRING_PARAM_TYPES, ParamSpec
 from warrener_services.cli.options import open_client
 
 if TYPE_CHECKING:
@@ -101,7 +101,7 @@ def _add_duration(moment: datetime, duration: str, option: str) -> datetime:
         raise InvalidRequestError(f"{option}: {error}") from None
 
 
-def read_params(definition: WorkflowDefinition, pairs: Sequence[str], file: Path | None) -> dict[str, Json]:
+def read_params(declared: Mapping[str, ParamSpec], pairs: Sequence[str], file: Path | None) -> dict[str, Json]:
     """Read parameters from a file and from `name=value` pairs, which take precedence.
 
     Raises:
@@ -116,7 +116,7 @@ def read_params(definition: WorkflowDefinition, pairs: Sequence[str], file: Path
         if name in typed:
             raise InvalidRequestError(f"-p {pair!r}: {name} is set more than once")
         typed.add(name)
-        params[name] = _parse_param_value(definition, name, text)
+        params[name] = _parse_param_value(declared.get(name), name, text)
     return params
 
 
@@ -165,9 +165,8 @@ def _parse_json_or_yaml(text: str, file: str) -> Json:
         return parse_yaml(text, file)[0]
 
 
-def _parse_param_value(definition: WorkflowDefinition, name: str, text: str) -> Json:
+def _parse_param_value(param: ParamSpec | None, name: str, text: str) -> Json:
     """Parse a value according to the parameter's type. Strings are kept as they are, and other types are YAML."""
-    param = definition.params.get(name)
     if param is not None and param.type in STRING_PARAM_TYPES:
         return text
     try:

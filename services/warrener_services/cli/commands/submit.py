@@ -123,7 +123,7 @@ def submit(
 
     moment = None if logical_time is None else parse_datetime(logical_time)
     definition = read_and_upload(file, code_dir, env)
-    values = read_params(definition, param or [], params)
+    values = read_params(definition.params, param or [], params)
     options: dict[str, Any] = {
         "key": key,
         "priority": priority,
@@ -221,7 +221,7 @@ def plan(
     from warrener_services.cli.input_parsing import read_definition, read_params
 
     definition = read_definition(file, attachments=SubmissionCodeAndValues(env=env))
-    values = read_params(definition, param or [], params)
+    values = read_params(definition.params, param or [], params)
     with open_client() as client:
         found = client.plan(
             definition.definition, values, owner=owner, project=project, task_class=task_class, priority=priority

@@ -205,7 +205,7 @@ def trigger(
     with open_client() as client:
         definition = client.get_schedule(workflow, project=project).definition if param else None
         values = (
-            read_params(WorkflowDefinition.load_stored(dump_json(definition)), param, None)
+            read_params(WorkflowDefinition.load_stored(dump_json(definition)).params, param, None)
             if param and definition
             else {}
         )
