@@ -35,6 +35,7 @@ _MISPLACED_FIELD_MESSAGES = {
     "job": {
         "site": "'site' belongs in the task, next to job:",
         "setup": "can be set only in the targets file; see `warrener admin targets`",
+        "produced": "cannot be set; Warrener finds the inputs that other tasks produce",
         "secrets": "declare secrets in env, as in env: {KEY: secret://NAME}",
         "code": "cannot be set per job; submit the code for all jobs with --dir",
     },

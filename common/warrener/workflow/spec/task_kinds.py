@@ -530,6 +530,8 @@ class JobSpec(JobCommandSpec):
     """The resources that one attempt may use."""
     inputs: tuple[RelativePath, ...] = Field(default=(), max_length=1_000)
     """The files and directories in the run directory that the job needs. `*` matches any characters except `/`."""
+    produced: SkipJsonSchema[tuple[RelativePath, ...]] = ()
+    """The entries of `inputs` that come from another task. They are never looked up in the workflow's directory."""
     outputs: tuple[RelativePath, ...] = Field(default=(), max_length=1_000)
     """The files and directories that appear in the run directory when the job has succeeded."""
     target: Annotated[str, AfterValidator(_validate_target_name)] | None = None
