@@ -154,7 +154,7 @@ class SubmitRequest(RunRequest):
         json_schema_extra={
             "examples": [
                 {
-                    "workflow": "workflow: hello\ntasks:\n  greet:\n    job: {argv: [echo, hello]}\n",
+                    "workflow": "workflow: hello\ntasks:\n  greet:\n    shell: echo hello\n",
                     "key": "hello-2026-11-21",
                     "owner": "ada",
                 },
@@ -162,7 +162,7 @@ class SubmitRequest(RunRequest):
                     "workflow": {
                         "workflow": "plots",
                         "params": {"day": {"type": "string"}},
-                        "tasks": {"plot": {"job": {"argv": ["plot", "{{ params.day }}"]}}},
+                        "tasks": {"plot": {"argv": ["plot", "{{ params.day }}"]}},
                     },
                     "runs": [
                         {"key": "day-1", "params": {"day": "1"}},

@@ -2,7 +2,7 @@
 
     wf = Workflow("seattle-weather", params={"year": 2012})
     python = wf.task("python", env={"requirements": ["matplotlib==3.9.4"]})
-    plot = wf.task("plot", job={"argv": ["python", "plot.py", wf.params["year"]], "environment": python})
+    plot = wf.task("plot", argv=["python", "plot.py", wf.params["year"]], environment=python)
     wf.call("images.thumbnail", path=plot.output["path"])
     print(wf.to_yaml())
 
@@ -182,6 +182,20 @@ class Task:
     env: Mapping[str, Any] | None = None
     stage: Iterable[Mapping[str, Any]] | None = None
     job: Mapping[str, Any] | None = None
+    shell: str | None = None
+    argv: Iterable[Any] | TemplateReference | str | None = None
+    application: str | None = None
+    args: Iterable[Any] | TemplateReference | str | None = None
+    environment: Task | str | None = None
+    files: Mapping[str, str] | None = None
+    before: Mapping[str, Any] | None = None
+    after: Mapping[str, Any] | None = None
+    checkpoint: Mapping[str, Any] | None = None
+    resources: Mapping[str, Any] | None = None
+    inputs: Mapping[str, Any] | Iterable[Any] | TemplateReference | str | None = None
+    outputs: Mapping[str, Any] | Iterable[Any] | TemplateReference | str | None = None
+    target: str | None = None
+    options: Mapping[str, str] | None = None
     call: Mapping[str, Any] | None = None
     switch: Mapping[str, Any] | None = None
     workflow: Workflow | str | None = None

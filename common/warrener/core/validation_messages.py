@@ -220,7 +220,7 @@ _FOREIGN_FIELD_HINTS = {
     ),
     **dict.fromkeys(
         ("command", "cmd", "run", "script", "exec", "entrypoint", "bash", "sh"),
-        "write job: {argv: [PROGRAM, ARGUMENT, …]} or job: {shell: SCRIPT}",
+        "write shell: SCRIPT or argv: [PROGRAM, ARGUMENT, …]",
     ),
     **dict.fromkeys(
         ("times", "attempts", "max_attempts", "max_retries", "retries", "tries", "limit"), "write retry: 3"
@@ -230,7 +230,7 @@ _FOREIGN_FIELD_HINTS = {
     ),
     **dict.fromkeys(
         ("gpus", "gpu", "memory", "mem", "ram", "cpus", "cpu", "cores", "ntasks", "nodes", "threads"),
-        "write job: {resources: {cpus: 4, memory: 8GiB}}",
+        "write resources: {cpus: 4, memory: 8GiB} next to the command",
     ),
     **dict.fromkeys(
         ("with_items", "with_sequence", "loop", "for_each", "sweep", "array", "scatter", "expand"),
@@ -264,16 +264,19 @@ _FOREIGN_FIELD_HINTS = {
 
 
 def convert_validation_error(
-    error: ValidationError, model: type[BaseModel], path: JsonPath
+    error: ValidationError, model: type[BaseModel], path: JsonPath, other_fields: Iterable[str] = ()
 ) -> Iterator[tuple[ValidationProblem, Json]]:
-    """Convert pydantic's errors to readable problems, and yield each problem with the invalid value."""
+    """Convert pydantic's errors to readable problems, and yield each problem with the invalid value.
+
+    `other_fields` are suggested for an unknown top-level field, in addition to the fields of the model.
+    """
     for detail in error.errors(include_url=False)[:MAX_PROBLEMS]:
         location = tuple(step for step in detail["loc"] if step != "[key]")
         if detail["type"] == "too_short" and detail["input"]:
             continue  # The invalid items are reported separately.
         if detail["type"] == "extra_forbidden":
             foreign_hint = None if "resources" in location[:-1] else _FOREIGN_FIELD_HINTS.get(str(location[-1]))
-            known = _list_model_fields(model, location[:-1])
+            known = [*_list_model_fields(model, location[:-1]), *(() if location[:-1] else other_fields)]
             hint = (
                 f"; {foreign_hint}"
                 if foreign_hint

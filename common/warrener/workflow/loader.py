@@ -497,9 +497,14 @@ def _within_workflow(path: JsonPath) -> JsonPath:
 
 
 def _is_command_argument(path: JsonPath) -> bool:
+    """Return whether a path leads to an argument or an environment variable of a job, in either form."""
     match _within_workflow(path):
-        case ("tasks", _, "job", "argv" | "args" | "env", _) | ("tasks", _, "job", "before" | "after", "argv", _):
-            return True
+        case ("tasks", _, "env", "python"):  # This is the version in an env task.
+            return False
+        case ("tasks", _, "job", *inner) | ("tasks", _, *inner):
+            match inner:
+                case ["argv" | "args" | "env", _] | ["before" | "after", "argv", _]:
+                    return True
     return False
 
 

@@ -461,7 +461,7 @@ def _route_to_account(
         return replace(task, scheduling_key=task.scheduling_key._replace(task_queue=task_queue))
     if len(problems) <= MAX_PROBLEMS:
         message = f"the owner '{format_name(owner)}' has no account on {name}; an admin can add one to the targets file"
-        problems.append(ValidationProblem(("tasks", task.name, "job", "target"), message))
+        problems.append(ValidationProblem((*task.spec_path, "target"), message))
     return task
 
 
@@ -507,7 +507,7 @@ class _TargetSettingsApplier:
         if "template" in task.spec:
             spec = {**task.spec, "target_settings": settings._asdict()}
         else:
-            spec = apply_target_settings(task.spec, settings, ("tasks", task.name, "job"), problems)
+            spec = apply_target_settings(task.spec, settings, task.spec_path, problems)
         return replace(task, spec=spec, spec_json=dump_json(spec), policy=self._get_policy(task, settings.target))
 
     def _get_policy(self, task: TaskPlan, name: str) -> TaskPolicy:
@@ -524,7 +524,7 @@ def _resolve_target_settings(
 ) -> TargetJobSettings:
     """Return the settings of a job's target, and validate the job against them as far as its templates allow."""
     raw_spec: Mapping[str, Json] = task.spec.get("template", task.spec)
-    path: JsonPath = ("tasks", task.name, "job")
+    path = task.spec_path
     name, application = raw_spec.get("target") or LOCAL_TARGET, raw_spec.get("application")
     installations = targets_config.applications.get(application or "", {})
     if application is not None and application not in targets_config.applications:

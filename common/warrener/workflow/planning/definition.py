@@ -566,6 +566,7 @@ def _parse_task(
         spec_json=serialize_spec(spec, task.spec_path, problems),
         explicit_fields=task.explicit_fields,
         templated_limits=task.templated_limits,
+        is_short_form=task.is_short_form,
     )
     # Each item of a chained map reads the result of its own upstream item, and not that of the whole upstream map.
     followed = {task.chain.upstream} if task.chain else set()

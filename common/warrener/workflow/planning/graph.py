@@ -27,6 +27,7 @@ from warrener.scheduling.joins import (
 from warrener.workflow.spec import workflow as fields
 from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
 from warrener.workflow.spec.data_fields import iter_data_templates
+from warrener.workflow.spec.job_forms import FILE_FIELDS, list_file_locations
 from warrener.workflow.spec.params import ParamSpec, validate_param_value
 from warrener.workflow.spec.secrets import find_misplaced_secrets
 from warrener.workflow.spec.task import TaskSpec
@@ -219,10 +220,13 @@ def format_cycle(names: Sequence[str]) -> str:
 
 def list_spec_templates(kind: TaskKind, spec: Mapping[str, Json], path: JsonPath) -> list[tuple[JsonPath, str]]:
     """Return the strings in a task spec that may be templates, with their paths."""
-    literal = LITERAL_FIELDS[kind]
-    return [
-        found for name, value in spec.items() if name not in literal for found in iter_strings(value, (*path, name))
-    ]
+    found: list[tuple[JsonPath, str]] = []
+    for name, value in spec.items():
+        if kind is TaskKind.JOB and name in FILE_FIELDS:
+            found += zip(((*path, *location) for location in list_file_locations(spec, name)), value, strict=True)
+        elif name not in LITERAL_FIELDS[kind]:
+            found += iter_strings(value, (*path, name))
+    return found
 
 
 class TaskTemplateReferences(NamedTuple):
@@ -240,7 +244,7 @@ def collect_references(
     variables = (*FIRST_ITERATION_CONTEXT,) if task.repeat is not None else () if for_each is None else (for_each.name,)
     found = TemplateReferences()
     for templates, extra_names in _iter_task_templates(task):
-        found |= _collect_template_references(templates, workflow, numbers, problems, *variables, *extra_names)
+        found |= _collect_template_references(task, templates, workflow, numbers, problems, *variables, *extra_names)
     problems.extend(_validate_retry_changes(task, found, workflow.params))
     if "cache" in task.data and (found.attempt or task.policy.retry.change):
         message = "a cached task must be the same in every attempt; do not use attempt or retry.change with cache"
@@ -256,7 +260,7 @@ def collect_references(
     items += [((*for_each_path, field), file, compile_template) for field, file in for_each.files.items()]
     listed = iter_strings(for_each.templated_lists, for_each_path)
     items += [(path, text, compile_template) for path, text in listed if "{{" in text]
-    return TaskTemplateReferences(found, _collect_template_references(items, workflow, numbers, problems))
+    return TaskTemplateReferences(found, _collect_template_references(task, items, workflow, numbers, problems))
 
 
 _TemplateSource = tuple[JsonPath, str, Callable[[str], Template]]
@@ -278,6 +282,7 @@ def _iter_task_templates(task: TaskSpec) -> Iterator[tuple[Sequence[_TemplateSou
 
 
 def _collect_template_references(
+    task: TaskSpec,
     texts: Sequence[_TemplateSource],
     workflow: fields.WorkflowSpec,
     numbers: Mapping[str, int],
@@ -302,7 +307,7 @@ def _collect_template_references(
                 ValidationProblem(path, format_unknown_name(name, extra_names))
                 for name in sorted(references.names - {*extra_names})
             )
-            problems.extend(find_misplaced_secrets(references.params, path, text, workflow.params))
+            problems.extend(find_misplaced_secrets(references.params, path, text, workflow.params, task))
             found |= references
     return found
 

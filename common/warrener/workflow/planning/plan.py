@@ -94,7 +94,13 @@ class TaskPlan:
     """The items of a map, if they are known at submission."""
     explicit_fields: frozenset[str] = frozenset()
     templated_limits: tuple[LimitUse, ...] = ()
-    """See `TaskSpec` for `explicit_fields` and `templated_limits`."""
+    is_short_form: bool = False
+    """See `TaskSpec` for `explicit_fields`, `templated_limits` and `is_short_form`."""
+
+    @property
+    def spec_path(self) -> JsonPath:
+        """The location of the kind-specific fields in the definition as written."""
+        return ("tasks", self.name) if self.is_short_form else ("tasks", self.name, self.kind.value)
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,7 +169,7 @@ class ParsedTask:
 
     @property
     def spec_path(self) -> JsonPath:
-        return "tasks", self.plan.name, self.plan.kind.value
+        return self.plan.spec_path
 
 
 def plan_tasks(

@@ -11,10 +11,13 @@ from typing import Any, TypeGuard
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
+from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import describe_value, suggest_name
 from warrener.workflow.planning.plan import TaskPlan
 from warrener.workflow.planning.sub_workflow_validation import list_called_workflows
+from warrener.workflow.spec.job_forms import JOB_FIELDS, get_job_section, is_short_form, to_long_form
 from warrener.workflow.spec.secrets import find_secret_references
+from warrener.workflow.spec.task_kinds import COMMAND_FIELDS
 from warrener.workflow.spec.workflow import MAX_GENERATOR_TASKS
 
 _ADDABLE_FIELDS = frozenset({"workflow", "description", "tasks", "workflows"})
@@ -61,14 +64,32 @@ def _format_name_conflict(other: Json) -> str:
 def update_task_fields(definition: Mapping[str, Any], task: str, fields: Mapping[str, Json]) -> dict[str, Json]:
     """Return the definition with changed fields for one task. A value of None removes the field.
 
+    The fields of a job can be given in either form, regardless of the form in which the task is written.
+
     Raises:
         InvalidWorkflowError: If there is no such task.
     """
     tasks = definition["tasks"]
     if task not in tasks:
         raise InvalidWorkflowError([f"tasks.{task[:80]}: the run has no such task{suggest_name(task, tasks)}"])
-    changed = {name: value for name, value in {**tasks[task], **fields}.items() if value is not None}
+    current = tasks[task]
+    job = get_job_section(current)
+    if job is None or TaskKind.JOB in fields:
+        changed = _update_fields(to_long_form(current), fields)
+    else:
+        job_fields = {name: value for name, value in fields.items() if name in JOB_FIELDS}
+        if any(job_fields.get(name) is not None for name in COMMAND_FIELDS):  # A new command replaces the old one.
+            job_fields = dict.fromkeys(COMMAND_FIELDS) | job_fields
+        if not is_short_form(current):
+            job_fields = {TaskKind.JOB.value: _update_fields(job, job_fields)}
+        changed = _update_fields(
+            current, {name: fields[name] for name in fields if name not in JOB_FIELDS} | job_fields
+        )
     return {**definition, "tasks": {**tasks, task: changed}}
+
+
+def _update_fields(current: Mapping[str, Json], changes: Mapping[str, Json]) -> dict[str, Json]:
+    return {name: value for name, value in {**current, **changes}.items() if value is not None}
 
 
 def add_generated_tasks(definition: Mapping[str, Any], parent: str, additions: Json) -> dict[str, Json]:

@@ -33,6 +33,7 @@ from warrener.core.validation_messages import (
 )
 from warrener.scheduling.retries import FailureNames, RetryPolicy
 from warrener.workflow.planning.target_settings import apply_target_settings, parse_target_settings
+from warrener.workflow.spec.job_forms import FILE_FIELDS, list_paths
 from warrener.workflow.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS
 from warrener.workflow.templates.compiler import compile_expression, evaluate_condition, render_value
 from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget, to_text
@@ -223,12 +224,15 @@ def render_spec(
 ) -> dict[str, Json]:
     """Render the templates in a task spec. With `keep_deferred`, templates that need task results are kept as is."""
     literal, budget = LITERAL_FIELDS[kind], TemplateOutputBudget(eval_budget=eval_budget)
-    return {
+    rendered = {
         name: value
         if name in literal
         else render_value(value, context, budget, (*path, name), problems, keep_deferred=keep_deferred)
         for name, value in spec.items()
     }
+    if kind is TaskKind.JOB:  # An entry can be a template that gives a list of paths.
+        rendered |= {name: list_paths(dict(enumerate(rendered[name]))) for name in FILE_FIELDS if name in rendered}
+    return rendered
 
 
 def validate_spec(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import NamedTuple, TypeVar
 
 from pydantic import BaseModel, ConfigDict, ValidationError
@@ -26,7 +26,6 @@ _MISPLACED_FIELD_MESSAGES = {
         for name in ("on_site_lost", "requires", "prefer", "spread", "together")
     },
     "task": {
-        "target": "'target' belongs in the job: job: {target: hpc, …}",
         **{
             name: f"'{name}' belongs at the top level, next to tasks:"
             for name in ("concurrency", "schedule", "datasets")
@@ -37,6 +36,7 @@ _MISPLACED_FIELD_MESSAGES = {
         "setup": "can be set only in the targets file; see `warrener admin targets`",
         "produced": "cannot be set; Warrener finds the inputs that other tasks produce",
         "secrets": "declare secrets in env, as in env: {KEY: secret://NAME}",
+        "file_layout": "is set by Warrener; write the names in inputs and outputs",
         "code": "cannot be set per job; submit the code for all jobs with --dir",
     },
     "env": {"site": "'site' belongs in the task, next to env:"},
@@ -60,13 +60,20 @@ class NameSyntaxRule(NamedTuple):
 
 
 def validate_model(
-    model: type[M], fields: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]
+    model: type[M],
+    fields: Mapping[str, Json],
+    path: JsonPath,
+    problems: list[ValidationProblem],
+    other_fields: Collection[str] = (),
 ) -> M | None:
-    """Validate `fields` as a model. On failure, add the errors to `problems` and return None."""
+    """Validate `fields` as a model. On failure, add the errors to `problems` and return None.
+
+    `other_fields` are valid in the same place but belong to another model. They are suggested for misspelled names.
+    """
     try:
         return model.model_validate(fields)
     except ValidationError as error:
-        for problem, value in convert_validation_error(error, model, path):
+        for problem, value in convert_validation_error(error, model, path, other_fields):
             is_template = isinstance(value, str) and TEMPLATE_OPEN in value
             is_misplaced = is_template and _TEMPLATED_FIELDS.isdisjoint(problem.path[len(path) :])
             hint = "; templates are allowed inside env, stage, job and call only" if is_misplaced else ""

@@ -34,10 +34,28 @@ def build_json_schema() -> JsonSchemaValue:
     """Return the JSON Schema (draft 2020-12) of a workflow file. The result is cached, so do not modify it."""
     schema = WorkflowFieldsSpec.model_json_schema(schema_generator=_WorkflowSchemaGenerator)
     definitions = schema.pop("$defs")
+    _add_short_form(definitions["TaskFieldsSpec"], definitions["JobSpec"])
     # A sub-workflow is a workflow that takes its name from its key, or the name of a file that contains one.
     definitions["SubWorkflow"] = {**schema, "type": ["object", "string"], "required": ["tasks"]}
     schema["properties"]["workflows"]["additionalProperties"] = {"$ref": "#/$defs/SubWorkflow"}
     return {"$schema": GenerateJsonSchema.schema_dialect, **schema, "title": "Warrener workflow", "$defs": definitions}
+
+
+def _add_short_form(task: JsonSchemaValue, job: JsonSchemaValue) -> None:
+    """Change the schema of a task so that a task with a command can have the job fields directly on it."""
+    properties, job_properties = task["properties"], job["properties"]
+    has_command = {"anyOf": job["oneOf"]}
+    job_only = {name: field for name, field in job_properties.items() if name not in properties}
+    environment, variables = properties["env"], job_properties["env"]
+    description = f"{environment['description']} Next to a command: {variables['description']}"
+    properties |= job_only | {"env": {"anyOf": [environment, variables], "description": description}}
+    kinds = [{**kind, "not": has_command} if kind["required"] == ["env"] else kind for kind in task["oneOf"]]
+    task |= {
+        "oneOf": [*kinds, *job["oneOf"]],
+        "if": has_command,
+        "then": {"properties": {"env": variables}},
+        "else": {"properties": {"env": environment, **dict.fromkeys(job_only, False)}},
+    }
 
 
 class _WorkflowSchemaGenerator(GenerateJsonSchema):

@@ -14,12 +14,16 @@ from collections.abc import Iterator, Mapping
 
 from warrener.core.json_utils import Json
 from warrener.core.redaction import SECRET_NAME_RULE, SECRET_PREFIX, is_secret_reference
+from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import JsonPath, ValidationProblem
 from warrener.workflow.spec.params import ParamSpec
+from warrener.workflow.spec.task import TaskSpec
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import iter_strings
 
 _SINGLE_PARAM_PATTERN = re.compile(r"""\{\{\s*params(?:\.(\w+)|\[\s*(?:'([\w-]+)'|"([\w-]+)")\s*\])\s*\}\}""")
+_SECRET_FIELDS = {TaskKind.JOB: "env", TaskKind.WORKFLOW: "params"}
+"""For each kind of task, the field whose values can be secrets."""
 _SYNTAX_HINT = 'write the literal secret://NAME, or "{{ params.NAME }}" for a parameter of type secret'
 
 
@@ -31,7 +35,7 @@ def is_secret_parameter(value: Json, params: Mapping[str, ParamSpec]) -> bool:
 
 
 def find_misplaced_secrets(
-    used: frozenset[str], path: JsonPath, text: str, params: Mapping[str, ParamSpec]
+    used: frozenset[str], path: JsonPath, text: str, params: Mapping[str, ParamSpec], task: TaskSpec
 ) -> list[ValidationProblem]:
     """Return a problem for each secret parameter that a template uses where no worker would resolve it.
 
@@ -40,8 +44,9 @@ def find_misplaced_secrets(
         path: The location of the template in the definition.
         text: The template.
         params: The parameters of the workflow.
+        task: The task that contains the template.
     """
-    if path[2:-1] in (("job", "env"), ("workflow", "params")) and is_secret_parameter(text, params):
+    if path[:-1] == (*task.spec_path, _SECRET_FIELDS.get(task.kind)) and is_secret_parameter(text, params):
         return []
     return [
         _build_misplaced_problem(path, name)

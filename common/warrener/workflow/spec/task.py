@@ -274,7 +274,7 @@ class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
     stage: Annotated[Any, JsonSchemaTypeHint(Annotated[list[StageItemSpec | TemplateText], Field(min_length=1)])] = None
     """The files to stage in or out, in order."""
     job: Annotated[Any, JsonSchemaTypeHint(JobSpec)] = None
-    """A command to run in the run directory."""
+    """A command to run in the run directory. Its fields can also be written directly on the task."""
     call: Annotated[Any, JsonSchemaTypeHint(FunctionCallSpec)] = None
     """A call of a Python function in your own worker."""
     external: Annotated[Any, JsonSchemaTypeHint(ExternalJobSpec)] = None
@@ -319,6 +319,8 @@ class TaskSpec:
     """The task's data fields, as returned by `parse_task_data`."""
     generated_by: str | None = None
     """The name of the task that generated this task."""
+    is_short_form: bool = False
+    """Whether the task is a job whose fields are written directly on the task."""
 
     @property
     def task_path(self) -> JsonPath:
@@ -326,6 +328,9 @@ class TaskSpec:
 
     @property
     def spec_path(self) -> JsonPath:
+        """The location of the kind-specific fields in the definition as written."""
+        if self.is_short_form:
+            return self.task_path
         args = self.spec.get("args")
         return (
             "tasks",

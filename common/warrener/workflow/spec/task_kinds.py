@@ -21,6 +21,8 @@ from pydantic import (
     BeforeValidator,
     ConfigDict,
     Field,
+    PlainSerializer,
+    PlainValidator,
     StringConstraints,
     TypeAdapter,
     ValidationInfo,
@@ -36,7 +38,7 @@ from warrener.core.shell_and_paths import build_script_command, normalize_path
 from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import is_target_name
-from warrener.core.validation_messages import format_name, has_scheme, suggest_name
+from warrener.core.validation_messages import describe_value, format_name, has_scheme, suggest_name
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint
 from warrener.environments.base import ENVIRONMENT_BUILDERS
 from warrener.messages.base import DigestText
@@ -204,7 +206,7 @@ UNRENDERED_CONTEXT = {"unrendered": True}
 LITERAL_FIELDS = {
     TaskKind.ENV: {"lock"},
     TaskKind.STAGE: set[str](),
-    TaskKind.JOB: {"shell", "files", "target", "application", "options"},
+    TaskKind.JOB: {"shell", "files", "target", "application", "options", "file_layout"},
     TaskKind.CALL: set[str](),
     TaskKind.SWITCH: {"on", "cases", "default"},  # These hold expressions without braces.
     TaskKind.WORKFLOW: {"name"},
@@ -217,6 +219,9 @@ MAX_FILES_BYTES = 256 * 1024
 _MAX_GLOB_PATTERNS = 20
 """The maximum number of a job's inputs, or outputs, with a `*`. The worker matches each against a whole directory."""
 _MAX_PATH_DEPTH = 100
+_MAX_DECLARED_FILES = 1_000
+COMMAND_FIELDS: Final = ("argv", "shell", "application")
+"""The fields that give the command of a job. A job has exactly one of them."""
 
 _PYTHON_MINOR_VERSIONS = range(7, 31)
 _FUNCTION_PATTERN = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){1,8}")
@@ -243,7 +248,9 @@ def validate_relative_path(value: str, info: ValidationInfo) -> str:
     if _is_unrendered(info, value):
         return value
     parts = value.split("/")
-    if not value or PurePosixPath(value).is_absolute() or ".." in parts or "\0" in value or "\n" in value:
+    if "\n" in value:
+        raise ValueError(f"{value[:80]!r} contains a newline, which a file name cannot have here; rename the file")
+    if not value or PurePosixPath(value).is_absolute() or ".." in parts or "\0" in value:
         raise ValueError(f"{value[:80]!r} must be a relative path inside the run directory, without '..'")
     if PurePosixPath(value) == PurePosixPath() or value.endswith(("/", "/.")):
         raise ValueError(f"{value[:80]!r} is a directory; add the file name")
@@ -262,6 +269,44 @@ RelativePath = Annotated[str, AfterValidator(validate_relative_path)]
 EnvName = Annotated[str, StringConstraints(pattern=_ENV_NAME_REGEX)]
 CaseName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9]([A-Za-z0-9_-]{0,126}[A-Za-z0-9])?$")]
 """The name of a switch case. It may contain letters, digits, `_` and `-`."""
+
+
+_PATH_ADAPTER: TypeAdapter[str] = TypeAdapter(RelativePath)
+_PATHS_ADAPTER: TypeAdapter[tuple[str, ...]] = TypeAdapter(tuple[RelativePath, ...])
+
+
+def _validate_path_group(value: Any, info: ValidationInfo) -> tuple[str, ...]:
+    if isinstance(value, (list, tuple)):
+        return _PATHS_ADAPTER.validate_python(value, context=info.context)
+    return (_PATH_ADAPTER.validate_python(value, context=info.context),)
+
+
+_NAMED_PATHS_ADAPTER: TypeAdapter[dict[str, tuple[str, ...]]] = TypeAdapter(
+    dict[str, Annotated[tuple[str, ...], PlainValidator(_validate_path_group)]]
+)
+
+
+def _validate_declared_files(value: Any, info: ValidationInfo) -> tuple[str, ...]:
+    """Validate `inputs` or `outputs` in the form in which they are written, so that errors point to that form."""
+    if isinstance(value, dict):
+        groups = _NAMED_PATHS_ADAPTER.validate_python(value, context=info.context)
+        paths = tuple(path for group in groups.values() for path in group)
+    elif isinstance(value, (str, list, tuple)):
+        paths = _validate_path_group(value, info)
+    else:
+        message = f"expected a path, a list of paths, or a mapping of names to paths, got {describe_value(value)}"
+        raise ValueError(message)  # noqa: TRY004 - pydantic reports only ValueError
+    if len(paths) > _MAX_DECLARED_FILES:
+        raise ValueError(f"must have at most {_MAX_DECLARED_FILES:,} items")
+    return paths
+
+
+DeclaredFiles = Annotated[
+    tuple[str, ...],
+    PlainValidator(_validate_declared_files, json_schema_input_type=str | list[str] | dict[str, str | list[str]]),
+    PlainSerializer(list),
+]
+"""The `inputs` or `outputs` of a job: a path, a list of paths, or a mapping of names to either. The result is flat."""
 
 
 def _validate_manager(name: str) -> str:
@@ -423,9 +468,7 @@ def _require_one_command(schema: dict[str, Any]) -> None:
     """Change the JSON Schema of a command so that it requires exactly one of the ways to write the command."""
     _allow_templates(schema)
     del schema["required"]
-    schema["oneOf"] = [
-        {"required": [name]} for name in ("argv", "shell", "application") if name in schema["properties"]
-    ]
+    schema["oneOf"] = [{"required": [name]} for name in COMMAND_FIELDS if name in schema["properties"]]
 
 
 class JobCommandSpec(TaskKindSpec):
@@ -528,12 +571,14 @@ class JobSpec(JobCommandSpec):
     """How the job saves its state in `$WARRENER_CHECKPOINT`, so that its next attempt can resume."""
     resources: ResourcesSpec = ResourcesSpec()
     """The resources that one attempt may use."""
-    inputs: tuple[RelativePath, ...] = Field(default=(), max_length=1_000)
+    inputs: DeclaredFiles = ()
     """The files and directories in the run directory that the job needs. `*` matches any characters except `/`."""
     produced: SkipJsonSchema[tuple[RelativePath, ...]] = ()
     """The entries of `inputs` that come from another task. They are never looked up in the workflow's directory."""
-    outputs: tuple[RelativePath, ...] = Field(default=(), max_length=1_000)
+    outputs: DeclaredFiles = ()
     """The files and directories that appear in the run directory when the job has succeeded."""
+    file_layout: SkipJsonSchema[dict[str, Json]] = Field(default={}, exclude=True)
+    """How `inputs` and `outputs` were written; see `job_forms.py`. It is not part of a dispatch."""
     target: Annotated[str, AfterValidator(_validate_target_name)] | None = None
     """The target to run on, such as a cluster. The default is any job worker that does not serve a named target."""
     options: BatchOptions = Field(default={})

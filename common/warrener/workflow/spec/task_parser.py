@@ -44,6 +44,7 @@ from warrener.workflow.spec.control_flow import (
 )
 from warrener.workflow.spec.data_fields import DeferredCompletionSpec, apply_data_settings, parse_task_data
 from warrener.workflow.spec.external_jobs import EXTERNAL_FIELD, convert_to_call
+from warrener.workflow.spec.job_forms import JOB_FIELDS, flatten_files, get_job_section, is_short_form, to_long_form
 from warrener.workflow.spec.params import parse_params
 from warrener.workflow.spec.task import (
     KIND_FIELDS,
@@ -55,7 +56,13 @@ from warrener.workflow.spec.task import (
     merge_defaults,
     should_retry_whole_run,
 )
-from warrener.workflow.spec.task_kinds import KIND_SPECS, NON_TEMPLATE_FIELDS, UNRENDERED_CONTEXT, ResourcesSpec
+from warrener.workflow.spec.task_kinds import (
+    COMMAND_FIELDS,
+    KIND_SPECS,
+    NON_TEMPLATE_FIELDS,
+    UNRENDERED_CONTEXT,
+    ResourcesSpec,
+)
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.filters import check_cpu_limit
 
@@ -87,7 +94,13 @@ class TaskKindSpecParser:
             return None
         if kind is TaskKind.JOB and "environment" in spec:
             spec = self._resolve_environment(spec, (*path, "environment"))
-        return spec if self._validate(kind, spec, path) else None
+        if kind is TaskKind.JOB and _is_task_list(spec.get("after"), self.raw_tasks):
+            message = "after is a command that runs after the job's own; to wait for a task, write needs: [TASK, …]"
+            self.problems.append(ValidationProblem((*path, "after"), message))
+            return None
+        if not self._validate(kind, spec, path):
+            return None
+        return flatten_files(spec) if kind is TaskKind.JOB else spec
 
     def validate_retry_growth(
         self, task: TaskFieldsSpec, spec: Mapping[str, Json], retry: Json, path: JsonPath
@@ -102,7 +115,9 @@ class TaskKindSpecParser:
         has_memory = isinstance(resources, dict) and "memory" in resources
         missing = {
             "timeout": task.retry.grow.timeout and task.timeout is None and "add timeout: 10m to the task",
-            "memory": task.retry.grow.memory and not has_memory and "write job: {resources: {memory: 4GiB}}",
+            "memory": task.retry.grow.memory
+            and not has_memory
+            and "write resources: {memory: 4GiB} next to the command",
         }
         self.problems.extend(
             ValidationProblem((*path, "retry", "grow", resource), f"the task sets no {resource} to grow; {advice}")
@@ -117,10 +132,10 @@ class TaskKindSpecParser:
     def apply_time_resource(
         self, spec: dict[str, Json], task: TaskFieldsSpec, path: JsonPath, *, has_explicit_timeout: bool
     ) -> tuple[dict[str, Json], TaskFieldsSpec]:
-        """Move a job's `resources.time` to the task's timeout. It is a problem if both are set and differ."""
+        """Move `resources.time` of the job at `path` to the task's timeout. If both are set, they must be equal."""
         if not isinstance(spec["resources"], dict):
             message = "expected a mapping such as {cpus: 4, memory: 8GiB}; each of its values may be a template"
-            self.problems.append(ValidationProblem((*path, TaskKind.JOB.value, "resources"), message))
+            self.problems.append(ValidationProblem((*path, "resources"), message))
             return spec, task
         resources = dict(spec["resources"])
         time = ResourcesSpec.model_validate({"time": resources.pop("time", None)}).time
@@ -130,18 +145,16 @@ class TaskKindSpecParser:
             return spec, task
         if has_explicit_timeout and task.timeout not in (None, time):
             message = "conflicts with the task's timeout, which means the same; set only one of the two"
-            self.problems.append(ValidationProblem((*path, TaskKind.JOB.value, "resources", "time"), message))
+            self.problems.append(ValidationProblem((*path, "resources", "time"), message))
         return spec, task.model_copy(update={"timeout": time})
 
     def _resolve_environment(self, spec: dict[str, Json], path: JsonPath) -> dict[str, Json]:
         """Replace the name of an env task with a template for its output, which makes the job depend on that task."""
         name = spec["environment"]
         other = self.raw_tasks.get(name) if isinstance(name, str) else None
-        if isinstance(other, dict) and "env" in other:
+        if _is_env_task(other):
             return {**spec, "environment": f"{{{{ tasks['{name}'].output }}}}"}
-        suggestion = suggest_name(
-            name, (task for task, raw in self.raw_tasks.items() if isinstance(raw, dict) and "env" in raw)
-        )
+        suggestion = suggest_name(name, (task for task, raw in self.raw_tasks.items() if _is_env_task(raw)))
         is_task = isinstance(name, str) and name in self.raw_tasks
         if is_task:
             message = f"the task '{name}' is not an env task"
@@ -169,6 +182,16 @@ class TaskKindSpecParser:
         return True
 
 
+def _is_env_task(raw: Json) -> bool:
+    return isinstance(raw, dict) and "env" in raw and not is_short_form(raw)
+
+
+def _is_task_list(value: Json, raw_tasks: Mapping[str, Json]) -> bool:
+    """Return whether a value is the name of a task, or a list of such names."""
+    names = value if isinstance(value, list) else [value]
+    return all(isinstance(name, str) and name in raw_tasks for name in names)
+
+
 def _suggest_long_form(kind: TaskKind, raw: Json) -> str:
     """Return a hint with the correct syntax for an unsupported short form, or an empty string if there is none."""
     if kind is TaskKind.JOB and isinstance(raw, str):
@@ -187,6 +210,8 @@ TASK_NAME_RULE = NameSyntaxRule(
     "a task name must have 1 to 128 letters, digits, dots, - and _, and begin and end with a letter or digit",
 )
 _SINGLE_SHOT_KINDS = {TaskKind.SWITCH: "a switch", TaskKind.APPROVE: "an approval task"}
+_KIND_CHOICES = ", ".join(("shell", "argv", *KIND_FIELDS))
+_JOB_ONLY_FIELDS = tuple(sorted(JOB_FIELDS - TaskFieldsSpec.model_fields.keys()))
 _MAX_GROUP_COMPARISONS = 10
 """The maximum number of group names that are checked for typos. Comparing one with hundreds takes about 20 ms."""
 
@@ -288,11 +313,13 @@ class TaskParser:
 
     def _parse_task(self, name: str, raw: Json, path: JsonPath) -> TaskSpec | None:
         if not isinstance(raw, dict):
-            hint = "; write {job: {shell: …}} for a command" if isinstance(raw, str) else ""
-            message = f"expected a mapping with one of {', '.join(KIND_FIELDS)}, got {describe_value(raw)}{hint}"
+            hint = "; write {shell: …} for a command" if isinstance(raw, str) else ""
+            message = f"expected a mapping with one of {_KIND_CHOICES}, got {describe_value(raw)}{hint}"
             self.problems.append(ValidationProblem(path, message))
             return None
-        fields = reject_unsupported_fields(raw, "task", path, self.problems)
+        fields = self._reject_job_fields(
+            reject_unsupported_fields(to_long_form(raw), "task", path, self.problems), path
+        )
         input_fields = approve.get("fields") if isinstance(approve := fields.get("approve"), dict) else None
         task = self._validate_fields(fields, path)
         kind = (
@@ -315,19 +342,36 @@ class TaskParser:
             fields, task = {**fields, "call": call}, task.model_copy(update={"timeout": None, "defer": defer})
         return self._build_task(name, task, kind, fields)
 
+    def _reject_job_fields(self, fields: dict[str, Json], path: JsonPath) -> dict[str, Json]:
+        """Remove the job fields that are directly on a task that is not a job in the short form, and report them."""
+        misplaced = [name for name in fields if name in _JOB_ONLY_FIELDS]
+        for name in misplaced:
+            if name == "after" and _is_task_list(fields[name], self.raw_tasks):
+                message = "unknown field 'after'; write needs: [TASK, …]"
+            elif TaskKind.JOB in fields:
+                message = f"'{name}' belongs in the job; move it into job:, or write all job fields on the task itself"
+            else:
+                message = f"only a task with a command ({', '.join(COMMAND_FIELDS)}) can have '{name}'"
+            self.problems.append(ValidationProblem((*path, name), message))
+        return {name: value for name, value in fields.items() if name not in misplaced}
+
     def _build_task(
         self, name: str, task: TaskFieldsSpec | None, kind: TaskKind | None, fields: Mapping[str, Json]
     ) -> TaskSpec | None:
         path: JsonPath = ("tasks", name)
         spec_parser = TaskKindSpecParser(self.raw_tasks, self.problems)
-        spec = spec_parser.parse(kind, fields[kind], (*path, kind.value)) if kind else None
+        is_short = is_short_form(self.raw_tasks[name])
+        spec_path = path if is_short or kind is None else (*path, kind.value)
+        spec = spec_parser.parse(kind, fields[kind], spec_path) if kind else None
         if task is None or kind is None or spec is None:
             return None
         data = parse_task_data(task, fields, kind, path, self.problems)
         spec = apply_data_settings(spec, kind, data)
         spec_parser.validate_retry_growth(task, spec, fields.get("retry"), path)
         if kind is TaskKind.JOB and "resources" in spec:
-            spec, task = spec_parser.apply_time_resource(spec, task, path, has_explicit_timeout="timeout" in fields)
+            spec, task = spec_parser.apply_time_resource(
+                spec, task, spec_path, has_explicit_timeout="timeout" in fields
+            )
         if kind is TaskKind.WORKFLOW:
             task = self._adapt_for_sub_workflow(task, fields, path)
         limits = merge_limit_uses(limit.to_use() for limit in (*self.inherited.limits, *task.limits))
@@ -377,6 +421,7 @@ class TaskParser:
             data=data,
             generated_by=task.generated_by,
             templated_limits=tuple(use for use in limits if TEMPLATE_OPEN in use.name),
+            is_short_form=is_short,
         )
 
     def _adapt_for_sub_workflow(
@@ -408,7 +453,7 @@ class TaskParser:
         common_fields = {name: value for name, value in fields.items() if name != "needs" and name not in KIND_FIELDS}
         text = repr(common_fields)
         validated = self._fields_cache.get(text) or validate_model(
-            TaskFieldsSpec, merge_defaults(self.defaults, common_fields), path, self.problems
+            TaskFieldsSpec, merge_defaults(self.defaults, common_fields), path, self.problems, _JOB_ONLY_FIELDS
         )
         if validated is not None:
             self._fields_cache[text] = validated
@@ -418,13 +463,15 @@ class TaskParser:
         found = [name for name in KIND_FIELDS if name in fields]
         if len(found) == 1:
             return TaskKind.CALL if found[0] == EXTERNAL_FIELD else TaskKind(found[0])
+        if is_short_form(raw := self.raw_tasks[str(path[-1])]):
+            found[found.index(TaskKind.JOB)] = next(name for name in COMMAND_FIELDS if name in raw)
         detail = f"has {' and '.join(found)}" if found else "has none"
         if not found and "approve" in fields:
             detail += "; put approve on the task that has to wait, or request values with approve: {fields: …}"
         elif not found and "awaits" in fields:
             detail += "; put awaits on the task that has to wait"
         self.problems.append(
-            ValidationProblem(path, f"a task must have exactly one of {', '.join(KIND_FIELDS)}; this one {detail}")
+            ValidationProblem(path, f"a task must have exactly one of {_KIND_CHOICES}; this one {detail}")
         )
         return None
 
@@ -571,7 +618,7 @@ def _validate_environment_sites(
             and "environment" in task.spec
             and (site or task.scheduling_key.task_queue in SITE_BOUND_QUEUES)
         ):
-            name = raw_tasks[task.name][TaskKind.JOB]["environment"]
+            name = (get_job_section(raw_tasks[task.name]) or {})["environment"]
             if built_at.get(name, site) != site:
                 message = (
                     "an environment can be used only at the site where it is built; "

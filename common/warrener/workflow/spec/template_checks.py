@@ -19,6 +19,7 @@ from warrener.core.json_utils import Json, dump_json_unicode
 from warrener.core.validation_messages import JsonPath, ValidationProblem, format_name
 from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
 from warrener.workflow.spec.data_fields import CONDITION_TEMPLATE_FIELDS
+from warrener.workflow.spec.job_forms import is_short_form
 from warrener.workflow.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import compile_expression, compile_template, find_template, iter_strings
@@ -89,7 +90,7 @@ def _get_task_field_tree(task: Mapping[str, Any]) -> FieldTree:
         field_tree["for_each"] = _RENDERED
     if task.get("generates_tasks"):  # The task's program generates tasks, which contain templates of their own.
         field_tree["job"] = {**field_tree["job"], "files": _EXEMPT}
-    return field_tree
+    return {**field_tree, **field_tree["job"]} if is_short_form(task) else field_tree
 
 
 def _list_task_variables(task: Mapping[str, Any]) -> list[str]:

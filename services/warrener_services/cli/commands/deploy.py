@@ -34,7 +34,7 @@ _EPILOG = r"""
   schedule: {cron: "30 2 * * *", zone: Europe/Berlin}
   tasks:
     greet:
-      job: {argv: \[echo, "{{ run.logical_time }}"]}
+      argv: \[echo, "{{ run.logical_time }}"]
 
 [bold]Examples[/bold]
   warrener deploy nightly.yaml --dry-run

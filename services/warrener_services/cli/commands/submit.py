@@ -43,7 +43,7 @@ _EPILOG = r"""
   workflow: hello
   tasks:
     greet:
-      job: {argv: \[echo, hello]}
+      shell: echo hello
 
 [bold]Examples[/bold]
   warrener submit plots.yaml -p day=2026-11-21 --watch

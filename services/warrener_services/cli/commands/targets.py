@@ -53,7 +53,7 @@ _EPILOG = """
   warrener admin targets check --job
   warrener admin targets clean --dry-run
 
-Workflows refer to the entries of the targets file: [bold]job: {application: gromacs, target: hpc}[/bold].
+Workflows refer to the entries of the targets file: [bold]{application: gromacs, target: hpc}[/bold].
 """
 
 targets = create_group("Manage the machines and clusters that run jobs.", _EPILOG)

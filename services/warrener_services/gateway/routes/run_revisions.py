@@ -22,6 +22,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.revision import add_tasks, restore_generated_tasks, update_task_fields
 from warrener.workflow.planning.run_admission import get_run_context
+from warrener.workflow.spec.job_forms import get_job_section
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import check_output_size, find_run, get_task_output, list_item_outputs
 from warrener_services.gateway.rescue_files import compute_task_digests, list_completed_tasks
@@ -141,6 +142,7 @@ async def _revise_run(
     if change.task is not None:
         detail |= {"must": [change.task], "fields": change.fields}
         before = json.loads(text)["tasks"][change.task]
+        before = {**before, **(get_job_section(before) or {})}
         detail["was"]["fields"] = {name: before.get(name) for name in change.fields}
 
     def prepare(tx: Transaction) -> RunRow:
