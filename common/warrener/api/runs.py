@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import ConfigDict, Field
 
@@ -129,6 +129,9 @@ class RunRequest(RequestModel):
         default=None, description="The run's project. It scopes the key, and is part of the run directory's path."
     )
     strict: bool = Field(default=False, description="Reject the run if one of its tasks matches no known worker.")
+    force: bool = Field(
+        default=False, description="Run every task even if its result is cached, and replace that result."
+    )
     logical_time: UtcDatetime | None = Field(
         default=None, description="The point in time that the run is about, such as the day whose data it processes."
     )
@@ -298,6 +301,7 @@ class RunDetailView(RunView):
     tags: ResponseList[LongString] = Field(default=[])
     note: LongString = ""
     counts: ResponseDict[Int64] = Field(default={}, description="The number of tasks in each state.")
+    cached: Int64 = Field(default=0, description="The number of tasks and map items that got a cached result.")
     tasks: ResponseList[TaskView] = Field(default=[])
     omitted: Int64 = Field(
         default=0, description="The number of tasks that were omitted because of the requested limit."
@@ -306,6 +310,36 @@ class RunDetailView(RunView):
         default=[], description="The run's audit log of user commands, oldest first."
     )
     etag: LongString = ""
+
+
+DryRunAction = Literal["run", "cached", "skip", "unknown"]
+
+
+class DryRunTaskView(ResponseModel):
+    """What a run would do with one task or map item."""
+
+    name: LongString = Field(description="The task, such as `plot`, `align[B]`, or `qc/trim` in a sub-workflow.")
+    action: DryRunAction = Field(
+        description="Whether the task would run, get a cached result or be skipped. "
+        "It is `unknown` if that depends on a value that only running a task can provide."
+    )
+    reason: LongString = Field(default="", description="Why, such as `data/B.fastq changed`.")
+    depends_on: LongString | None = Field(
+        default=None,
+        description="The upstream task whose new result is the only reason. "
+        "If that result turns out to be the same as before, this task is cached after all.",
+    )
+
+
+class DryRunView(ResponseModel):
+    """What a run would do, with each task after its dependencies. A map is listed as its items if they are known."""
+
+    workflow: LongString
+    tasks: ResponseList[DryRunTaskView]
+
+    def count(self, action: DryRunAction) -> int:
+        """Return the number of tasks and items with this action."""
+        return sum(task.action == action for task in self.tasks)
 
 
 class RunPage(ResponseModel):

@@ -20,6 +20,7 @@ class MapItemsView(ResponseModel):
 
     size: Int64
     counts: ResponseDict[Int64] = Field(default={})
+    cached: Int64 = Field(default=0, description="How many of the succeeded items got a cached result.")
 
 
 class TaskView(ResponseModel):
@@ -53,6 +54,9 @@ class TaskView(ResponseModel):
     )
     message: LongString | None = None
     cache_hit: bool = Field(default=False, description="Whether the task succeeded with a cached result.")
+    cache_miss: LongString | None = Field(
+        default=None, description="Why a cacheable task got no cached result, such as `data/B.fastq changed`."
+    )
     has_note: bool = Field(default=False, description="Whether the task succeeded with a warning in `message`.")
     exit_code: Int64 | None = None
     items: MapItemsView | None = Field(default=None, description="The task's items, if it has `for_each`.")

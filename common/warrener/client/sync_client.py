@@ -174,6 +174,7 @@ class Client(_BlockingWrapper[_CombinedClientApi]):
     # Runs and tasks
     submit = blocking(_CombinedClientApi.submit)
     submit_many = blocking(_CombinedClientApi.submit_many)
+    dry_run = blocking(_CombinedClientApi.dry_run)
     get_run = blocking(_CombinedClientApi.get_run)
     list_runs = blocking(_CombinedClientApi.list_runs)
     get_status = blocking(_CombinedClientApi.get_status)

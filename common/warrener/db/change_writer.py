@@ -228,6 +228,7 @@ _RUN_EDITS = (
             ("paused_at",),
             _RUN_RULE_COLUMNS,
             ("groups",),
+            ("force",),
             ("parent", "parent_n"),
             _SUBMISSION_COLUMNS,
             _TIMER_COLUMNS,

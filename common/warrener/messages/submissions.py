@@ -36,6 +36,8 @@ class RunSubmission(MessageModel):
     note: NoteText = ""
     task_class: NameText | None = None
     """The task class for all tasks of the run."""
+    force: bool = False
+    """Whether the run's tasks run even if their results are cached."""
     not_before: UtcDatetime | None = None
     expires: UtcDatetime | None = None
     """The time at which the run is cancelled if none of its tasks has started."""

@@ -6,12 +6,14 @@ import math
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
 
 from warrener.api.runs import (
     BulkCancelResult,
+    DryRunView,
     RunCommandResponse,
     RunDetailView,
     RunPage,
@@ -34,6 +36,7 @@ from warrener.api.tasks import (
 from warrener.client.connection import GatewayConnection
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import (
+    LARGE_TIMEOUT_S,
     LONG_POLL_S,
     TIMEOUT_S,
     HttpRequest,
@@ -82,6 +85,7 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
         tags: Sequence[str] = (),
         note: str = "",
         rescue: Mapping[str, Json] | None = None,
+        force: bool = False,
         **extra: Any,
     ) -> RunHandle:
         """Submit one run of a workflow, and return when the run is committed.
@@ -98,6 +102,7 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
             tags: Tags by which `list_runs` can find the run.
             note: A free-text note for users.
             rescue: The completed work of an earlier run, from `get_rescue_file`. This run does not repeat it.
+            force: Whether to run every task even if its result is cached. The new results replace the cached ones.
             **extra: Further fields of `RunRequest`: `task_class`, `project`, `strict`, `not_before` and `expires`.
 
         Returns:
@@ -109,8 +114,9 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
             OverloadedError: If the gateway is still overloaded after `overload_timeout_s`.
         """
         run_request = build_run_request(
-            params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue, **extra
-        )
+            params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue,
+            force=force, **extra,
+        )  # fmt: skip
         return self._create_handle(
             await self._submit_run(serialize_definition(workflow), owner or self._owner, run_request)
         )
@@ -137,6 +143,29 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
         """
         response = await self._send(SubmitResponse, build_submission(workflow, owner=owner or self._owner, runs=runs))
         return [self._create_handle(run) for run in response.runs]
+
+    async def dry_run(
+        self,
+        /,
+        workflow: Workflow | Mapping[str, Json] | Path | str,
+        params: Mapping[str, Json] | None = None,
+        *,
+        force: bool = False,
+        owner: str | None = None,
+        **extra: Any,
+    ) -> DryRunView:
+        """Return which tasks of a run would run and why, and which are cached. Nothing is run or stored.
+
+        The arguments are the same as for `submit`. A job worker reads the input files, which can take a while if
+        large ones have changed.
+
+        Raises:
+            InvalidWorkflowError: If the workflow or an argument is invalid.
+            ConflictError: If the run is too large for a dry run.
+        """
+        run_request = build_run_request(params, force=force, **extra)
+        submission = build_submission(workflow, owner=owner or self._owner, runs=[run_request])
+        return await self._send(DryRunView, replace(submission, path="/dry-runs", timeout_s=LARGE_TIMEOUT_S))
 
     async def get_run(self, run: str) -> RunHandle:
         """Return a handle for an existing run, given its ID, a unique prefix of its ID, or `last`.

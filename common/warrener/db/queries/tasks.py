@@ -197,6 +197,12 @@ class TaskQueries(BaseQueries):
         query = select(tasks.c.state, func.count()).where(tasks.c.run == run, ~IS_REPLACED).group_by(tasks.c.state)
         return self._fetch_dict(query)
 
+    def count_cache_hits(self, run: RunId) -> dict[int | None, int]:
+        """Return how many of a run's tasks got a cached result, by the number of their map, or None outside maps."""
+        is_hit = tasks.c.flags.bitwise_and(int(TaskFlag.CACHE_HIT)) != 0
+        query = select(tasks.c.parent, func.count()).where(tasks.c.run == run, is_hit, ~IS_REPLACED)
+        return self._fetch_dict(query.group_by(tasks.c.parent))
+
     def count_by_group(self, run: RunId) -> dict[str, list[TaskStateCount]]:
         """Return a run's task counts by group, with the groups in the order of their first tasks.
 

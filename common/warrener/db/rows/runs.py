@@ -106,6 +106,8 @@ class RunRow:
     """
     retry_class: str | None = None
     """The class that provides the default `retry` instead of `task_class`. If empty, each task's own class does."""
+    force: bool | None = None
+    """Whether the run's tasks run even if their results are cached."""
     revised: bool = field(default=False, init=False)
     """Whether the run's definition, parameters or priority have changed since the row was read."""
 

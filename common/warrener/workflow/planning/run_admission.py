@@ -142,6 +142,7 @@ def build_run_row(
         deadline_base_at=not_before,
         not_before=not_before,
         expires_at=request.expires,
+        force=request.force or None,
     )
 
 

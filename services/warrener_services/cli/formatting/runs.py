@@ -234,7 +234,9 @@ def format_map_progress(items: MapItemsView) -> str:
     """Format the progress of a map, such as `12/500 done, 4 running, 3 failed`. Only succeeded items count as done."""
     states = ("running", "failed", "expired", "cancelled", "upstream_failed", "skipped")
     others = [f"{items.counts[state]} {state.replace('_', ' ')}" for state in states if items.counts.get(state)]
-    return ", ".join([f"{items.counts.get(TaskState.SUCCEEDED, 0)}/{items.size} done", *others])
+    done = items.counts.get(TaskState.SUCCEEDED, 0)
+    cached = f" ({items.cached} cached, {done - items.cached} ran)" if items.cached else ""
+    return ", ".join([f"{done}/{items.size} done{cached}", *others])
 
 
 def suggest_next_commands(run: RunDetailView) -> list[str]:

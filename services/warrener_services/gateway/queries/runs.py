@@ -162,8 +162,8 @@ def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None)
 
     The view's `etag` field is a digest that changes whenever the run does.
     """
-    maps = tx.maps.get_progress(run.id)
-    item_count = sum(sum(counts.values()) for _, counts in maps.values())
+    maps = build_map_views(tx, run.id)
+    item_count = sum(sum(items.counts.values()) for items in maps.values())
     if max_tasks is None or run.tasks - item_count <= max_tasks:
         rows = tx.tasks.list_by_run(run.id, collapse_maps=True)
     else:
@@ -176,6 +176,11 @@ def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None)
     truncated = len(rows) == max_tasks
     # The task that reads a map's items is not itself an item.
     top_level_count = sum(row.parent not in maps for row in rows)
+    cached_count = (
+        tx.tasks.count_cache_hits(run.id).get(None, 0)
+        if truncated
+        else sum(TaskFlag.CACHE_HIT in row.flags for row in rows if row.parent is None)
+    )
     annotations = tx.runs.list_annotations(run.id)
     detail = RunDetailView(
         **build_run_view(run, resume_pending=is_resume_pending(tx, run)).model_dump(),
@@ -183,6 +188,7 @@ def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None)
         tags=[annotation.text for annotation in annotations if annotation.n],
         note="".join(annotation.text for annotation in annotations if not annotation.n),
         counts=counts,
+        cached=sum(items.cached for items in maps.values()) + cached_count,
         tasks=build_task_views(tx, rows, maps),
         audit_log=build_views(tx.commands.list_audit_entries(run.id), _build_audit_entry_view),
         omitted=sum(counts.values()) - item_count - top_level_count if truncated else 0,
@@ -198,9 +204,14 @@ def _build_audit_entry_view(entry: RunAuditEntry) -> AuditEntryView:
     return AuditEntryView.from_row(entry, detail=detail, ticket=ticket)
 
 
-def build_task_views(
-    tx: Transaction, rows: Sequence[TaskRow], maps: Mapping[int, tuple[int, dict[str, int]]]
-) -> list[TaskView]:
+def build_map_views(tx: Transaction, run: RunId, only: int | None = None) -> dict[int, MapItemsView]:
+    """Count the items of a run's maps, or only of the map with the task number `only`. The keys are task numbers."""
+    progress = tx.maps.get_progress(run, only)
+    hits = tx.tasks.count_cache_hits(run) if progress else {}
+    return {n: MapItemsView(size=size, counts=counts, cached=hits.get(n, 0)) for n, (size, counts) in progress.items()}
+
+
+def build_task_views(tx: Transaction, rows: Sequence[TaskRow], maps: Mapping[int, MapItemsView]) -> list[TaskView]:
     """Build the summary views of tasks, including the progress of those that are running."""
     usage_by_attempt = {
         AttemptRef(item.run, item.n, item.attempt): item
@@ -221,15 +232,13 @@ def get_latest_progress(tx: Transaction, rows: Sequence[TaskRow]) -> Mapping[int
     }
 
 
-def build_task_view(
-    row: TaskRow, items: tuple[int, dict[str, int]] | None = None, usage: AttemptUsageRow | None = None
-) -> TaskView:
-    """Build the summary view of a task. For a map, `items` is its size and its number of items in each state."""
+def build_task_view(row: TaskRow, items: MapItemsView | None = None, usage: AttemptUsageRow | None = None) -> TaskView:
+    """Build the summary view of a task. `items` is given for a map."""
     return TaskView.from_row(
         row,
         cache_hit=TaskFlag.CACHE_HIT in row.flags,
         has_note=TaskFlag.HAS_NOTE in row.flags,
-        items=None if items is None else MapItemsView(size=items[0], counts=items[1]),
+        items=items,
         progress=None if usage is None else parse_progress(usage.progress),
     )
 
@@ -237,7 +246,7 @@ def build_task_view(
 def build_task_detail(tx: Transaction, row: TaskRow) -> TaskDetailView:
     """Build the detail view of a task, including its earlier attempts and its stale reports."""
     attempts, stale_reports = tx.tasks.list_attempts(row.ref), tx.diagnostics.list_stale_reports(row.ref)
-    items = tx.maps.get_progress(row.run, row.n).get(row.n)
+    items = build_map_views(tx, row.run, row.n).get(row.n)
     usage = {item.attempt: item for item in tx.tasks.list_usage([row.ref])}
     latest = usage.get(row.attempt)
     length = _get_item_outputs_length(tx, row) if items else 0

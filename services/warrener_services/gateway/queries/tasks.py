@@ -20,7 +20,7 @@ from warrener.db.rows.tasks import TaskFilter, TaskRow, TaskStateCount, list_fai
 from warrener.workflow.planning.task_results import load_task_results
 from warrener.workflow.planning.unresolved_spec import apply_memory_growth, parse_unresolved_spec, resolve_spec
 from warrener.workflow.templates.filters import TemplateCostBudget
-from warrener_services.gateway.queries.runs import build_task_views, build_views
+from warrener_services.gateway.queries.runs import build_map_views, build_task_views, build_views
 
 _CHANGE_CURSOR = re.compile(r"([0-9]{1,18})-([0-9a-f]{8})")
 """The format of the `since` cursor: a change number, and a digest that changes when such numbers become invalid."""
@@ -49,7 +49,7 @@ def build_task_page(tx: Transaction, run: RunId, filters: TaskFilter, since: str
         changed = f"{last.number}-{current_era}"
     rows, next_cursor = tx.tasks.list_page(run, replace(filters, since=number))
     has_maps = tx.maps.load([row.ref for row in rows if row.parent is None])
-    views = build_task_views(tx, rows, tx.maps.get_progress(run) if has_maps else {})
+    views = build_task_views(tx, rows, build_map_views(tx, run) if has_maps else {})
     return TaskPage(tasks=views, next=next_cursor, changed=changed)
 
 

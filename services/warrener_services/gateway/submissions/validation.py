@@ -114,6 +114,7 @@ def parse_submission(
             task_class=run_request.task_class,
             not_before=run_request.not_before,
             expires=run_request.expires,
+            force=run_request.force,
             project=None,
         )
         prefix = "" if submission.runs is None else f"runs[{n}]: "

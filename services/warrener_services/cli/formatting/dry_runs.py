@@ -1,0 +1,20 @@
+"""Print what a run would do."""
+
+from __future__ import annotations
+
+from warrener.api.runs import DryRunAction, DryRunView
+from warrener_services.cli.formatting.terminal import format_one_line, print_line
+
+_TASK_LABELS: dict[DryRunAction, str] = {"run": "will run", "skip": "will be skipped", "unknown": "not known yet"}
+_COUNT_LABELS: dict[DryRunAction, str] = {"skip": "skipped", "unknown": "not known yet"}
+_MAX_NAME_WIDTH = 40
+
+
+def print_dry_run(dry_run: DryRunView) -> None:
+    """Print each task that is not cached with its reason, and then a summary such as `5 to run, 6 cached`."""
+    listed = [(format_one_line(task.name), task) for task in dry_run.tasks if task.action != "cached"]
+    width = min(max((len(name) for name, _ in listed), default=0), _MAX_NAME_WIDTH)
+    for name, task in listed:
+        print_line(f"{name:<{width}}  {_TASK_LABELS[task.action]}: {format_one_line(task.reason, 300)}")
+    others = [f"{count:,} {label}" for action, label in _COUNT_LABELS.items() if (count := dry_run.count(action))]
+    print_line(", ".join([f"{dry_run.count('run'):,} to run", f"{dry_run.count('cached'):,} cached", *others]))
