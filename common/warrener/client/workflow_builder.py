@@ -29,6 +29,7 @@ from warrener.core.json_utils import Json
 from warrener.core.run_states import RunResultBeforeFinally
 from warrener.workflow.loader import load_workflow, parse_plain_scalar
 from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.spec.workflow import WORKFLOW_DIRECTORY_FIELDS
 from warrener.workflow.templates.compiler import RUN_FIELDS
 
 _ESCAPES = {"\\": "\\\\", "'": "\\'", "{": "\\x7b", "}": "\\x7d", "\n": "\\n", "\r": "\\r"}
@@ -297,6 +298,7 @@ class Workflow:
         values: Mapping[str, Mapping[str, Json]] | None = None,
         values_for: str | None = None,
         code: Mapping[str, str] | None = None,
+        directory: Path | str | None = None,
         notify: Mapping[str, Any] | None = None,
         defaults: Mapping[str, Any] | None = None,
         on_failure: str | None = None,
@@ -329,6 +331,7 @@ class Workflow:
             "values": values,
             "values_for": values_for,
             "code": code,
+            "directory": None if directory is None else str(Path(directory).resolve()),
             "notify": notify,
             "on_failure": on_failure,
             "max_parallel": max_parallel,
@@ -368,10 +371,9 @@ class Workflow:
                 [f"a str argument is parsed as YAML text; to load a file, pass Path({path_or_text[:200]!r})"]
             )
         loaded = load_workflow(path_or_text).definition
-        header = {
-            name: value for name, value in loaded.items() if name not in ("workflow", "workflows", "tasks", "finally")
-        }
-        workflow = cls(loaded["workflow"], **_to_keywords(header))
+        workflow = cls(loaded["workflow"])
+        workflow.params = _TemplateReferenceMap("params", loaded.get("params") or {})
+        workflow._header |= {name: loaded[name] for name in loaded if name not in ("workflows", "tasks", "finally")}
         workflow._loaded = loaded
         for name, fields in loaded["tasks"].items():
             workflow.task(name, **_to_keywords(fields))
@@ -496,6 +498,8 @@ class Workflow:
         children = (task.workflow for task in self._tasks.values() if isinstance(task.workflow, Workflow))
         for child in dict.fromkeys(children):
             inner = child._build_definition(outer)  # noqa: SLF001 - private access within the same class
+            for field in WORKFLOW_DIRECTORY_FIELDS:  # Sub-workflows share the directory of the top-level workflow.
+                inner.pop(field, None)
             for name, body in (*inner.pop("workflows", {}).items(), (inner.pop("workflow"), inner)):
                 # Compare the reprs, because key order matters and 1 must differ from True.
                 if repr(found.setdefault(name, body)) != repr(body):

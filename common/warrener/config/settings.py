@@ -251,10 +251,16 @@ class SiteSettings(CommonSettings):
     site_root: OptionalPath = None
     """The site's root directory on this host. The default is `<state>/site`."""
     stage_roots: Annotated[tuple[Path, ...], BeforeValidator(_parse_stage_roots)] = ()
-    """A colon-separated list of directories outside the site that `file:` sources and destinations may refer to.
+    """A colon-separated list of directories that workflows may use for job inputs, `publish`, `file:` URLs and sensors.
 
     Write `ro:/data` for read-only access. The default is none, except that `warrener up` allows the directory in which
     it was started.
+    """
+    trust_workflow_directories: bool = False
+    """Whether a workflow may use its own directory, and any input, even outside `WARRENER_STAGE_ROOTS`.
+
+    `warrener up` turns this on. Use it only where everyone who can submit workflows may read and write all files of the
+    worker's user.
     """
     stage_hosts: CommaList = ()
     """A comma-separated list of hosts with private addresses, as `host` or `host:port`, that staging may fetch from."""

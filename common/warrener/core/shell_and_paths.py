@@ -70,3 +70,8 @@ def normalize_path(path: str) -> str:
         The normalized path; empty for the current directory.
     """
     return "/" * path.startswith("/") + "/".join(part for part in path.split("/") if part not in ("", "."))
+
+
+def is_external_path(path: str) -> bool:
+    """Return whether a normalized path is absolute or starts with `..`, and so lies outside its base directory."""
+    return path.partition("/")[0] in ("", "..")

@@ -54,11 +54,15 @@ class JobFile(NamedTuple):
     """The target of a symlink."""
 
 
-def collect_files(directory: Path, names: Iterable[str]) -> Mapping[str, JobFile]:
+def collect_files(
+    directory: Path, names: Iterable[str], *, exclude: Callable[[JobFile], bool] = lambda _: False,
+    link_targets: Sequence[str] = (),
+) -> Mapping[str, JobFile]:  # fmt: skip
     """List the files, directories and symlinks that match a job's declared paths, with the directories' contents.
 
     `names` are paths or patterns relative to `directory`. Those that match nothing are ignored. The entries have no
-    digests, and each one comes after its parent directory.
+    digests, and each one comes after its parent directory. Entries for which `exclude` is true are left out. Symlinks
+    may point to the listed entries, and to those that `link_targets` match.
 
     Raises:
         TaskFailedError: If there are too many entries, or if one cannot be reproduced in another directory, such as a
@@ -67,12 +71,14 @@ def collect_files(directory: Path, names: Iterable[str]) -> Mapping[str, JobFile
     files: dict[str, JobFile] = {}
     for name in names:
         new = (match for match in expand_glob(directory, name) if match not in files)
-        for file in (file for match in new for file in _walk_entries(directory, match)):
+        for file in (file for match in new for file in _walk_entries(directory, match) if not exclude(file)):
             files[file.name] = file
             if len(files) > MAX_JOB_FILES:
                 raise _build_file_error(f"{name} has more than {MAX_JOB_FILES:,} files", "put them into an archive")
-    for file in files.values():
-        if file.kind == "link" and not _is_internal_link(file, files):
+    links = [file for file in files.values() if file.kind == "link"]
+    targets = {**files, **collect_files(directory, link_targets, exclude=exclude)} if links and link_targets else files
+    for file in links:
+        if not _is_internal_link(file, targets):
             message = f"{file.name} is a link to {file.link}, which is not among the job's declared files"
             raise _build_file_error(message, "declare that file as well, or replace the link with a copy")
     return dict(sorted(files.items()))
@@ -126,7 +132,7 @@ def filter_by_names(files: Iterable[JobFile], names: Iterable[str]) -> list[JobF
 
     def is_selected(file_parts: Sequence[str]) -> bool:
         return any(file_parts[:length] in plain for length in lengths) or any(
-            len(pattern) <= len(file_parts) and all(map(_matches_glob, pattern, file_parts)) for pattern in patterns
+            len(pattern) <= len(file_parts) and all(map(matches_glob, pattern, file_parts)) for pattern in patterns
         )
 
     return [file for file in files if is_selected(PurePosixPath(file.name).parts) and split_relative_path(file.name)]
@@ -145,7 +151,7 @@ def has_overlap(paths: Iterable[str], names: Iterable[str]) -> bool:
     return any(
         parts in prefixes
         or any(parts[:length] in requested for length in range(1, len(parts)))
-        or any(all(map(_matches_glob, pattern, parts)) for pattern in patterns)
+        or any(all(map(matches_glob, pattern, parts)) for pattern in patterns)
         for parts in (PurePosixPath(path).parts for path in paths)
     )
 
@@ -173,11 +179,13 @@ def compute_fingerprint(directory: Path, name: str) -> str:
 
 
 def hash_file(
-    directory: Path, file: JobFile, digest_cache: MutableMapping[StatSignature, str] | None = None
-) -> JobFile:
+    directory: Path, file: JobFile, digest_cache: MutableMapping[StatSignature, str] | None = None, *,
+    now_s: float | None = None,
+) -> JobFile:  # fmt: skip
     """Return a copy of `file` with the current size, mode and SHA-256 digest of the file on disk.
 
-    `digest_cache` remembers digests, so that an input shared by a thousand jobs is read only once.
+    `digest_cache` remembers digests, so that an input shared by a thousand jobs is read only once. `now_s` is the
+    current Unix time. By default, it is read from the file system, which touches `directory`.
 
     Raises:
         OSError: If the file is missing or unreadable.
@@ -190,14 +198,15 @@ def hash_file(
         digest = None if digest_cache is None else digest_cache.get(signature)
         if digest is None:
             is_stable = (
-                digest_cache is not None and get_filesystem_time_s(directory) - stats.st_ctime > _MIN_STABLE_AGE_S
+                digest_cache is not None
+                and (now_s or get_filesystem_time_s(directory)) - stats.st_ctime > _MIN_STABLE_AGE_S
             )
             digest = _compute_digest(opened)
             if digest_cache is not None and is_stable:
                 if len(digest_cache) > _MAX_CACHED_DIGESTS:
                     digest_cache.clear()
                 digest_cache[signature] = digest
-    return file._replace(size_bytes=stats.st_size, mode=_normalize_mode(stats), sha256=digest)
+    return file._replace(size_bytes=stats.st_size, mode=normalize_mode(stats), sha256=digest)
 
 
 def copy_files(source: Path, files: Iterable[JobFile], destination: Path) -> Iterator[None]:
@@ -338,13 +347,13 @@ def _match_path_part(directory: Path, prefix: PurePosixPath, part: str) -> Seque
                     f"{prefix / part}: its directory has more than {_MAX_GLOB_ENTRIES:,} entries",
                     "declare a directory instead of a pattern",
                 )
-            return [name for name in sorted(names) if _matches_glob(part, name)]
+            return [name for name in sorted(names) if matches_glob(part, name)]
         os.stat(part, dir_fd=dir_fd, follow_symlinks=False)
         return [part]
     return []
 
 
-def _matches_glob(pattern: str, name: str) -> bool:
+def matches_glob(pattern: str, name: str) -> bool:
     """Return whether a name matches one path component. As in a shell, `*` does not match a leading dot."""
     if "*" not in pattern:
         return pattern == name
@@ -380,15 +389,15 @@ def _stat_entry(parent_fd: int, name: str) -> JobFile:
     except UnicodeEncodeError:
         raise _build_file_error(f"the name {name!r} is not valid UTF-8", "rename the file") from None
     if stat.S_ISDIR(stats.st_mode):
-        return JobFile(name, "directory", _normalize_mode(stats))
+        return JobFile(name, "directory", normalize_mode(stats))
     if stat.S_ISLNK(stats.st_mode):
         return JobFile(name, "link", link=os.readlink(_get_basename(name), dir_fd=parent_fd))
     if not stat.S_ISREG(stats.st_mode):
         raise _build_file_error(f"{name} is a pipe, a socket or a device", "make the job remove it")
-    return JobFile(name, "file", _normalize_mode(stats), stats.st_size)
+    return JobFile(name, "file", normalize_mode(stats), stats.st_size)
 
 
-def _normalize_mode(stats: os.stat_result) -> int:
+def normalize_mode(stats: os.stat_result) -> int:
     """Return the permissions for a copy of a job's file: those of the original, plus access for the owner."""
     return (stats.st_mode & 0o777) | (0o700 if stat.S_ISDIR(stats.st_mode) else 0o600)
 
@@ -412,7 +421,7 @@ def _copy_file(source: int, destination: Path, name: str) -> Iterator[None]:
                 _copy_range(source, target, offset, min(end, offset + _COPY_CHUNK_BYTES))
                 yield
         os.ftruncate(target, stats.st_size)
-        os.fchmod(target, _normalize_mode(stats))
+        os.fchmod(target, normalize_mode(stats))
     finally:
         os.close(target)
     now = os.fstat(source)

@@ -251,10 +251,26 @@ def load_workflow(
         value = inline_files(value, directory, lambda other: parse_yaml(directory.read(other), other)[0], problems)
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
+        if "directory" not in (overrides or {}):
+            value = set_directory(value, path_or_text.parent)
     definition = WorkflowDefinition.parse({**value, **(overrides or {})}, locate=locate)
     if found := list(check(definition)):
         raise InvalidWorkflowError(format_problems(sort_problems(found, value), locate))
     return definition
+
+
+def set_directory(definition: Mapping[str, Json], directory: Path) -> dict[str, Json]:
+    """Return a definition with the fields that tell workers about the local directory that it was loaded from.
+
+    If the definition has a relative `directory`, that is resolved against `directory`. An absolute one is kept as it
+    is, because it names a path on the workers, which need not exist here.
+    """
+    written = definition.get("directory", ".")
+    if not isinstance(written, str) or written.startswith("/") or "\0" in written:
+        return dict(definition)
+    directory = (directory / written).resolve()
+    inode = {"directory_inode": directory.stat().st_ino} if directory.is_dir() else {}
+    return {**definition, "directory": str(directory), **inode}
 
 
 def read_source_file(path: Path, name: str) -> str:

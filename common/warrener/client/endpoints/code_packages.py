@@ -70,7 +70,9 @@ class SubmissionCodeAndValues(NamedTuple):
     def workflow_fields(self) -> dict[str, Json]:
         """The fields to add to the workflow definition."""
         fields = {"code": None if self.package is None else self.package.code, "values_for": self.env}
-        return {name: value for name, value in fields.items() if value is not None}
+        # A checkout is temporary, so it cannot be the workflow's directory.
+        no_directory = {} if self.checkout is None else {"directory": None}
+        return {name: value for name, value in fields.items() if value is not None} | no_directory
 
     def resolve_path(self, file: Path | str) -> Path:
         """Return the local path of a workflow file, or raise `InvalidRequestError` if it is not in the checkout."""

@@ -61,7 +61,7 @@ from warrener.workflow.planning.plan import (
 from warrener.workflow.planning.sub_workflow_validation import (
     build_sub_definition,
     list_called_workflows,
-    propagate_code,
+    propagate_shared_fields,
     sort_sub_workflows,
     validate_call_params,
 )
@@ -303,7 +303,7 @@ def _parse_definition(
     problems: list[ValidationProblem] = []
     inner, child_errors = definition.get("workflows") or {}, list[str]()
     if parsed_children is None:
-        bodies = propagate_code(inner, definition.get("code"), problems)
+        bodies = propagate_shared_fields(inner, definition, problems)
         children, child_errors = _parse_sub_workflows(bodies, problems, locate, eval_budget, accepted=accepted)
     else:
         children = {name: parsed_children[name] for name in inner if name in parsed_children}

@@ -10,6 +10,7 @@ from warrener.core.json_utils import Json
 from warrener.core.validation_messages import JsonPath, ValidationProblem, describe_value
 from warrener.workflow.planning.graph import find_cycle, format_cycle
 from warrener.workflow.spec.params import ParamSpec
+from warrener.workflow.spec.workflow import WORKFLOW_DIRECTORY_FIELDS
 
 MAX_NESTING_DEPTH = 20
 """The maximum nesting depth of sub-workflows."""
@@ -29,19 +30,21 @@ def list_called_workflows(body: Mapping[str, Any]) -> list[str]:
     return list(dict.fromkeys(names))
 
 
-def propagate_code(bodies: Json, code: Json, problems: list[ValidationProblem]) -> Json:
-    """Return the sub-workflows, each with the `code` of the top-level workflow."""
+def propagate_shared_fields(bodies: Json, outer: Mapping[str, Json], problems: list[ValidationProblem]) -> Json:
+    """Return the sub-workflows, each with the code package and the directory of the top-level workflow `outer`."""
     if not isinstance(bodies, dict):
         return bodies
     inner = {name: body for name, body in bodies.items() if isinstance(body, dict)}
     problems.extend(
         ValidationProblem(
-            ("workflows", name, "code"), "allowed only in the top-level workflow; sub-workflows share its code"
+            ("workflows", name, field), f"allowed only in the top-level workflow; sub-workflows share its {field}"
         )
         for name, body in inner.items()
-        if body.get("code", code) != code
+        for field in ("code", "directory")
+        if field in body and body[field] != outer.get(field)
     )
-    return bodies | {name: {**body, "code": code} for name, body in inner.items()} if code else bodies
+    shared = {field: outer[field] for field in ("code", *WORKFLOW_DIRECTORY_FIELDS) if outer.get(field)}
+    return bodies | {name: {**body, **shared} for name, body in inner.items()} if shared else bodies
 
 
 def sort_sub_workflows(

@@ -203,10 +203,13 @@ class ResourcesSpec(TaskKindSpec):
 UNRENDERED_CONTEXT = {"unrendered": True}
 """The validation context for a spec whose templates have not been rendered yet."""
 
+DIRECTORY_FIELDS = frozenset({"directory", "directory_inode", "needs_directory", "results_dir"})
+"""The fields of job and stage specs that say where the workflow's files are. They do not change what a task does."""
+
 LITERAL_FIELDS = {
     TaskKind.ENV: {"lock"},
-    TaskKind.STAGE: set[str](),
-    TaskKind.JOB: {"shell", "files", "target", "application", "options", "file_layout"},
+    TaskKind.STAGE: {*DIRECTORY_FIELDS},
+    TaskKind.JOB: {"shell", "files", "target", "application", "options", "file_layout", *DIRECTORY_FIELDS},
     TaskKind.CALL: set[str](),
     TaskKind.SWITCH: {"on", "cases", "default"},  # These hold expressions without braces.
     TaskKind.WORKFLOW: {"name"},
@@ -257,6 +260,19 @@ def validate_relative_path(value: str, info: ValidationInfo) -> str:
     return normalize_path(value)
 
 
+def _validate_declared_path(value: str, info: ValidationInfo) -> str:
+    """Check a job's input or output, and return it normalized. Only an input may be absolute or start with `../`."""
+    if not (info.context or {}).get("is_input"):
+        return validate_relative_path(value, info)
+    if _is_unrendered(info, value):
+        return value
+    name = normalize_path(value)
+    rest = re.sub(r"^(?:/|(?:\.\./)+)", "", name)
+    if not rest or ".." in rest.split("/") or "\0" in rest or "\n" in rest:
+        raise ValueError(f"{value[:80]!r} must name a file or directory on one line, with '..' only at its start")
+    return name
+
+
 def _is_unrendered(info: ValidationInfo, *values: str | None) -> bool:
     unrendered = bool(info.context and info.context.get("unrendered"))
     return unrendered and any(value is not None and TEMPLATE_OPEN in value for value in values)
@@ -266,13 +282,14 @@ ProcessText = Annotated[
     str, BeforeValidator(_coerce_to_string, json_schema_input_type=str | float | bool), AfterValidator(_reject_nul)
 ]
 RelativePath = Annotated[str, AfterValidator(validate_relative_path)]
+_DeclaredPath = Annotated[str, AfterValidator(_validate_declared_path)]
 EnvName = Annotated[str, StringConstraints(pattern=_ENV_NAME_REGEX)]
 CaseName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9]([A-Za-z0-9_-]{0,126}[A-Za-z0-9])?$")]
 """The name of a switch case. It may contain letters, digits, `_` and `-`."""
 
 
-_PATH_ADAPTER: TypeAdapter[str] = TypeAdapter(RelativePath)
-_PATHS_ADAPTER: TypeAdapter[tuple[str, ...]] = TypeAdapter(tuple[RelativePath, ...])
+_PATH_ADAPTER: TypeAdapter[str] = TypeAdapter(_DeclaredPath)
+_PATHS_ADAPTER: TypeAdapter[tuple[str, ...]] = TypeAdapter(tuple[_DeclaredPath, ...])
 
 
 def _validate_path_group(value: Any, info: ValidationInfo) -> tuple[str, ...]:
@@ -281,18 +298,19 @@ def _validate_path_group(value: Any, info: ValidationInfo) -> tuple[str, ...]:
     return (_PATH_ADAPTER.validate_python(value, context=info.context),)
 
 
-_NAMED_PATHS_ADAPTER: TypeAdapter[dict[str, tuple[str, ...]]] = TypeAdapter(
-    dict[str, Annotated[tuple[str, ...], PlainValidator(_validate_path_group)]]
-)
+_PathGroup = Annotated[tuple[str, ...], PlainValidator(_validate_path_group)]
+_PATH_GROUP_ADAPTER: TypeAdapter[tuple[str, ...]] = TypeAdapter(_PathGroup)
+_NAMED_PATHS_ADAPTER: TypeAdapter[dict[str, tuple[str, ...]]] = TypeAdapter(dict[str, _PathGroup])
 
 
 def _validate_declared_files(value: Any, info: ValidationInfo) -> tuple[str, ...]:
     """Validate `inputs` or `outputs` in the form in which they are written, so that errors point to that form."""
+    context = {**(info.context or {}), "is_input": info.field_name == "inputs"}
     if isinstance(value, dict):
-        groups = _NAMED_PATHS_ADAPTER.validate_python(value, context=info.context)
+        groups = _NAMED_PATHS_ADAPTER.validate_python(value, context=context)
         paths = tuple(path for group in groups.values() for path in group)
     elif isinstance(value, (str, list, tuple)):
-        paths = _validate_path_group(value, info)
+        paths = _PATH_GROUP_ADAPTER.validate_python(value, context=context)
     else:
         message = f"expected a path, a list of paths, or a mapping of names to paths, got {describe_value(value)}"
         raise ValueError(message)  # noqa: TRY004 - pydantic reports only ValueError
@@ -424,7 +442,17 @@ def _validate_url(url: str, *, is_source: bool) -> None:
     transfer.validate_url(url)
 
 
-class StageTaskSpec(TaskKindSpec):
+class WorkflowDirectorySpec(TaskKindSpec):
+    """The fields that tell a worker about the workflow's directory. They are copied from the workflow's top level."""
+
+    directory: SkipJsonSchema[str | None] = None
+    directory_inode: SkipJsonSchema[int | None] = None
+    needs_directory: SkipJsonSchema[bool] = False
+    results_dir: SkipJsonSchema[str] = "results"
+    """The directory that the workflow publishes to, relative to its own, or empty if it is somewhere else."""
+
+
+class StageTaskSpec(WorkflowDirectorySpec):
     """The files to transfer, in order. In a workflow file, the list is written directly under `stage`."""
 
     items: tuple[StageItemSpec, ...] = Field(min_length=1, max_length=10_000)
@@ -542,7 +570,7 @@ class TargetSetupSpec(TaskKindSpec):
     """The settings for the target's plug-in."""
 
 
-class JobSpec(JobCommandSpec):
+class JobSpec(WorkflowDirectorySpec, JobCommandSpec):
     """A command to run in the run directory.
 
     Some fields differ between a workflow file and a dispatch. In a workflow, `environment` is the name of an env task,
@@ -572,7 +600,10 @@ class JobSpec(JobCommandSpec):
     resources: ResourcesSpec = ResourcesSpec()
     """The resources that one attempt may use."""
     inputs: DeclaredFiles = ()
-    """The files and directories in the run directory that the job needs. `*` matches any characters except `/`."""
+    """The files and directories that the job needs, from other tasks or from the workflow's directory.
+
+    `*` matches any characters except `/`.
+    """
     produced: SkipJsonSchema[tuple[RelativePath, ...]] = ()
     """The entries of `inputs` that come from another task. They are never looked up in the workflow's directory."""
     outputs: DeclaredFiles = ()

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from pydantic import AfterValidator, Field
 
 from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import ValidationProblem, format_name
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint
@@ -116,6 +117,16 @@ _TaskDeclarations = Annotated[
 ]
 
 
+def _validate_directory(path: str) -> str:
+    if not path.startswith("/") or ".." in path.split("/") or "\0" in path:
+        raise ValueError(f"{path[:80]!r} must be an absolute path without '..'")
+    return normalize_path(path)
+
+
+WORKFLOW_DIRECTORY_FIELDS = ("directory", "directory_inode", "needs_directory")
+"""The top-level fields that describe the workflow's directory. Sub-workflows, jobs and stage tasks inherit them."""
+
+
 class WorkflowFieldsSpec(SpecModel):
     """A set of tasks and the dependencies between them."""
 
@@ -133,6 +144,12 @@ class WorkflowFieldsSpec(SpecModel):
     """The name of the set in `values` to use. `--env` sets this field."""
     code: CodePackageSpec | None = None
     """The code package with the files of all jobs. `--dir` sets this field."""
+    directory: Annotated[str, Field(max_length=4096), AfterValidator(_validate_directory)] | None = None
+    """The directory that relative inputs and `file:` URLs refer to. The default is that of the workflow's file."""
+    directory_inode: int | None = Field(default=None, ge=0, strict=True)
+    """Lets workers verify that they see the same directory as the client. The client sets this field."""
+    needs_directory: bool = Field(default=False, strict=True)
+    """Whether the jobs read files from the directory. The client sets this field."""
     notify: NotifySpec | None = None
     """Email notifications for the owner of a run."""
     site: SiteName = ""
@@ -231,12 +248,16 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
 def _apply_workflow_settings(
     header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...], outer_zone: str | None, problems: list[ValidationProblem]
 ) -> tuple[TaskSpec, ...]:
-    """Apply the workflow's wait conditions, code package and time zone to its tasks."""
+    """Apply the workflow's wait conditions, code package, directory and time zone to its tasks."""
     if awaits := parse_awaits(header.awaits, (), problems):
         tasks = tuple(_add_workflow_awaits(task, awaits) for task in tasks)
     if header.code is not None:
         for job in (task for task in tasks if task.kind is TaskKind.JOB):
             job.spec["code"] = header.code.digest
+    if header.directory is not None:
+        inherited = header.model_dump(include={*WORKFLOW_DIRECTORY_FIELDS}, exclude_defaults=True)
+        for task in (task for task in tasks if task.kind in (TaskKind.JOB, TaskKind.STAGE)):
+            task.spec.update(inherited)
     zone = header.schedule.get("zone") if isinstance(header.schedule, dict) else outer_zone
     if isinstance(zone, str):
         tasks = tuple(_apply_timezone(task, zone) for task in tasks)

@@ -140,6 +140,7 @@ def _load_local_settings(slots: int | None, state: Path | None, *, verbose: bool
         "join": "",
         "store": "",
         "worker": "",
+        "trust_workflow_directories": True,
     }
     if slots is not None:
         overrides["slots"] = slots

@@ -23,6 +23,7 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.revision import add_tasks, restore_generated_tasks, update_task_fields
 from warrener.workflow.planning.run_admission import get_run_context
 from warrener.workflow.spec.job_forms import get_job_section
+from warrener.workflow.spec.workflow import WORKFLOW_DIRECTORY_FIELDS
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import check_output_size, find_run, get_task_output, list_item_outputs
 from warrener_services.gateway.rescue_files import compute_task_digests, list_completed_tasks
@@ -195,7 +196,8 @@ def _build_revised_definition(text: str, change: ChangeRunRequest, added: Mappin
         if change.workflow.get("workflow") != definition["workflow"]:
             message = f"workflow: the name must match the run's workflow, {definition['workflow']}"
             raise InvalidWorkflowError([message])
-        inherited = {name: definition[name] for name in ("code", "values_for") if name in definition}
+        names = ("code", "values_for", *(() if "directory" in change.workflow else WORKFLOW_DIRECTORY_FIELDS))
+        inherited = {name: definition[name] for name in names if name in definition}
         return restore_generated_tasks(inherited | change.workflow, definition)
     if added is not None:
         return add_tasks(definition, added)

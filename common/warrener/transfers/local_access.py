@@ -1,0 +1,106 @@
+"""Decides which files of its host a worker may use for a workflow.
+
+There is one rule for stage tasks, sensors and the inputs of jobs. A path is allowed if, with all symlinks resolved, it
+is inside one of `WARRENER_STAGE_ROOTS`. A server that has only one user, such as `warrener up`, also allows the
+directory of every workflow and the paths that the workflow reaches from there. Warrener's own state, keys and secrets
+are never allowed, even inside a root.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Self
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.transfers.confined_paths import READ_ONLY_PREFIX
+
+if TYPE_CHECKING:
+    from warrener.config.settings import SiteSettings
+
+
+@dataclass(frozen=True, slots=True)
+class LocalAccess:
+    """The local paths that a worker may use. The default allows nothing.
+
+    Attributes:
+        readable: The roots that may be read.
+        writable: The roots that may also be written.
+        forbidden: Warrener's own directories, with symlinks resolved.
+        trusts_workflows: Whether workflows may use paths outside the roots.
+    """
+
+    readable: tuple[Path, ...] = ()
+    writable: tuple[Path, ...] = ()
+    forbidden: tuple[Path, ...] = ()
+    trusts_workflows: bool = False
+
+    @classmethod
+    def from_settings(cls, settings: SiteSettings) -> Self:
+        """Return the access that a worker's settings grant."""
+        own_dirs = (settings.state, settings.site_dir, settings.keys_dir, settings.secrets_dir, settings.ssh_dir)
+        readable = tuple(Path(str(root).removeprefix(READ_ONLY_PREFIX) or "/") for root in settings.stage_roots)
+        writable = tuple(root for root in readable if root in settings.stage_roots)
+        return cls(readable, writable, tuple(path.resolve() for path in own_dirs), settings.trust_workflow_directories)
+
+    def is_forbidden(self, real_path: Path) -> bool:
+        """Return whether a path without symlinks is in one of Warrener's own directories."""
+        return any(real_path.is_relative_to(directory) for directory in self.forbidden)
+
+    def resolve(self, path: Path | str, *, writing: bool = False) -> Path:
+        """Return an absolute path with its symlinks resolved. The file need not exist.
+
+        Raises:
+            TaskFailedError: If the worker may not use the path. The cause is `REJECTED`.
+        """
+        real_path = Path(os.path.realpath(path))
+        shown = str(path) if real_path == Path(path) else f"{path} (which is {real_path})"
+        if self.is_forbidden(real_path):
+            message = f"{shown} is in one of Warrener's own directories, which workflows cannot read or write"
+            raise TaskFailedError(FailureCause.REJECTED, message)
+        roots = self.writable if writing else self.readable
+        if not self.trusts_workflows and not any(real_path.is_relative_to(root.resolve()) for root in roots):
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"{shown} is outside the directories that this worker may {'write' if writing else 'read'} "
+                f"({', '.join(map(str, roots)) or 'none'}): move it there, or add it to the worker's "
+                "WARRENER_STAGE_ROOTS",
+            )
+        return real_path
+
+    def resolve_workflow_directory(self, directory: str | None, inode: int | None = None) -> Path:
+        """Check that this worker may use a workflow's directory, and return it with its symlinks resolved.
+
+        Each file in it must still pass `resolve`, because it may be a symlink to somewhere else.
+
+        Args:
+            directory: The workflow's `directory`.
+            inode: The directory's inode number as the client saw it, if it is known. Shared file systems report the
+                same number on every host and editing files does not change it, but a copy of the directory has another.
+
+        Raises:
+            TaskFailedError: If the workflow has no directory, or if it is not allowed, does not exist on this host, or
+                is not the directory that the client saw. The cause is `REJECTED`.
+        """
+        if directory is None:
+            raise TaskFailedError(FailureCause.REJECTED, NO_DIRECTORY_MESSAGE)
+        real_path = self.resolve(directory)
+        advice = "submit the workflow from a directory that the workers share, or send its files with --dir"
+        if not os.path.isdir(real_path):  # noqa: PTH112 - `Path.is_dir` raises an error if permission is denied
+            message = f"the workflow's directory {directory} does not exist on this worker's host; {advice}"
+            raise TaskFailedError(FailureCause.REJECTED, message)
+        if inode is not None and real_path.stat().st_ino != inode:
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"{directory} on this worker's host is not the directory from which the workflow was submitted or "
+                f"deployed, although it has the same path; {advice}. To use the worker's directory anyway, write "
+                f"`directory: {directory}` in the workflow",
+            )
+        return real_path
+
+
+NO_DIRECTORY_MESSAGE = (
+    "the workflow has no directory, because it was not loaded from a local file; "
+    "submit it as a file, or add `directory: /absolute/path` at its top level"
+)

@@ -1,0 +1,94 @@
+"""Finds the words of a command that may be the names of files.
+
+This is a heuristic and not a shell parser. It never fails, and it prefers finding too much, because the caller keeps
+only the words that name an existing file.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import pairwise
+from typing import NamedTuple
+
+_TOKEN_PATTERN = re.compile(
+    r"""(?P<comment>\#[^\n]*)
+    |(?P<write>[0-9&]?>[>|&]?)
+    |(?P<separator>[;|&()`\n])
+    |(?P<word>(?:[^\s;|&()<>`'"\\]|\\.|'[^']*'|"(?:[^"\\]|\\.)*+")++)""",
+    re.VERBOSE | re.DOTALL,
+)
+_QUOTING_PATTERN = re.compile(r"""'([^']*)'|"((?:[^"\\]|\\.)*+)"|\\(.)|([^'"\\]+)""", re.DOTALL)
+_VARIABLE_PATTERN = re.compile(r"\$(?:(\w+)|\{(\w+)\})")
+_FRAGMENT_PATTERN = re.compile(r"""[^\s'"`()\[\]{}<>|&;,=:@]+""")
+_SHELL_PATTERN = re.compile(r"(?:.*/)?(?:ba|da|z|k)?sh")
+_MAX_WORD_LENGTH = 4096
+
+
+class CommandWord(NamedTuple):
+    """Text from a command that may be a path.
+
+    A fragment is only part of an argument, such as `a.csv` in `python -c "open('a.csv')"`. Prose and code contain many
+    words that happen to be the name of a directory, so a fragment can name only a file.
+    """
+
+    text: str
+    is_fragment: bool = False
+
+
+def list_command_words(argv: Sequence[str], env: Mapping[str, str]) -> list[CommandWord]:
+    """Return the possible paths in a command, including those in the script of a shell.
+
+    Args:
+        argv: The program and its arguments.
+        env: The job's variables, which are substituted into a script.
+    """
+    if argv[-2:-1] in (["-c"], ("-c",)) and any(map(_SHELL_PATTERN.fullmatch, argv[:2])):
+        return list_script_words(argv[-1], env)
+    return list(_split_command(argv))
+
+
+def list_script_words(script: str, env: Mapping[str, str]) -> list[CommandWord]:
+    """Return the possible paths in a shell script, without its comments and the files that it redirects output to."""
+    commands: list[list[str]] = [[]]
+    previous = None
+    for token in _TOKEN_PATTERN.finditer(script.replace("\\\n", "")):
+        if token.lastgroup == "separator":
+            commands.append([])
+        elif token.lastgroup == "word" and previous != "write":
+            commands[-1].append(_unquote(token[0], env))
+        previous = token.lastgroup
+    return [word for command in commands for word in _split_command(command)]
+
+
+def list_argument_words(arguments: Iterable[str]) -> Iterator[CommandWord]:
+    """Yield the possible paths in arguments: each as a whole, the value of `--name=value`, and smaller fragments."""
+    for argument in arguments:
+        if len(argument) <= _MAX_WORD_LENGTH:
+            yield CommandWord(argument)
+            if "=" in argument:
+                yield CommandWord(argument.partition("=")[2])
+        for fragment in _FRAGMENT_PATTERN.findall(argument):
+            if fragment != argument and len(fragment) <= _MAX_WORD_LENGTH:
+                yield CommandWord(fragment, is_fragment=True)
+
+
+def _split_command(argv: Sequence[str]) -> Iterator[CommandWord]:
+    if not argv or argv[0] == "mkdir":  # It would fail if the directory were already there.
+        return
+    is_on_path = re.fullmatch(r"[\w-]+", argv[0]) is not None
+    yield from list_argument_words(argv[is_on_path:])
+    for option, module in pairwise(argv):
+        if option == "-m" and "python" in argv[0]:
+            path = module.replace(".", "/")
+            yield from (CommandWord(f"{path}.py"), CommandWord(f"{path}/__main__.py"))
+
+
+def _unquote(word: str, env: Mapping[str, str]) -> str:
+    def substitute(text: str) -> str:
+        return _VARIABLE_PATTERN.sub(lambda found: env.get(found[1] or found[2], found[0]), text)
+
+    return "".join(
+        single + escaped + substitute(double + plain)
+        for single, double, escaped, plain in _QUOTING_PATTERN.findall(word)
+    )

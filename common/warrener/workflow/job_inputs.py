@@ -1,0 +1,322 @@
+"""Resolves the complete inputs of a job. Staging and the result cache both use `resolve_inputs`, so they agree.
+
+A job's inputs are its declared `inputs`, and the files of the workflow's directory that its command names. A relative
+path is looked up in the run directory, which includes the code package, and in the workflow's directory. If both have
+the same path, the run directory wins. An absolute path, or one that starts with `../`, is used in place.
+
+The workflow's directory belongs to the user, so its symlinks are followed, as far as `LocalAccess` allows. Symlinks in
+the run directory are never followed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import stat
+import time
+from collections.abc import Collection, Iterator, MutableMapping, Sequence
+from contextlib import suppress
+from difflib import get_close_matches
+from pathlib import Path, PurePosixPath
+from typing import Literal, NamedTuple
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.shell_and_paths import is_external_path, normalize_path
+from warrener.fs.job_files import (
+    MAX_JOB_FILES,
+    JobFile,
+    StatSignature,
+    collect_files,
+    expand_glob,
+    has_overlap,
+    hash_file,
+    matches_glob,
+    normalize_mode,
+)
+from warrener.fs.safe_io import read_regular_file
+from warrener.transfers.local_access import LocalAccess
+from warrener.workflow.command_words import CommandWord, list_argument_words, list_command_words, list_script_words
+from warrener.workflow.spec.task_kinds import JobSpec
+
+SOURCE_MARKERS_DIR = ".warrener-sources"
+"""The subdirectory of a run directory that marks which of its files are only copies from the workflow's directory."""
+_IGNORED_NAMES = frozenset({".warrener", ".git", "__pycache__"})
+"""Directories that change by themselves. They are left out when a directory that contains them is an input."""
+_MAX_SUGGESTIONS = 2_000
+_MAX_SCRIPT_BYTES = 1024 * 1024
+
+
+class JobInput(NamedTuple):
+    """A file, directory or symlink that a job reads.
+
+    Attributes:
+        file: Its description, without a digest. `file.name` is the path by which the job refers to it.
+        path: Where it is on this host.
+        origin: `run` for the run directory and the code package, `workflow` for the workflow's directory, and
+            `external` for an absolute or `../` path, which the job uses in place.
+    """
+
+    file: JobFile
+    path: Path
+    origin: Literal["run", "workflow", "external"]
+
+    @property
+    def location(self) -> tuple[Path, str]:
+        """A trusted directory, and the relative path to open below it without following symlinks."""
+        if self.origin == "run":
+            return self.path.parents[self.file.name.count("/")], self.file.name
+        return self.path.parent, self.path.name
+
+
+def resolve_inputs(
+    spec: JobSpec, run_dir: Path | None, access: LocalAccess, code_files: Collection[str] = (), *,
+    missing_ok: bool = False,
+) -> list[JobInput]:  # fmt: skip
+    """List everything that a job reads, sorted by name and with the contents of directories. This blocks on disk I/O.
+
+    Args:
+        spec: The rendered job.
+        run_dir: The run directory, or None to list only the files that exist before the run.
+        access: The paths that this host may read.
+        code_files: The files of the job's code package, which must already be installed in `run_dir`. Only those that
+            the job declares, names or imports are returned.
+        missing_ok: Whether to ignore declared inputs that do not exist.
+
+    Raises:
+        TaskFailedError: If a declared input is missing or not allowed, or if the job needs the workflow's directory and
+            this host cannot use it.
+        OSError: If a file cannot be examined.
+    """
+    resolver = _InputResolver(spec, run_dir, access, code_files)
+    for name in spec.inputs:
+        if not resolver.add_declared(name) and not missing_ok:
+            raise resolver.build_missing_error(name)
+    resolver.add_named(list_job_words(spec))
+    return [resolver.found[name] for name in sorted(resolver.found)]
+
+
+def hash_input(job_input: JobInput, digest_cache: MutableMapping[StatSignature, str] | None = None) -> JobFile:
+    """Return the description of an input with its current size, mode and SHA-256 digest. See `hash_file`."""
+    directory, name = job_input.location
+    # Asking the file system for its time would touch the user's directory.
+    now_s = None if job_input.origin == "run" else time.time()
+    hashed = hash_file(directory, job_input.file._replace(name=name), digest_cache, now_s=now_s)
+    return hashed._replace(name=job_input.file.name)
+
+
+def list_job_words(spec: JobSpec) -> list[CommandWord]:
+    """Return the possible paths in a job's commands and variables."""
+    commands = [command.argv for command in (spec, spec.before, spec.after) if command is not None]
+    words = [word for argv in commands for word in list_command_words(argv, spec.env)]
+    return [*words, *list_argument_words((*spec.args, *spec.env.values()))]
+
+
+def get_source_marker(run_dir: Path, name: str, stats: os.stat_result) -> Path:
+    """Return the file whose existence shows that a file in the run directory is a copy of a source file.
+
+    Jobs that declare no files work in the run directory, so the source files that they name are placed there. Such a
+    copy must not hide a later version of its original. It stops being a copy as soon as a job modifies it.
+
+    Args:
+        run_dir: The run directory.
+        name: The path of the copy, relative to `run_dir`.
+        stats: The status of the copy.
+    """
+    identity = ascii((name, stats.st_ino, stats.st_size, stats.st_mtime_ns))
+    return run_dir / SOURCE_MARKERS_DIR / hashlib.sha256(identity.encode()).hexdigest()
+
+
+def match_source_paths(directory: Path, pattern: str) -> list[str]:
+    """Return the existing paths that match a pattern, following symlinks. A relative one is relative to `directory`."""
+    paths = ["/" if pattern.startswith("/") else ""]
+    for part in filter(None, pattern.split("/")):
+        paths = [
+            os.path.join(prefix, name)  # noqa: PTH118
+            for prefix in paths
+            for name in (_list_directory(directory / prefix) if "*" in part else [part])
+            if matches_glob(part, name) and os.path.exists(directory / prefix / name)  # noqa: PTH110 - never raises
+        ]
+    return paths
+
+
+def suggest_path(directory: Path, name: str) -> str:
+    """Return a did-you-mean hint for a path that does not exist in a directory, or an empty string."""
+    parts = name.split("/")
+    for depth in range(len(parts)):
+        prefix, rest = "".join(f"{part}/" for part in parts[:depth]), "".join(f"/{part}" for part in parts[depth + 1 :])
+        if "*" not in prefix and not match_source_paths(directory, prefix + parts[depth]):
+            similar = get_close_matches(parts[depth], _list_directory(directory / prefix)[:_MAX_SUGGESTIONS], n=1)
+            return f"; did you mean {prefix + similar[0] + rest!r}?" if similar else ""
+    return ""
+
+
+def _list_directory(directory: Path) -> list[str]:
+    try:
+        return sorted(os.listdir(directory))  # noqa: PTH208
+    except OSError:
+        return []
+
+
+class _InputResolver:
+    """Collects the inputs of one job in `found`."""
+
+    def __init__(self, spec: JobSpec, run_dir: Path | None, access: LocalAccess, code_files: Collection[str]) -> None:
+        self._spec, self._run_dir, self._access = spec, run_dir, access
+        self._code_paths = {str(path) for name in code_files for path in (name, *PurePosixPath(name).parents)}
+        self.found: dict[str, JobInput] = {}
+        self._directory: Path | None = None
+        self._directory_error = ""
+        try:
+            self._directory = access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+        except TaskFailedError as error:
+            if spec.needs_directory:
+                raise
+            self._directory_error = str(error)
+
+    def add_declared(self, name: str) -> bool:
+        """Add the files that an entry of `inputs` matches, and return whether there are any."""
+        if name.startswith("/"):
+            self._access.resolve(name.partition("*")[0])  # Do not reveal whether a forbidden file exists.
+        in_run = [] if is_external_path(name) else self._collect_from_run(name)
+        is_produced = name in self._spec.produced
+        sources = [] if is_produced else self._collect_sources(name)
+        self._add([*in_run, *sources])
+        return bool(in_run or sources)
+
+    def build_missing_error(self, name: str) -> TaskFailedError:
+        if name.startswith("/"):
+            reason = f"does not exist on this worker's host{suggest_path(Path('/'), name)}"
+        elif name in self._spec.produced:
+            reason = "is not in the run directory"
+        elif self._directory is None:
+            reason = f"is not in the run directory, and {self._directory_error}"
+        else:
+            reason = f"is not in the run directory or in {self._spec.directory}{suggest_path(self._directory, name)}"
+        return TaskFailedError(FailureCause.ERROR, f"the job's input {name} {reason}")
+
+    def add_named(self, words: Sequence[CommandWord]) -> None:
+        """Add the files that words name, and those that the scripts among them use in turn."""
+        if self._directory is None and not self._code_paths:
+            return
+        pending, seen = list(dict.fromkeys(words)), set(words)
+        scanned: set[str] = set()
+        while pending:
+            for script in self._add_word(pending.pop()):
+                if script.file.name not in scanned:
+                    scanned.add(script.file.name)
+                    more = [word for word in dict.fromkeys(self._scan_script(script)) if word not in seen]
+                    seen.update(more)
+                    pending += more
+
+    def _add_word(self, word: CommandWord) -> list[JobInput]:
+        """Add the files that a word names. Return those that it names directly, and not through their directory."""
+        added = []
+        for name in self._match_word(word.text):
+            is_directory = self._is_directory(name)
+            if is_directory and (word.is_fragment or self._contains_declared_path(name)):
+                continue
+            try:
+                sources = [] if name in self.found and not is_directory else self._collect_sources(name)
+                self._add([*([] if name.startswith("/") else self._collect_from_run(name)), *sources])
+            except (TaskFailedError, OSError):
+                if not is_directory:  # The command may not mean the directory, so one that is unusable is left out.
+                    raise
+            if not is_directory and name in self.found:
+                added.append(self.found[name])
+        return added
+
+    def _match_word(self, text: str) -> list[str]:
+        """Return the paths in the workflow's directory or the code package that a word of a command names."""
+        spec, name = self._spec, normalize_path(text)
+        relative = name.removeprefix(f"{spec.directory}/")
+        parts = relative.split("/")
+        if not parts[0].strip("*.") or ".." in parts or "\0" in name or _IGNORED_NAMES.intersection(parts):
+            return []
+        matches = match_source_paths(self._directory, name) if self._directory else []
+        if "*" in name:
+            matches += [
+                path
+                for path in sorted(self._code_paths)
+                if path.count("/") == len(parts) - 1 and all(map(matches_glob, parts, path.split("/")))
+            ]
+        elif name in self._code_paths:
+            matches.append(name)
+        # Produced files are also excluded: a file of that name in the workflow's directory is left over from elsewhere.
+        produced = [entry for entry in spec.produced if entry not in self.found]
+        excluded = [*spec.outputs, *spec.files, *produced, *([spec.results_dir] if spec.results_dir else ())]
+        return [
+            match
+            for match in dict.fromkeys(matches)
+            if not has_overlap([match.removeprefix(f"{spec.directory}/")], excluded)
+        ]
+
+    def _is_directory(self, name: str) -> bool:
+        base = self._run_dir if name in self._code_paths else self._directory
+        return base is not None and os.path.isdir(base / name)  # noqa: PTH112 - never raises
+
+    def _contains_declared_path(self, name: str) -> bool:
+        return has_overlap([name], self._spec.inputs)
+
+    def _scan_script(self, script: JobInput) -> Iterator[CommandWord]:
+        """Yield the possible paths in a shell script, or the paths of the modules that a Python script may import."""
+        name = script.file.name
+        if script.file.size_bytes > _MAX_SCRIPT_BYTES:
+            return
+        with suppress(OSError):
+            text = read_regular_file(script.path, _MAX_SCRIPT_BYTES).decode(errors="replace")
+            first_line = text.partition("\n")[0].strip() if text.startswith("#!") else ""
+            if name.endswith(".sh") or first_line.endswith("sh"):
+                yield from list_script_words(text, self._spec.env)
+
+    def _add(self, inputs: Sequence[JobInput]) -> None:
+        for job_input in inputs:
+            name = job_input.file.name
+            parents = (self.found.get(str(parent)) for parent in PurePosixPath(name).parents)
+            if all(parent is None or parent.file.kind == "directory" for parent in parents):
+                self.found.setdefault(name, job_input)
+        if len(self.found) > MAX_JOB_FILES:
+            raise _build_too_many_error("the job's inputs")
+
+    def _collect_from_run(self, name: str) -> list[JobInput]:
+        run_dir = self._run_dir
+        if run_dir is None or not expand_glob(run_dir, name):
+            return []
+        has_copies = (run_dir / SOURCE_MARKERS_DIR).exists()
+
+        def is_copy(file: JobFile) -> bool:
+            return has_copies and get_source_marker(run_dir, file.name, os.lstat(run_dir / file.name)).exists()
+
+        # A symlink may point to a file that another entry declares.
+        declared = [entry for entry in self._spec.inputs if not is_external_path(entry)]
+        files = collect_files(run_dir, [name], exclude=is_copy, link_targets=declared).values()
+        return [JobInput(file, run_dir / file.name, "run") for file in files]
+
+    def _collect_sources(self, name: str) -> list[JobInput]:
+        base = Path("/") if name.startswith("/") else self._directory
+        inputs: list[JobInput] = []
+        for match in match_source_paths(base, name) if base else ():
+            assert base is not None
+            self._walk_source(match, self._access.resolve(base / match), (), inputs)
+        return inputs
+
+    def _walk_source(self, name: str, path: Path, ancestors: tuple[Path, ...], inputs: list[JobInput]) -> None:
+        """Append the file or directory at `path`, which has no symlinks, and everything in it to `inputs`."""
+        stats = path.stat()
+        origin: Literal["external", "workflow"] = "external" if is_external_path(name) else "workflow"
+        if len(inputs) >= MAX_JOB_FILES:
+            raise _build_too_many_error(name.rsplit("/", len(ancestors))[0])
+        if stat.S_ISREG(stats.st_mode):
+            inputs.append(JobInput(JobFile(name, "file", normalize_mode(stats), stats.st_size), path, origin))
+        elif stat.S_ISDIR(stats.st_mode) and path not in ancestors:
+            inputs.append(JobInput(JobFile(name, "directory", normalize_mode(stats)), path, origin))
+            for child in sorted(path.iterdir()):
+                real_path = Path(os.path.realpath(child)) if child.is_symlink() else child
+                if child.name not in _IGNORED_NAMES and real_path.exists() and not self._access.is_forbidden(real_path):
+                    allowed = child if real_path == child else self._access.resolve(child)
+                    self._walk_source(f"{name}/{child.name}", allowed, (*ancestors, path), inputs)
+
+
+def _build_too_many_error(subject: str) -> TaskFailedError:
+    return TaskFailedError(
+        FailureCause.ERROR, f"there are more than {MAX_JOB_FILES:,} files in {subject}; put them into an archive"
+    )
