@@ -2,7 +2,7 @@
 
 This package exports the public Python API:
 
-    from warrener import Client, Workflow    # submit workflows and monitor their runs
+    from warrener import Client, WorkflowBuilder    # submit workflows and monitor their runs
     from warrener import Worker              # register functions for `call` tasks
 
 The public exceptions, such as `InvalidWorkflowError`, are exported too. Each name is imported lazily, on first use.
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from warrener.api.runs import RunRequest
     from warrener.client.async_client import AsyncClient
     from warrener.client.sync_client import Client
-    from warrener.client.workflow_builder import Task, Workflow
+    from warrener.client.workflow_builder import WorkflowBuilder
     from warrener.core.errors import (
         ClientClosedError,
         ConflictError,
@@ -48,12 +48,11 @@ __all__ = [
     "OverloadedError",
     "RunRequest",
     "TargetDownError",
-    "Task",
     "TaskFailedError",
     "UnavailableError",
     "WarrenerError",
     "Worker",
-    "Workflow",
+    "WorkflowBuilder",
     "last_progress",
     "progress",
 ]  # fmt: skip
@@ -62,9 +61,8 @@ _EXPORT_MODULES = {
     "AsyncClient": "warrener.client.async_client",
     "Client": "warrener.client.sync_client",
     "RunRequest": "warrener.api.runs",
-    "Task": "warrener.client.workflow_builder",
     "Worker": "warrener.worker.functions.worker",
-    "Workflow": "warrener.client.workflow_builder",
+    "WorkflowBuilder": "warrener.client.workflow_builder",
     **dict.fromkeys(("last_progress", "progress"), "warrener.worker.functions.progress"),
     **dict.fromkeys(
         (

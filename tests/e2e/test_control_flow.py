@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.terminal import Terminal
-from warrener import Client, Workflow
+from warrener import Client, WorkflowBuilder
 
 pytestmark = pytest.mark.slow
 
@@ -64,7 +64,7 @@ def test_run_follows_branches_maps_and_failure_handlers(terminal: Terminal, clie
 
 
 def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -> None:
-    wf = Workflow("steered")
+    wf = WorkflowBuilder("steered")
     first = wf.task("first", job={"shell": "until test -e go; do sleep 0.1; done; echo 1 >> ran"})
     second = wf.task("second", needs=[first], job={"shell": "test -e fixed"})
     wf.task("third", needs=[second], job={"argv": ["true"]})
@@ -96,7 +96,7 @@ def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -
 
 
 def test_operator_can_change_params_and_tasks_of_active_run(terminal: Terminal, client: Client) -> None:
-    wf = Workflow("changing", params={"year": 2012})
+    wf = WorkflowBuilder("changing", params={"year": 2012})
     first = wf.task("first", job={"shell": "until test -e go; do sleep 0.1; done"})
     wf.task("second", needs=[first], job={"shell": "echo $YEAR > year", "env": {"YEAR": wf.params["year"]}})
     run = client.submit(wf)
@@ -123,7 +123,7 @@ def test_operator_can_change_params_and_tasks_of_active_run(terminal: Terminal, 
 
 
 def test_approval_answer_reaches_next_task_and_cleanup_runs(terminal: Terminal, client: Client) -> None:
-    wf = Workflow("asking")
+    wf = WorkflowBuilder("asking")
     make_request = wf.task("ask", approve={"fields": {"limit": {"type": "integer", "min": 1}}})
     use = wf.task("use", job={"shell": 'test "$N" = 3 && touch used', "env": {"N": make_request.output["limit"]}})
     wf.task("tidy", cleanup={"of": use}, job={"argv": ["rm", "used"]})
@@ -147,7 +147,7 @@ def test_job_resumes_from_checkpoint(client: Client) -> None:
             21) exit 85 ;;
         esac
     """
-    wf = Workflow("saving")
+    wf = WorkflowBuilder("saving")
     wf.task("solve", timeout=1, job={"shell": solve, "checkpoint": {"exit": 85, "stop_grace_period": 20}})
     run = client.submit(wf)
     assert run.wait(60).state == "succeeded"
@@ -156,7 +156,7 @@ def test_job_resumes_from_checkpoint(client: Client) -> None:
 
 
 def test_map_over_job_output_file_can_be_rerun_with_fresh_items(terminal: Terminal, client: Client) -> None:
-    wf = Workflow("listed")
+    wf = WorkflowBuilder("listed")
     names = wf.task("list", job={"shell": "seq -f photo-%g.png 30000 > names"})
     each = {"lines": "names", "made_by": names, "batch": 15_000}
     wf.task("each", for_each=each, job={"argv": ["touch", wf.item[0]]})

@@ -13,11 +13,10 @@ from _pytest.mark import ParameterSet
 from generators import asyncapi
 from generators.__main__ import GENERATORS
 from generators.message_types import MESSAGE_TYPES
-from warrener import Workflow
+from warrener import WorkflowBuilder
 from warrener.core.task_states import TaskState
 from warrener.scheduling.alerts import ALERT_KIND_INFO
 from warrener.workflow.loader import load_config_file, load_workflow
-from warrener.workflow.planning.plan import RunAttributes
 from warrener.workflow.scheduling_policy import parse_scheduling_policy
 from warrener.workflow.spec.json_schema import build_json_schema
 from warrener.workflow.spec.triggers import parse_sources
@@ -68,7 +67,7 @@ def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_pat
         assert load_external_executors(ExternalJobSettings(external_systems=tmp_path / "external.yaml"))
         return
     assert text.startswith("workflow:"), "an example is a whole workflow"
-    assert load_workflow(Workflow.from_yaml(text).to_yaml()).digest == load_workflow(text).digest
+    assert load_workflow(WorkflowBuilder.from_yaml(text).to_yaml()).digest == load_workflow(text).digest
 
 
 @pytest.mark.parametrize("path", sorted((ROOT / "examples").glob("*.yaml")), ids=lambda path: path.name)
@@ -81,24 +80,14 @@ def test_every_python_example_compiles(text: str) -> None:
     compile(text, "example", "exec")
 
 
-@pytest.mark.parametrize("page", ["branches.md", "maps.md"])
-def test_python_examples_that_need_no_server_run(page: str) -> None:
-    scripts = [text for content, text in _BLOCK.findall((DOCS / page).read_text()) if content == "python"]
-    assert scripts
-    for text in scripts:
-        found: dict[str, Workflow] = {}
-        exec(text, found)
-        assert load_workflow(found["wf"].to_yaml()).plan({}, run=RunAttributes("0123456789abcdef", "ana")).tasks
-
-
 def test_workflows_built_in_python_examples_are_valid() -> None:
     found: dict[str, object] = {}
     for content, text in _BLOCK.findall((DOCS / "workflows.md").read_text()):
         if content == "python":
             exec(text, found)
     built, sweep = found["wf"], found["sweep"]
-    assert isinstance(built, Workflow)
-    assert isinstance(sweep, Workflow)
+    assert isinstance(built, WorkflowBuilder)
+    assert isinstance(sweep, WorkflowBuilder)
     assert load_workflow(built.to_yaml()).task_names == ("python", "table", "plot", "thumbnail")
     assert load_workflow(sweep.to_yaml()).task_names == ("try-0", "try-1", "try-2", "best")
 

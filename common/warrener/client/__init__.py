@@ -4,7 +4,7 @@
     async_client.py             `AsyncClient`, the client for asyncio
     endpoints/                  the methods of both clients, grouped by topic
     connection.py               sends and retries requests, for asyncio or by blocking
-    workflow_builder.py         `Workflow` and `Task`, the Python API for building workflows
+    workflow_builder.py         `WorkflowBuilder`, for programs that generate workflow definitions
     workflow_files.py           loads a workflow from a YAML or Python file
     gateway_address.py          finds the gateway's address
     requests.py                 validates and serializes the arguments of requests

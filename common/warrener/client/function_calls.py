@@ -21,7 +21,7 @@ from warrener.api.runs import MAX_BULK_RUNS, RunRequest, SingleTaskRunResult, Su
 from warrener.client import requests, responses
 from warrener.client.requests import HttpRequest
 from warrener.client.submission_batcher import RunSubmissionBatcher
-from warrener.client.workflow_builder import Workflow
+from warrener.client.workflow_builder import WorkflowBuilder
 from warrener.core.errors import FailureCause, GatewayUnavailableError, NotFoundError, TaskFailedError, UnavailableError
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
@@ -50,7 +50,7 @@ class RemoteFunction:
     @classmethod
     def create(cls, name: str, *, once: bool = False, task: Mapping[str, Any] | None = None) -> RemoteFunction:
         """Build the workflow for a function. `task` holds additional task fields, such as `retry` and `timeout`."""
-        workflow = Workflow(_derive_workflow_name(name), params={"args": {"type": "object"}})
+        workflow = WorkflowBuilder(_derive_workflow_name(name), params={"args": {"type": "object"}})
         call = {"function": name, "args": workflow.params["args"]} | ({"once": once} if once else {})
         workflow.task(name.rpartition(".")[2].strip("_") or "call", call=call, **(task or {}))
         return cls(name, requests.serialize_definition(workflow))

@@ -23,7 +23,9 @@ from warrener.core.json_utils import Json, dump_json_unicode
 from warrener.core.validation_messages import find_non_json, format_error_detail, format_problems
 
 if TYPE_CHECKING:
-    from warrener.client.workflow_builder import Workflow
+    from warrener.client.workflow_builder import WorkflowBuilder
+
+    WorkflowSource = WorkflowBuilder | Mapping[str, Json] | Path | str
 
 
 TIMEOUT_S = 30.0
@@ -67,8 +69,8 @@ class HttpRequest:
         return {"params": params, "content": content, "headers": {"Content-Type": "application/json"}}
 
 
-def load_definition(workflow: Workflow | Mapping[str, Json] | Path | str) -> dict[str, Json]:
-    """Return a workflow's definition as a dict, given a `Workflow`, a mapping or the path of a YAML file.
+def load_definition(workflow: WorkflowSource) -> dict[str, Json]:
+    """Return a workflow's definition as a dict, given a `WorkflowBuilder`, a mapping or the path of a YAML file.
 
     Raises:
         InvalidWorkflowError: If the workflow is invalid or has an unsupported type.
@@ -81,12 +83,14 @@ def load_definition(workflow: Workflow | Mapping[str, Json] | Path | str) -> dic
         return load_workflow(Path(workflow)).definition
     if not hasattr(workflow, "definition"):
         type_name = type(workflow).__name__
-        raise InvalidWorkflowError([f"expected a Workflow, a mapping, or the path of a YAML file, got a {type_name}"])
+        raise InvalidWorkflowError(
+            [f"expected a WorkflowBuilder, a mapping, or the path of a YAML file, got a {type_name}"]
+        )
     return workflow.definition()
 
 
 def build_submission(
-    workflow: Workflow | Mapping[str, Json] | Path | str,
+    workflow: WorkflowSource,
     *,
     owner: str,
     runs: Sequence[RunRequest | Mapping[str, Any]],
@@ -99,7 +103,7 @@ def build_submission(
     )
 
 
-def serialize_definition(workflow: Workflow | Mapping[str, Json] | Path | str) -> str:
+def serialize_definition(workflow: WorkflowSource) -> str:
     """Load a workflow like `load_definition`, and return it as JSON text."""
     return _dump_json(load_definition(workflow), "the workflow")
 

@@ -1,6 +1,8 @@
-"""The Python API for building workflows. It produces the same definition as a YAML file.
+"""A builder for programs that generate workflows, such as importers. It produces the same definition as a YAML file.
 
-    wf = Workflow("seattle-weather", params={"year": 2012})
+People write workflows with the decorators of `warrener.sdk` instead.
+
+    wf = WorkflowBuilder("seattle-weather", params={"year": 2012})
     python = wf.task("python", env={"requirements": ["matplotlib==3.9.4"]})
     plot = wf.task("plot", argv=["python", "plot.py", wf.params["year"]], environment=python)
     wf.call("images.thumbnail", path=plot.output["path"])
@@ -8,7 +10,8 @@
 
 A `TemplateReference`, such as `plot.output["path"]` or `wf.params["year"]`, is a placeholder for a value that
 is known only at run time. Used on its own, it keeps the type of the value. Inside an f-string, it becomes a string. A
-task that refers to the output of another task automatically depends on that task.
+task that refers to the output of another task automatically depends on that task. A task that is used as
+a value stands for its output.
 """
 
 from __future__ import annotations
@@ -128,12 +131,12 @@ def _quote_string(text: str) -> str:
 class ConditionalDependency(NamedTuple):
     """A dependency with a condition, as in `needs=[fetch.failed]`."""
 
-    task: Task
+    task: BuilderTask
     condition: Mapping[str, Json]
 
 
 @dataclass(frozen=True, eq=False)
-class Task:
+class BuilderTask:
     """A task of a workflow.
 
     A task has exactly one of `env`, `stage`, `job`, `call`, `external`, `switch` and `workflow`, or it requests manual
@@ -187,7 +190,7 @@ class Task:
     argv: Iterable[Any] | TemplateReference | str | None = None
     application: str | None = None
     args: Iterable[Any] | TemplateReference | str | None = None
-    environment: Task | str | None = None
+    environment: BuilderTask | str | None = None
     files: Mapping[str, str] | None = None
     before: Mapping[str, Any] | None = None
     after: Mapping[str, Any] | None = None
@@ -199,19 +202,23 @@ class Task:
     options: Mapping[str, str] | None = None
     call: Mapping[str, Any] | None = None
     switch: Mapping[str, Any] | None = None
-    workflow: Workflow | str | None = None
+    workflow: WorkflowBuilder | str | None = None
     params: Mapping[str, Any] | None = None
     external: Mapping[str, Any] | None = None
     awaits: Iterable[Mapping[str, Any]] | Mapping[str, Any] | None = None
     produces: Iterable[Mapping[str, Any] | str] | Mapping[str, Any] | str | None = None
     cache: Mapping[str, Any] | bool | None = None
     defer: Mapping[str, Any] | bool | None = None
-    needs: Iterable[Task | ConditionalDependency | Mapping[str, Any] | str] = ()
+    needs: Iterable[BuilderTask | ConditionalDependency | Mapping[str, Any] | str] = ()
 
     def __repr__(self) -> str:
         """Show the fields that are set. `needs` is omitted, because it would print all upstream tasks."""
         given = (f"{name}={value!r}" for name, value in vars(self).items() if value is not None and name != "needs")
-        return f"Task({', '.join(given)})"
+        return f"BuilderTask({', '.join(given)})"
+
+    def __str__(self) -> str:
+        """Return the template for the task's output, so that a task in an f-string means what it does elsewhere."""
+        return str(self.output)
 
     @property
     def output(self) -> TemplateReference:
@@ -281,7 +288,7 @@ class _TemplateReferenceMap(Mapping[str, TemplateReference]):
         return len(self._names)
 
 
-class Workflow:
+class WorkflowBuilder:
     """A builder for a workflow definition.
 
     The keyword arguments of the constructor are the top-level fields of a YAML workflow. `task_class` is the field
@@ -345,14 +352,14 @@ class Workflow:
             "datasets": datasets,
             "defaults": defaults,
         }
-        self._tasks: dict[str, Task] = {}
-        self._finally_tasks: list[Task] = []
+        self._tasks: dict[str, BuilderTask] = {}
+        self._finally_tasks: list[BuilderTask] = []
         # Preserves the key order, empty fields and sub-workflows of a loaded file.
         self._loaded: Mapping[str, Any] = {}
 
     def __repr__(self) -> str:
         """Show the workflow's name and its number of tasks."""
-        return f"<Workflow {self.name}, tasks: {len(self._tasks):,}>"
+        return f"<WorkflowBuilder {self.name}, tasks: {len(self._tasks):,}>"
 
     @classmethod
     def from_yaml(cls, path_or_text: Path | str) -> Self:
@@ -381,15 +388,15 @@ class Workflow:
         return workflow
 
     @property
-    def tasks(self) -> Mapping[str, Task]:
+    def tasks(self) -> Mapping[str, BuilderTask]:
         """A read-only mapping of the workflow's tasks by name."""
         return MappingProxyType(self._tasks)
 
-    def task(self, name: str, **fields: Any) -> Task:
-        """Create a task, add it to the workflow and return it. See `Task` for the fields."""
-        return self.add(Task(name, **fields))
+    def task(self, name: str, **fields: Any) -> BuilderTask:
+        """Create a task, add it to the workflow and return it. See `BuilderTask` for the fields."""
+        return self.add(BuilderTask(name, **fields))
 
-    def add(self, task: Task) -> Task:
+    def add(self, task: BuilderTask) -> BuilderTask:
         """Add a task to the workflow and return it.
 
         Raises:
@@ -402,7 +409,7 @@ class Workflow:
         self._tasks[task.name] = task
         return task
 
-    def finally_(self, *tasks: Task) -> None:
+    def finally_(self, *tasks: BuilderTask) -> None:
         """Run these tasks after all other tasks have finished, regardless of their outcome."""
         self._finally_tasks.extend(tasks)
 
@@ -412,11 +419,11 @@ class Workflow:
         /,
         *,
         name: str | None = None,
-        needs: Iterable[Task | ConditionalDependency | str] = (),
+        needs: Iterable[BuilderTask | ConditionalDependency | str] = (),
         once: bool = False,
         task: Mapping[str, Any] | None = None,
         **args: Any,
-    ) -> Task:
+    ) -> BuilderTask:
         """Add a task that calls a Python function, and return it.
 
         Args:
@@ -441,7 +448,7 @@ class Workflow:
         cases: Mapping[Any, str],
         default: str | None = None,
         **fields: Any,
-    ) -> Task:
+    ) -> BuilderTask:
         """Add a switch task, which selects one of several cases, and return it.
 
         Downstream tasks depend on a case with `needs=[choice.case("large")]`.
@@ -476,7 +483,7 @@ class Workflow:
         """
         return self._build_definition(())
 
-    def _build_definition(self, outer: tuple[Workflow, ...]) -> dict[str, Json]:
+    def _build_definition(self, outer: tuple[WorkflowBuilder, ...]) -> dict[str, Json]:
         if self in outer:
             raise InvalidWorkflowError([f"workflows.{self.name}: a workflow cannot run itself; use repeat or for_each"])
         header: dict[str, Json] = _to_json(
@@ -485,17 +492,17 @@ class Workflow:
         if inner := self._build_sub_workflows((*outer, self)):
             header["workflows"] = inner
         if self._finally_tasks:
-            header["finally"] = _to_json(self._finally_tasks)
+            header["finally"] = [task.name for task in self._finally_tasks]
         loaded_tasks = header.get("tasks", {})
         return {
             **header,
             "tasks": {name: loaded_tasks.get(name, {}) | task.to_dict() for name, task in self._tasks.items()},
         }
 
-    def _build_sub_workflows(self, outer: tuple[Workflow, ...]) -> dict[str, Json]:
+    def _build_sub_workflows(self, outer: tuple[WorkflowBuilder, ...]) -> dict[str, Json]:
         """Return the definitions of all direct and nested sub-workflows, by name."""
         found: dict[str, Json] = _to_json(self._loaded.get("workflows", {}))
-        children = (task.workflow for task in self._tasks.values() if isinstance(task.workflow, Workflow))
+        children = (task.workflow for task in self._tasks.values() if isinstance(task.workflow, WorkflowBuilder))
         for child in dict.fromkeys(children):
             inner = child._build_definition(outer)  # noqa: SLF001 - private access within the same class
             for field in WORKFLOW_DIRECTORY_FIELDS:  # Sub-workflows share the directory of the top-level workflow.
@@ -524,7 +531,7 @@ class Workflow:
 def _to_fields(keywords: Mapping[str, Any]) -> dict[str, Json]:
     """Convert keyword arguments to the fields of a YAML file, omitting those that are None."""
     return {
-        "class" if name == "task_class" else name: _to_json(value)
+        "class" if name == "task_class" else name: _to_json(value, (name,))
         for name, value in keywords.items()
         if value is not None
     }
@@ -546,19 +553,29 @@ def _format_case_key(value: Any) -> str:
     return str(value) if isinstance(value, (str, TemplateReference)) else json.dumps(value)
 
 
-def _to_json(value: Any) -> Json:
-    """Convert a Python value to its YAML form. References become templates, and tasks become their names."""
-    if isinstance(value, TemplateReference):
+_TASK_NAME_FIELDS = frozenset({
+    ("needs",), ("needs", "task"), ("generated_by",), ("environment",), ("job", "environment"),
+    ("for_each", "made_by"), ("cleanup", "of"), ("together", "with"),
+})  # fmt: skip
+"""The fields of a task that name another task. Anywhere else, a task stands for its output."""
+
+
+def _to_json(value: Any, field: tuple[str, ...] = ()) -> Json:
+    """Convert a Python value to its YAML form. `field` is its path within a task, without list indexes."""
+    if isinstance(value, TemplateReference) or (isinstance(value, BuilderTask) and field not in _TASK_NAME_FIELDS):
         return str(value)
-    if isinstance(value, (Task, Workflow, ConditionalDependency)):
+    if isinstance(value, (BuilderTask, WorkflowBuilder, ConditionalDependency)):
         return {"task": value.task.name, **value.condition} if isinstance(value, ConditionalDependency) else value.name
     if isinstance(value, timedelta):
         seconds = value.total_seconds()
         return int(seconds) if seconds.is_integer() else seconds
     if isinstance(value, Mapping):
-        return {str(key) if isinstance(key, TemplateReference) else key: _to_json(item) for key, item in value.items()}
+        return {
+            str(key) if isinstance(key, TemplateReference) else key: _to_json(item, (*field, str(key)))
+            for key, item in value.items()
+        }
     if isinstance(value, (list, tuple, set, frozenset)):
-        return [_to_json(item) for item in (sorted(value) if isinstance(value, (set, frozenset)) else value)]
+        return [_to_json(item, field) for item in (sorted(value) if isinstance(value, (set, frozenset)) else value)]
     return value
 
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
-from warrener.client.workflow_builder import Workflow
+from warrener.client.workflow_builder import WorkflowBuilder
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.core.validation_messages import (
     MAX_PROBLEMS,
@@ -201,7 +201,7 @@ def _describe_cycle(execution: RecordedExecution) -> str:
 
 def build_replay_workflow(
     execution: RecordedExecution, *, time_scale: float = 1.0, real: bool = False, name: str | None = None
-) -> Workflow:
+) -> WorkflowBuilder:
     """Build a workflow that replays an execution. Recorded names are kept where they are valid.
 
     Args:
@@ -212,7 +212,7 @@ def build_replay_workflow(
     """
     names = build_task_names(task.id for task in execution.tasks)
     scaled = "" if time_scale == 1 else f", with run times multiplied by {time_scale:g}"
-    workflow = Workflow(
+    workflow = WorkflowBuilder(
         name or sanitize_workflow_name(execution.name, "replay"),
         description=f"A replay of {format_name(execution.name)}{scaled}",
     )

@@ -21,9 +21,7 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunAttributes
 
 if TYPE_CHECKING:
-    from warrener.client.workflow_builder import Workflow
-
-    _WorkflowSource = Workflow | Mapping[str, Json] | Path | str
+    from warrener.client.requests import WorkflowSource
 
 _MAX_SUBMISSION_BYTES = 1024 * 1024
 _INSERT = "INSERT INTO warrener_submissions (body, signature) VALUES ({})"
@@ -50,7 +48,7 @@ class TransactionalSubmitter:
     def submit(
         self,
         connection: Any,
-        workflow: _WorkflowSource,
+        workflow: WorkflowSource,
         params: Mapping[str, Json] | None = None,
         *,
         key: str,
@@ -77,7 +75,7 @@ class TransactionalSubmitter:
     async def submit_async(
         self,
         connection: Any,
-        workflow: _WorkflowSource,
+        workflow: WorkflowSource,
         params: Mapping[str, Json] | None = None,
         *,
         key: str,
@@ -87,7 +85,7 @@ class TransactionalSubmitter:
         await connection.execute(*_build_statement(connection, *self._build_row(workflow, params, key, options)))
 
     def _build_row(
-        self, workflow: _WorkflowSource, params: Mapping[str, Json] | None, key: str, options: Mapping[str, Any]
+        self, workflow: WorkflowSource, params: Mapping[str, Json] | None, key: str, options: Mapping[str, Any]
     ) -> tuple[str, str]:
         """Return the body of a validated `submit/1` message, and its signature."""
         definition, request = (

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import warrener
-from warrener.client.workflow_builder import Task, Workflow
+from warrener.client.workflow_builder import BuilderTask, WorkflowBuilder
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflow.loader import load_workflow
 from warrener.workflow.planning.plan import RunAttributes
@@ -43,9 +43,9 @@ tasks:
 
 
 def weather():
-    flow = Workflow("weather", version="1", params={"year": 2012}, defaults={"timeout": timedelta(minutes=10)})
+    flow = WorkflowBuilder("weather", version="1", params={"year": 2012}, defaults={"timeout": timedelta(minutes=10)})
     python = flow.task("python", env={"requirements": ["numpy==2.1.3"]})
-    plot = Task(
+    plot = BuilderTask(
         "plot",
         needs=[python],
         retry={"count": 2, "delay": timedelta(seconds=5)},
@@ -69,21 +69,21 @@ def test_built_workflow_round_trips_through_yaml():
 
 
 def test_calls_are_named_after_their_function():
-    flow = Workflow("w")
+    flow = WorkflowBuilder("w")
     names = [flow.call("app.count").name, flow.call("app.count", n=1).name, flow.call("app.count", name="x").name]
     assert names == ["count", "count-2", "x"]
     assert flow.parse().task_names == ("count", "count-2", "x")
 
 
 def test_duplicate_task_name_is_rejected():
-    flow = Workflow("w")
+    flow = WorkflowBuilder("w")
     flow.call("app.count", name="a")
     with pytest.raises(InvalidWorkflowError, match=r"tasks\.a: a task with this name already exists"):
         flow.call("app.count", name="a")
 
 
 def test_call_accepts_task_fields():
-    flow = Workflow("w")
+    flow = WorkflowBuilder("w")
     task = flow.call("app.count", task={"retry": 3, "timeout": timedelta(hours=1)})
     assert task.to_dict() == {"retry": 3, "timeout": 3600, "call": {"function": "app.count"}}
 
@@ -95,11 +95,11 @@ def test_unknown_parameter_is_rejected_immediately():
 
 def test_output_reference_cannot_be_iterated():
     with pytest.raises(TypeError, match="known only when the task runs"):
-        list(Task("a").output)
+        list(BuilderTask("a").output)
 
 
 def test_problems_are_reported_when_workflow_is_parsed():
-    flow = Workflow("w")
+    flow = WorkflowBuilder("w")
     flow.task("a", job={"argvs": ["x"]})
     with pytest.raises(InvalidWorkflowError, match="did you mean 'argv'"):
         flow.parse()
@@ -112,7 +112,7 @@ TEXT = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0")
 
 @given(st.dictionaries(TEXT, TEXT | st.lists(TEXT | st.integers(-9, 9) | st.floats(-9, 9)), max_size=5))
 def test_any_text_round_trips_through_yaml(args):
-    flow = Workflow("w", description="Ünïcode")
+    flow = WorkflowBuilder("w", description="Ünïcode")
     flow.task("a", call={"function": "x.y", "args": {"inner": args}})
     if any("{" in text for text in str(args)):
         return  # Templates are tested elsewhere.
@@ -121,7 +121,7 @@ def test_any_text_round_trips_through_yaml(args):
 
 @given(st.lists(TEXT | st.integers(0, 3), min_size=1, max_size=3))
 def test_any_path_into_output_resolves_to_its_value(steps):
-    flow = Workflow("w")
+    flow = WorkflowBuilder("w")
     reference, value = flow.task("a", job={"argv": ["x"]}).output, "found"
     for step in steps:
         reference = reference[step]
@@ -133,7 +133,7 @@ def test_any_path_into_output_resolves_to_its_value(steps):
 
 
 def test_expected_duration_can_be_set_per_task_or_as_default() -> None:
-    wf = Workflow("w", defaults={"expected_duration": timedelta(minutes=2)})
+    wf = WorkflowBuilder("w", defaults={"expected_duration": timedelta(minutes=2)})
     wf.task("own", expected_duration="1.5s", job={"argv": ["a"]})
     wf.task("general", job={"argv": ["a"]})
     tasks = wf.parse().plan({}, run=RunAttributes(id="r", owner="me")).tasks
@@ -142,7 +142,7 @@ def test_expected_duration_can_be_set_per_task_or_as_default() -> None:
 
 @pytest.mark.parametrize("expected_duration", ["soon", -1, True])
 def test_invalid_expected_duration_is_rejected(expected_duration: object) -> None:
-    wf = Workflow("w")
+    wf = WorkflowBuilder("w")
     wf.task("a", expected_duration=expected_duration, job={"argv": ["a"]})
     with pytest.raises(InvalidWorkflowError, match=r"tasks\.a\.expected_duration: "):
         wf.parse()
@@ -154,7 +154,7 @@ def test_public_names_are_exported_from_top_level_package():
 
 
 def test_branches_built_in_python_match_yaml() -> None:
-    wf = Workflow("branches", params={"items": [1, 2]})
+    wf = WorkflowBuilder("branches", params={"items": [1, 2]})
     kind = wf.switch("kind", wf.params["items"][0], cases={1: "one", 2: "two"}, default="other")
     one = wf.call("x.y", name="one", needs=[kind.case("one")])
     rest = wf.call("x.y", name="rest", needs=[kind.case("two", "other")])
@@ -184,7 +184,7 @@ def test_branches_built_in_python_match_yaml() -> None:
 
 
 def test_condition_operators_evaluate_as_in_python() -> None:
-    wf = Workflow("w", params={"n": 3, "name": "it's {{ 1 }}", "none": None})
+    wf = WorkflowBuilder("w", params={"n": 3, "name": "it's {{ 1 }}", "none": None})
     n, name, none = (wf.params[item] for item in ("n", "name", "none"))
     holds = [n > 2, n >= 3, ~(n < 3), n <= 3, n != 4, name == "it's {{ 1 }}", none == None, (n > 5) | (n == 3.0)]  # noqa: E711
     for number, condition in enumerate(holds):
@@ -199,7 +199,7 @@ def test_condition_operators_evaluate_as_in_python() -> None:
 
 
 def test_attempt_number_can_be_referenced():
-    flow = Workflow("w")
+    flow = WorkflowBuilder("w")
     flow.task("a", job={"argv": ["solve", flow.attempt, f"solve-{flow.attempt}.log"]})
     (task,) = flow.parse().plan({}, run=RunAttributes("0123456789abcdef", "ana")).tasks
     assert resolve_spec(task.spec, {}, attempt=2, eval_budget=TemplateCostBudget())["argv"] == [
@@ -210,7 +210,7 @@ def test_attempt_number_can_be_referenced():
 
 
 def test_job_application_built_in_python_matches_yaml() -> None:
-    flow = Workflow("w", params={"steps": 10})
+    flow = WorkflowBuilder("w", params={"steps": 10})
     job = {
         "application": "gromacs",
         "args": ["mdrun", flow.params["steps"]],
@@ -224,17 +224,17 @@ def test_job_application_built_in_python_matches_yaml() -> None:
 
 def test_every_yaml_field_is_available_in_python() -> None:
     text = {name: [name] for name in TaskFieldsSpec.model_fields}
-    assert Workflow("w").task("a", **text).to_dict() == {
+    assert WorkflowBuilder("w").task("a", **text).to_dict() == {
         name.removeprefix("task_"): item for name, item in text.items()
     }
     by_methods = {"workflow", "tasks", "finally_tasks", "workflows"}
-    assert WorkflowFieldsSpec.model_fields.keys() - by_methods == inspect.signature(Workflow).parameters.keys() - {
-        "name"
-    }
+    assert WorkflowFieldsSpec.model_fields.keys() - by_methods == inspect.signature(
+        WorkflowBuilder
+    ).parameters.keys() - {"name"}
 
 
-def _running(name: str, *children: Workflow, command: str = "true") -> Workflow:
-    wf = Workflow(name)
+def _running(name: str, *children: WorkflowBuilder, command: str = "true") -> WorkflowBuilder:
+    wf = WorkflowBuilder(name)
     wf.task("own", job={"argv": [command]})
     for n, child in enumerate(children):
         wf.task(f"child-{n}", workflow=child)
@@ -250,7 +250,7 @@ def test_different_workflows_with_same_name_are_rejected_at_any_depth() -> None:
 
 
 def test_recursive_workflow_is_rejected() -> None:
-    wf = Workflow("w")
+    wf = WorkflowBuilder("w")
     wf.task("again", workflow=_running("i", wf))
     with pytest.raises(InvalidWorkflowError, match="cannot run itself"):
         wf.parse()
@@ -258,7 +258,7 @@ def test_recursive_workflow_is_rejected() -> None:
 
 def test_workflow_from_yaml_keeps_empty_fields_and_can_be_extended() -> None:
     text = "{workflow: w, groups: {}, tasks: {a: {needs: [], timeout: null, for_each: [1], job: {argv: [x]}}}}"
-    wf = Workflow.from_yaml(text)
+    wf = WorkflowBuilder.from_yaml(text)
     assert wf.parse().digest == load_workflow(text).digest
     wf.call("demo.b", needs=[wf.tasks["a"].done], states=wf.tasks["a"].states)
     assert [task.needs for task in wf.parse().task_templates] == [(), (0,)]
@@ -266,10 +266,21 @@ def test_workflow_from_yaml_keeps_empty_fields_and_can_be_extended() -> None:
 
 def test_file_name_passed_to_from_yaml_suggests_using_path() -> None:
     with pytest.raises(InvalidWorkflowError, match=r"pass Path\('plots.yaml'\)"):
-        Workflow.from_yaml("plots.yaml")
+        WorkflowBuilder.from_yaml("plots.yaml")
 
 
 def test_workflow_and_task_have_short_repr() -> None:
-    wf = Workflow("plots")
+    wf = WorkflowBuilder("plots")
     last = wf.task("b", needs=[wf.task("a", approve=True)], approve=True)
-    assert repr([wf, last]) == "[<Workflow plots, tasks: 2>, Task(name='b', approve=True)]"
+    assert repr([wf, last]) == "[<WorkflowBuilder plots, tasks: 2>, BuilderTask(name='b', approve=True)]"
+
+
+def test_task_used_as_a_value_stands_for_its_output() -> None:
+    wf = WorkflowBuilder("etl")
+    python = wf.task("python", env={"requirements": []})
+    rows = wf.call("etl.extract")
+    wf.call("etl.transform", rows=rows, environment=[rows], label=f"of {rows}")
+    wf.task("each", for_each=rows, job={"argv": ["echo", rows], "environment": python})
+    tasks, output = wf.parse().definition["tasks"], "{{ tasks.extract.output }}"
+    assert tasks["transform"]["call"]["args"] == {"rows": output, "environment": [output], "label": f"of {output}"}
+    assert tasks["each"] == {"for_each": output, "job": {"argv": ["echo", output], "environment": "python"}}

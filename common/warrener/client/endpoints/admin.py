@@ -9,7 +9,6 @@ import secrets
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from warrener.api.admin import (
@@ -33,7 +32,7 @@ from warrener.client.requests import as_list, build_path, build_run_request, bui
 from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:
-    from warrener.client.workflow_builder import Workflow
+    from warrener.client.requests import WorkflowSource
 
 
 class AdminApi(ClientApiBase):
@@ -259,7 +258,7 @@ class AdminApi(ClientApiBase):
     async def plan(
         self,
         /,
-        workflow: Workflow | Mapping[str, Json] | Path | str,
+        workflow: WorkflowSource,
         params: Mapping[str, Json] | None = None,
         *,
         owner: str | None = None,

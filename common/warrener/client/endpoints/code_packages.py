@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 from base64 import urlsafe_b64encode
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -18,22 +18,20 @@ from warrener.core.json_utils import Json
 from warrener.fs.code_package import GIT_PREFIX, PACKAGE_CHUNK_BYTES, CodePackage, build_package, checkout_git_source
 
 if TYPE_CHECKING:
-    from warrener.client.workflow_builder import Workflow
-
-    _WorkflowSource = Workflow | Mapping[str, Json] | Path | str
+    from warrener.client.requests import WorkflowSource
 
 
 class CodePackageApi(ClientApiBase):
     """The client methods that upload code packages."""
 
     async def prepare(
-        self, workflow: _WorkflowSource, *, code: Path | str | None = None, env: str | None = None
+        self, workflow: WorkflowSource, *, code: Path | str | None = None, env: str | None = None
     ) -> dict[str, Json]:
         """Upload a workflow's code, and return a definition that is ready for `submit` or `deploy`.
 
         Args:
-            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file. If `code` is a Git URL, the
-                path is relative to the root of the repository.
+            workflow: A `WorkflowBuilder`, a definition as a mapping, or the path of a YAML file. If `code` is a Git
+                URL, the path is relative to the root of the repository.
             code: A directory, or a commit given as `git+URL@COMMIT`. The gateway stores its files.
             env: The name of the set of `values` to use.
 
@@ -101,7 +99,7 @@ def prepare_attachments(code: Path | str | None, env: str | None) -> Iterator[Su
 
 
 def _prepare_definition(
-    workflow: _WorkflowSource, code: Path | str | None, env: str | None
+    workflow: WorkflowSource, code: Path | str | None, env: str | None
 ) -> tuple[dict[str, Json], CodePackage | None]:
     from warrener.workflow.loader import load_workflow
 

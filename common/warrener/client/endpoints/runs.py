@@ -8,7 +8,6 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
 
 from warrener.api.runs import (
@@ -57,7 +56,7 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.messages.control import RunCompletionStatus
 
 if TYPE_CHECKING:
-    from warrener.client.workflow_builder import Workflow
+    from warrener.client.requests import WorkflowSource
 
 RunHandle = TypeVar("RunHandle")
 """The handle for a run: `Run` for `Client`, and `AsyncRun` for `AsyncClient`."""
@@ -75,7 +74,7 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
     async def submit(
         self,
         /,
-        workflow: Workflow | Mapping[str, Json] | Path | str,
+        workflow: WorkflowSource,
         params: Mapping[str, Json] | None = None,
         *,
         key: str | None = None,
@@ -93,7 +92,7 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
         If the gateway is overloaded, this method waits and retries.
 
         Args:
-            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file.
+            workflow: A `WorkflowBuilder`, a definition as a mapping, or the path of a YAML file.
             params: The values of the workflow's parameters.
             key: An idempotency key. Submitting again with the same owner and key returns the same run.
             owner: The owner of the run. The default is the current user's name.
@@ -123,7 +122,7 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
 
     async def submit_many(
         self,
-        workflow: Workflow | Mapping[str, Json] | Path | str,
+        workflow: WorkflowSource,
         runs: Sequence[RunRequest | Mapping[str, Any]],
         *,
         owner: str | None = None,
@@ -131,7 +130,7 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
         """Submit several runs of one workflow in one transaction, so that either all or none are accepted.
 
         Args:
-            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file.
+            workflow: A `WorkflowBuilder`, a definition as a mapping, or the path of a YAML file.
             runs: One `RunRequest` per run, or a mapping of its fields such as `{"params": {"day": 1}, "key": "day-1"}`.
             owner: The owner of the runs. The default is the current user's name.
 
@@ -147,7 +146,7 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
     async def dry_run(
         self,
         /,
-        workflow: Workflow | Mapping[str, Json] | Path | str,
+        workflow: WorkflowSource,
         params: Mapping[str, Json] | None = None,
         *,
         force: bool = False,
@@ -278,7 +277,7 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
         skip_downstream: bool = False,
         cancel: bool = False,
         fresh_items: bool = False,
-        workflow: Workflow | Mapping[str, Json] | Path | str | None = None,
+        workflow: WorkflowSource | None = None,
         reason: str = "",
     ) -> RunCommandResponse:
         """Run tasks of a run again, together with their downstream tasks. The run may be finished or still active.

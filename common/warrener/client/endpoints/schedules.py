@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import date, datetime
-from pathlib import Path
 from secrets import token_hex
 from typing import TYPE_CHECKING, Any
 
@@ -22,19 +21,17 @@ from warrener.client.requests import as_dict, build_path, load_definition
 from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:
-    from warrener.client.workflow_builder import Workflow
+    from warrener.client.requests import WorkflowSource
 
 
 class ScheduleApi(ClientApiBase):
     """The client methods for deployed workflows, schedules and backfills."""
 
-    async def deploy(
-        self, /, workflow: Workflow | Mapping[str, Json] | Path | str, *, project: str | None = None, **extra: Any
-    ) -> DeployResponse:
+    async def deploy(self, /, workflow: WorkflowSource, *, project: str | None = None, **extra: Any) -> DeployResponse:
         """Register a workflow under its name, and activate its schedule.
 
         Args:
-            workflow: A `Workflow`, a definition as a mapping, or the path of a YAML file.
+            workflow: A `WorkflowBuilder`, a definition as a mapping, or the path of a YAML file.
             project: The workflow's project, if it is not the default project.
             **extra: Further fields of `DeployRequest`: `owner`, `after` and `dry_run`.
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, submit_run
-from warrener import Workflow
+from warrener import WorkflowBuilder
 from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.run_states import RunState
@@ -286,9 +286,9 @@ def test_too_deeply_nested_workflows_are_rejected() -> None:
 
 
 def test_python_workflow_can_run_sub_workflow() -> None:
-    inner = Workflow("inner", params={"x": 1})
+    inner = WorkflowBuilder("inner", params={"x": 1})
     inner.call("a.b", it=inner.params["x"])
-    outer = Workflow("outer")
+    outer = WorkflowBuilder("outer")
     outer.task("run", workflow=inner, params={"x": 2})
     assert load_workflow(outer.to_yaml()).digest == outer.parse().digest
     assert outer.parse().children["inner"].task_names == ("b",)
