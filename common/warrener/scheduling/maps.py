@@ -7,6 +7,8 @@ from typing import Any, Protocol
 
 MAX_MAP_ITEMS = 1_000_000
 """The maximum number of items in one map."""
+DEFAULT_MAX_ITEMS = 100_000
+"""The maximum number of items in a map that does not set `max_items`."""
 
 MIN_ACTIVE_ITEMS = 100
 """A map may have this many active items however long their ready queue is, so that they can compete in that queue."""

@@ -27,6 +27,8 @@ class MapTaskRow:
     failed: int = 0
     is_open: bool = True
     """Whether the map's items are still in progress."""
+    has_natural_keys: bool = False
+    """Whether the items are named by their values instead of their indexes."""
 
     @property
     def ref(self) -> TaskRef:

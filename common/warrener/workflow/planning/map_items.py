@@ -11,6 +11,7 @@ from __future__ import annotations
 import itertools
 import json
 import os
+import re
 from codecs import BOM_UTF8
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, BinaryIO
@@ -22,6 +23,7 @@ from warrener.core.field_types import Count, ShortString
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.validation_messages import ValidationProblem, describe_value, format_path
+from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
 from warrener.workflow.spec.task_kinds import RelativePath, TaskKindSpec
 from warrener.workflow.templates.compiler import compile_expression, render_value
 from warrener.workflow.templates.filters import (
@@ -37,6 +39,8 @@ MAX_KEYED_ITEMS = 20_000
 CHUNK_MAX_ITEMS, CHUNK_MAX_CHARS = 1_000, 1_000_000
 """The maximum number of items and of characters in one chunk. A chunk with a single item may be longer."""
 _MAX_KEY_LENGTH = 100
+_NATURAL_KEY_PATTERN = re.compile(r"\w[\w.+@=,: -]{0,63}(?<! )")
+"""The values that can name an item. They contain nothing that is special in a URL, a glob or a quoted string."""
 _EXCLUDE_COMPARISON_COST = 10
 """The cost of comparing one combination with one character of `exclude`, in `TemplateCostBudget` units."""
 MAX_ITEMS_CHARS = 64 * 1024 * 1024
@@ -63,7 +67,7 @@ def resolve_items(fields: Mapping[str, Json], context: Mapping[str, Json], budge
     )
     if size := fields.get("batch"):
         items = [items[n : n + size] for n in range(0, len(items), size)]
-    max_items = fields.get("max_items", 1_000)
+    max_items = fields.get("max_items", DEFAULT_MAX_ITEMS)
     if len(items) > max_items:
         raise TemplateError(
             f"{len(items):,} items exceed max_items ({max_items:,}); raise max_items if this is intended"
@@ -102,7 +106,7 @@ def _evaluate_list(over: Json, context: Mapping[str, Json], budget: TemplateOutp
 
 def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budget: TemplateOutputBudget) -> list[Json]:
     values = {name: _evaluate_list(over, context, budget) for name, over in fields["matrix"].items()}
-    max_items, size = fields.get("max_items", 1_000), 1
+    max_items, size = fields.get("max_items", DEFAULT_MAX_ITEMS), 1
     for axis in values.values():
         size *= len(axis)
     if size > max_items * 10:  # This is the size before `exclude` is applied.
@@ -146,15 +150,41 @@ def _validate_unique_keys(
             raise TemplateError(f"items {first[key]} and {n} have the same key, {describe_value(key)}")
 
 
-def get_item_key(
-    fields: Mapping[str, Json], n: int, item: Json, context: Mapping[str, Json], eval_budget: TemplateCostBudget
-) -> str:
-    """Return the key that names the task of a `for_each` item. It defaults to the item's index.
+def has_natural_keys(fields: Mapping[str, Json], items: Sequence[Json]) -> bool:
+    """Return whether the items of a map are named by their values, which must then be distinct short strings."""
+    if "key" in fields or not items or _get_natural_key(fields, items[0]) is None:
+        return False
+    keys = {_get_natural_key(fields, item) for item in items}
+    return None not in keys and len(keys) == len(items)
 
-    Raise `TemplateError` if the key is invalid.
+
+def _get_natural_key(fields: Mapping[str, Json], item: Json) -> str | None:
+    """Return a short string itself, the file name of a path, or the values of a glob's variables."""
+    if fields.get("unpack"):
+        item = ",".join(item.values())
+    key = item.rpartition("/")[2] if isinstance(item, str) else ""
+    return key if _NATURAL_KEY_PATTERN.fullmatch(key) else None
+
+
+def get_item_key(
+    fields: Mapping[str, Json], n: int, item: Json, context: Mapping[str, Json], eval_budget: TemplateCostBudget, *,
+    is_natural: bool = False,
+) -> str:  # fmt: skip
+    """Return the key that names the task of a `for_each` item.
+
+    Args:
+        fields: The map's `for_each` fields.
+        n: The item's index, which is the key if there is no better one.
+        item: The item's value.
+        context: The variables for a `key` expression.
+        eval_budget: Accumulates the cost of evaluating that expression.
+        is_natural: The result of `has_natural_keys` for the map's whole list.
+
+    Raises:
+        TemplateError: If the `key` expression fails or gives an invalid key.
     """
     if "key" not in fields:
-        return str(n)
+        return (is_natural and _get_natural_key(fields, item)) or str(n)
     budget = TemplateOutputBudget(eval_budget=eval_budget)
     key = to_text(compile_expression(fields["key"]).render({**context, fields["as"]: item}, budget), budget)
     if not 0 < len(key) <= _MAX_KEY_LENGTH or not key.isprintable() or "]" in key:

@@ -27,6 +27,7 @@ from warrener.workflow.planning.map_items import (
     MAX_ITEMS_CHARS,
     ItemChunk,
     chunk_items,
+    has_natural_keys,
     resolve_items,
 )
 from warrener.workflow.planning.unresolved_spec import render_spec, validate_spec
@@ -324,6 +325,8 @@ def _plan_map(
         fields = {name: value for name, value in fields.items() if name not in ITEM_SOURCE_FIELDS} | {
             "size": len(items)
         }
+        if has_natural_keys(fields, items):
+            fields["natural_keys"] = True
         if items and "when" not in fields:
             _validate_rendered_spec(task, {**known, "attempt": 1, fields["as"]: items[0]}, eval_budget, problems)
     else:

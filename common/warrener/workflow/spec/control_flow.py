@@ -19,7 +19,7 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, describe_value
 from warrener.core.yaml_shorthands import OneOrMany, ShortForm, ShortFormModel
 from warrener.scheduling.joins import ON_EACH, EdgeCondition
-from warrener.scheduling.maps import MAX_MAP_ITEMS
+from warrener.scheduling.maps import DEFAULT_MAX_ITEMS, MAX_MAP_ITEMS
 from warrener.scheduling.retries import Duration
 from warrener.workflow.spec.base import SpecModel, validate_model
 from warrener.workflow.spec.task_kinds import UNRENDERED_CONTEXT, RelativePath
@@ -75,10 +75,10 @@ class ForEachSpec(ShortFormModel):
     )
     """The name of the item variable in expressions and templates."""
     key: str | None = None
-    """An expression that names the task of each item. The default is the item's index."""
+    """An expression that names the task of each item. The default is the item's value, or else its index."""
     batch: int | None = Field(default=None, ge=1, le=100_000, strict=True)
     """Groups the items into lists of this size."""
-    max_items: int = Field(default=1_000, ge=1, le=MAX_MAP_ITEMS, strict=True)
+    max_items: int = Field(default=DEFAULT_MAX_ITEMS, ge=1, le=MAX_MAP_ITEMS, strict=True)
     """A longer list is rejected before any item starts."""
     max_parallel: int | None = Field(default=None, ge=1, le=MAX_MAP_ITEMS, strict=True)
     """The maximum number of items that run at the same time."""

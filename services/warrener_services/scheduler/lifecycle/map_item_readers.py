@@ -19,6 +19,7 @@ from warrener.core.task_states import TaskState, TaskTransition
 from warrener.core.validation_messages import describe_value, format_name
 from warrener.db.rows.map_tasks import MapItemChunkRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.map_items import (
@@ -100,7 +101,7 @@ def _build_first_request(tick: Tick, template: MapItemTemplate) -> ReadItemFileS
         path = compile_template(fields[field]).render(
             context, TemplateOutputBudget(tick.cost.new_evaluation_budget(), _MAX_PATH_LENGTH)
         )
-        max_lines = min(MAX_ITEM_FILE_LINES, fields.get("max_items", 1_000) * fields.get("batch", 1))
+        max_lines = min(MAX_ITEM_FILE_LINES, fields.get("max_items", DEFAULT_MAX_ITEMS) * fields.get("batch", 1))
         return ReadItemFileSpec(read=path, is_json=field == "json_lines", max_items=max_lines)
     except TemplateError as problem:
         raise TaskFailedError(FailureCause.TEMPLATE, f"{location}: {problem}") from problem

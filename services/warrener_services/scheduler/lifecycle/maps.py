@@ -37,6 +37,7 @@ from warrener.workflow.planning.map_items import (
     ItemChunk,
     chunk_items,
     get_item_key,
+    has_natural_keys,
     parse_item_chunk,
     resolve_items,
 )
@@ -114,9 +115,9 @@ def _open_with_items(tick: Tick, row: TaskRow, fields: dict[str, Any], size: int
         succeed_task(tick, row, TaskTransition.RESOLVE, cause=None, output="[]")
         return
     first = tick.get_last_task_number(row.run) + 1
-    _register_map(
-        tick, ActiveMap(MapTaskRow(row.run, row.n, row.shard, first, size), parse_map_policy(fields), items=items)
-    )
+    is_natural = "natural_keys" in fields or has_natural_keys(fields, items)
+    map_row = MapTaskRow(row.run, row.n, row.shard, first, size, has_natural_keys=is_natural)
+    _register_map(tick, ActiveMap(map_row, parse_map_policy(fields), items=items))
     _wait_for_items(tick, row)
 
 
@@ -496,7 +497,10 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
     tick.tasks.insert(row)
     try:
         context = build_context(unresolved_spec, template.upstream_results)
-        row.name = f"{map_task.name}[{get_item_key(fields, index, item, context, tick.cost.new_evaluation_budget())}]"
+        key = get_item_key(
+            fields, index, item, context, tick.cost.new_evaluation_budget(), is_natural=active_map.row.has_natural_keys
+        )
+        row.name = f"{map_task.name}[{key}]"
         if not evaluate_when(
             unresolved_spec, template.upstream_results, named, eval_budget=tick.cost.new_evaluation_budget()
         ):

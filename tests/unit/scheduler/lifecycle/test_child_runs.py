@@ -76,8 +76,8 @@ def test_output_of_map_in_child_run_is_list_of_item_outputs(harness: SchedulerHa
         inner=inner,
     )
     harness.advance(seconds=1)
-    finish_task(harness, call_worker, "each[1]", "B")
-    finish_task(harness, call_worker, "each[0]", "A")
+    finish_task(harness, call_worker, "each[b]", "B")
+    finish_task(harness, call_worker, "each[a]", "A")
     assert harness.last_dispatch("then").body["args"] == {"x": {"each": ["A", "B"], "none": []}}
 
 

@@ -93,7 +93,7 @@ class MapReaderRun:
     def assert_failed(self, description: str) -> None:
         assert description in (self.harness.get_task(self.run, 1).message or "")
         assert self.harness.get_run(self.run).state == RunState.FAILED
-        assert "each[0]" not in self.states
+        assert {name for name in self.states if name.startswith("each[")} <= {"each[]"}
 
     @property
     def states(self) -> dict[str, TaskState]:
@@ -122,7 +122,8 @@ def test_each_line_becomes_item_that_other_maps_can_chain_to(
 ) -> None:
     reading.begin(text, {**fields, "made_by": "list"}, next=call(needs=[{"task": "each", "each": True}], **ITEM))
     reading.read_all_pages()
-    names = [f"{task}[{n}]" for task in ("each", "next") for n in range(len(items))]
+    keys = items if items == ["a"] else range(len(items))
+    names = [f"{task}[{key}]" for task in ("each", "next") for key in keys]
     reading.finish_and_assert_succeeded(*names)
     assert [reading.harness.last_dispatch(name).body["args"]["x"] for name in names] == items * 2
 
@@ -158,7 +159,7 @@ def test_file_changed_between_pages_fails_map_and_retry_rereads_it(reading: MapR
     reading.send_command("rerun")
     reading.read_all_pages()
     assert (reading.list_stored_items(), reading.list_stored_items(2)) == (["c"], [])
-    reading.finish_and_assert_succeeded("each[0]")
+    reading.finish_and_assert_succeeded("each[c]")
 
 
 @pytest.mark.parametrize(
@@ -174,7 +175,7 @@ def test_file_changed_between_pages_fails_map_and_retry_rereads_it(reading: MapR
         (lambda file: file.write_bytes(b'1\n\n"\xff"'), "line 3 is not JSON"),
         (lambda file: file.write_text("1e999"), "line 1 is not JSON"),
         (lambda file: file.write_text("[" * 9_000 + "]" * 9_000), "line 1 is not JSON"),
-        (lambda file: file.write_text("1\n" * 1_001), "more than 1,000 lines; raise max_items"),
+        (lambda file: file.write_text("1\n" * 100_001), "more than 100,000 lines; raise max_items"),
         (lambda file: file.write_text("1\n1"), "the same key"),
     ],
 )
@@ -261,16 +262,16 @@ def test_rerun_keeps_item_list_unless_fresh_items_are_requested(
 ) -> None:
     reading.begin("a\nb", next=call(needs=[{"task": "each", "each": True}], **ITEM), last=call(needs=["each", "next"]))
     reading.read_all_pages()
-    for name, code in (("each[0]", 0), ("next[0]", 0), ("each[1]", 1)):
+    for name, code in (("each[a]", 0), ("next[a]", 0), ("each[b]", 1)):
         finish_call(harness, call_worker, name, code=code)
     reading.file.write_text("c")
     assert reading.send_command("rerun") is None
     assert (harness.last_dispatch().attempt, harness.last_dispatch().body["args"]) == (2, {"x": "b"})
-    finish_call(harness, call_worker, "each[1]", code=1)
+    finish_call(harness, call_worker, "each[b]", code=1)
     assert reading.send_command("rerun", fresh_items=True) is None
     reading.read_all_pages()
-    reading.finish_and_assert_succeeded("each[0]", "next[0]", "last")
-    assert [harness.last_dispatch(name).body["args"]["x"] for name in ("each[0]", "next[0]")] == ["c", "c"]
+    reading.finish_and_assert_succeeded("each[c]", "next[c]", "last")
+    assert [harness.last_dispatch(name).body["args"]["x"] for name in ("each[c]", "next[c]")] == ["c", "c"]
 
 
 @pytest.mark.parametrize("over", [["na"], "[tasks.list.output]"])
@@ -278,14 +279,14 @@ def test_fresh_items_apply_only_to_whole_maps_of_any_source(
     reading: MapReaderRun, harness: SchedulerHarness, over: Any
 ) -> None:
     reading.begin("", {"over": over})
-    reading.finish_and_assert_succeeded("each[0]")
-    assert "name its map, each" in str(reading.send_command("rerun", tasks=["each[0]"], fresh_items=True))
+    reading.finish_and_assert_succeeded("each[na]")
+    assert "name its map, each" in str(reading.send_command("rerun", tasks=["each[na]"], fresh_items=True))
     assert "no map would be rerun" in str(
         reading.send_command("rerun", tasks=["list"], skip_downstream=True, fresh_items=True)
     )
     assert reading.send_command("rerun", tasks=["each"], fresh_items=True) is None
     assert (harness.last_dispatch().n, harness.last_dispatch().body["args"]) == (3, {"x": "na"})
-    reading.finish_and_assert_succeeded("each[0]")
+    reading.finish_and_assert_succeeded("each[na]")
 
 
 def test_reader_remains_staging_task_when_run_is_changed(reading: MapReaderRun) -> None:
@@ -301,20 +302,20 @@ def test_reader_remains_staging_task_when_run_is_changed(reading: MapReaderRun) 
 def test_maps_that_start_together_each_have_own_reader(reading: MapReaderRun) -> None:
     reading.begin("a", other=call(for_each=FILE), third=call(for_each="[tasks.list.output]"))
     reading.read_all_pages()
-    assert {"each[]", "each[0]", "other[]", "third[0]"} <= reading.states.keys()
+    assert {"each[]", "each[a]", "other[]", "third[na]"} <= reading.states.keys()
 
 
 def test_finally_map_rereads_file_after_its_writer_is_rerun(reading: MapReaderRun) -> None:
     reading.begin("a", closing=("each",))
     reading.read_all_pages()
-    reading.finish_and_assert_succeeded("each[0]")
+    reading.finish_and_assert_succeeded("each[a]")
     reading.file.write_text("b")
     assert reading.send_command("rerun", tasks=["list"]) is None
     finish_call(reading.harness, reading.call_worker, "list")
     reading.harness.advance(seconds=1)
     reading.read_all_pages()
     assert reading.list_stored_items() == ["b"]
-    reading.finish_and_assert_succeeded("each[0]")
+    reading.finish_and_assert_succeeded("each[b]")
 
 
 def test_worker_cannot_report_unlimited_tiny_pages(reading: MapReaderRun, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -798,7 +798,7 @@ def test_reserved_field_is_rejected_with_specific_message(fields: dict[str, obje
     [
         ({"for_each": "5"}, "expected a list"),
         ({"for_each": {"over": ["a", "a"], "key": "item"}}, "the same key"),
-        ({"for_each": [*range(1_001)]}, "max_items"),
+        ({"for_each": {"over": [*range(11)], "max_items": 10}}, "max_items"),
         ({"when": "3"}, "expected true or false"),
     ],
 )
