@@ -6,6 +6,9 @@
     connection.py               sends and retries requests, for asyncio or by blocking
     workflow_builder.py         `WorkflowBuilder`, for programs that generate workflow definitions
     workflow_files.py           loads a workflow from a YAML or Python file
+    embedded.py                 `connect`, which starts an embedded server if there is no other
+    local_server.py             a client's session with a server on this host
+    state_directory.py          finds and locks a project's state directory
     gateway_address.py          finds the gateway's address
     requests.py                 validates and serializes the arguments of requests
     responses.py                parses responses, and decides when to retry

@@ -21,7 +21,7 @@ from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
 from warrener.client.function_calls import FunctionCallManager, RemoteFunction
-from warrener.client.gateway_address import resolve_gateway_address
+from warrener.client.gateway_address import GatewayAddress, resolve_gateway_address
 from warrener.client.requests import DEFAULT_IN_FLIGHT
 from warrener.client.responses import OVERLOAD_TIMEOUT_S
 from warrener.client.submission_batcher import RunSubmissionBatcher
@@ -38,23 +38,28 @@ class AsyncClient(RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, C
 
     def __init__(
         self,
-        gateway: str | None = None,
+        gateway: str | GatewayAddress | None = None,
         *,
         token: str | None = None,
+        profile: str | None = None,
         overload_timeout_s: float = OVERLOAD_TIMEOUT_S,
         on_busy: BusyCallback | None = None,
     ) -> None:
         """Create a client. It connects to the gateway on first use.
 
         Args:
-            gateway: The gateway's address, as `unix:/path` or an HTTP or HTTPS URL. The default is `WARRENER_GATEWAY`,
-                or else the Unix socket of `warrener up`.
-            token: The gateway's bearer token. The default is `WARRENER_TOKEN`.
+            gateway: The gateway's address, as `unix:/path` or an HTTP or HTTPS URL. The default is the configured
+                gateway, or else a running `warrener up`, or else the embedded server of the project in or above the
+                current directory. That server is started on demand, and keeps running until the runs that this client
+                submits have finished.
+            token: The gateway's bearer token. The default is the setting `token`.
+            profile: The profile of `warrener.toml` to use. The default is `WARRENER_PROFILE`.
             overload_timeout_s: How many seconds to keep retrying a request while the gateway is overloaded. After that,
                 the method raises `OverloadedError`.
             on_busy: Called before each such retry, with the error and the seconds that the client will wait.
         """
-        super().__init__(AsyncGatewayConnection(resolve_gateway_address(gateway, token), overload_timeout_s, on_busy))
+        address = resolve_gateway_address(gateway, token, profile)
+        super().__init__(AsyncGatewayConnection(address, overload_timeout_s, on_busy))
         self._batcher = RunSubmissionBatcher(self._connection.send)
         self.calls = FunctionCallManager(
             self._connection.send, self._batcher, owner=self._owner, overload_timeout_s=overload_timeout_s

@@ -10,10 +10,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from warrener.api.admin import GatewayHealthView
-from warrener.client.gateway_address import GatewayAddress
+from warrener.client.gateway_address import GatewayAddress, parse_gateway_url
 from warrener.client.requests import TIMEOUT_S, HttpRequest
 from warrener.client.responses import RequestRetrier, build_unavailable_error, parse_response, parse_view
-from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError
+from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError, describe_error
 from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:
@@ -29,10 +29,20 @@ class GatewayConnection(ABC):
 
     def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
         self._address, self._overload_timeout_s, self._on_busy = address, overload_timeout_s, on_busy
+        self._configured_address, self._session = address, address.session
+        self._local_gateway: str | None = None
+        self._has_fleet_gateway = self._is_closed = False
+
+    @property
+    def is_embedded(self) -> bool:
+        """Whether the last request went to an embedded server."""
+        return self._session is not None and self._session.is_embedded
 
     async def send(self, request: HttpRequest) -> Json:
         """Send a request, with retries, and return the body of the response."""
         retrier = RequestRetrier(request, self._overload_timeout_s)
+        if self._session is not None and self._session.is_automatic and (runs := request.affected_runs) is not None:
+            self._session.keep_running(runs)
         while True:
             try:
                 response = await self._send_once(request.method, request.full_path, request.timeout_s, **request.kwargs)
@@ -56,14 +66,38 @@ class GatewayConnection(ABC):
     async def _send_once(self, method: str, path: str, timeout_s: float, **kwargs: Any) -> httpx.Response:
         import httpx
 
+        if self._is_closed:
+            raise ClientClosedError
+        await self._find_local_server()
         try:
-            return await self._request(method, path, timeout=httpx.Timeout(timeout_s, pool=None), **kwargs)
+            response = await self._request(method, path, timeout=httpx.Timeout(timeout_s, pool=None), **kwargs)
         except httpx.TransportError as error:
+            self._has_fleet_gateway = False
+            if self.is_embedded:  # The next try restarts it.
+                raise GatewayUnavailableError(
+                    f"the embedded server did not respond ({describe_error(error)})"
+                ) from None
             raise build_unavailable_error(self._address, error) from None
+        self._has_fleet_gateway = self._address is self._configured_address
+        return response
+
+    async def _find_local_server(self) -> None:
+        """Switch to the server on this host, if there is one. It is started or restarted if necessary."""
+        if self._session is None or self._has_fleet_gateway:
+            return
+        gateway = self._session.live_gateway or await self.run_blocking(self._session.get_gateway)
+        if gateway is not None and gateway != self._local_gateway:
+            self._address = parse_gateway_url(gateway, self._address.token)
+            self._open()
+            self._local_gateway = gateway
+
+    @abstractmethod
+    def _open(self) -> None:
+        """Create the HTTP client for the current address."""
 
     @abstractmethod
     async def _request(self, method: str, path: str, **kwargs: Any) -> httpx.Response:
-        """Pass a request to httpx, or raise `ClientClosedError` if the connection has been closed."""
+        """Pass a request to httpx."""
 
     @abstractmethod
     async def sleep(self, delay_s: float) -> None:
@@ -78,17 +112,21 @@ class AsyncGatewayConnection(GatewayConnection):
     """A connection that waits on the asyncio event loop."""
 
     def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
+        super().__init__(address, overload_timeout_s, on_busy)
+        self._opened: list[httpx.AsyncClient] = []
+        self._open()
+
+    def _open(self) -> None:
         import httpx
 
-        super().__init__(address, overload_timeout_s, on_busy)
+        address = self._address
         transport = httpx.AsyncHTTPTransport(verify=address.uses_tls, uds=address.socket)
         self._http = httpx.AsyncClient(
             base_url=address.base_url, headers=address.headers, transport=transport, trust_env=False
         )
+        self._opened.append(self._http)
 
     async def _request(self, method: str, path: str, **kwargs: Any) -> httpx.Response:
-        if self._http.is_closed:
-            raise ClientClosedError
         return await self._http.request(method, path, **kwargs)
 
     async def sleep(self, delay_s: float) -> None:
@@ -98,7 +136,11 @@ class AsyncGatewayConnection(GatewayConnection):
         return await asyncio.to_thread(function)
 
     async def close(self) -> None:
-        await self._http.aclose()
+        self._is_closed = True
+        while self._opened:
+            await self._opened.pop().aclose()
+        if self._session is not None:
+            await asyncio.to_thread(self._session.close)
 
 
 class BlockingGatewayConnection(GatewayConnection):
@@ -106,6 +148,7 @@ class BlockingGatewayConnection(GatewayConnection):
 
     def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
         super().__init__(address, overload_timeout_s, on_busy)
+        self._opened: list[httpx.Client] = []
         self._open()
 
     def _open(self) -> None:
@@ -115,12 +158,12 @@ class BlockingGatewayConnection(GatewayConnection):
         self._http = httpx.Client(
             base_url=self._address.base_url, headers=self._address.headers, transport=transport, trust_env=False
         )
+        self._opened.append(self._http)
         self._pid = os.getpid()
 
     async def _request(self, method: str, path: str, **kwargs: Any) -> httpx.Response:
-        if self._http.is_closed:
-            raise ClientClosedError
         if self._pid != os.getpid():  # After a fork, the processes would read each other's responses from the sockets.
+            self._opened = []
             self._open()
         return self._http.request(method, path, **kwargs)
 
@@ -131,4 +174,8 @@ class BlockingGatewayConnection(GatewayConnection):
         return function()
 
     def close(self) -> None:
-        self._http.close()
+        self._is_closed = True
+        while self._opened:
+            self._opened.pop().close()
+        if self._session is not None:
+            self._session.close()

@@ -5,15 +5,15 @@ from __future__ import annotations
 import getpass
 import os
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from warrener.client.local_server import LocalServerSession, is_gateway_configured
+from warrener.client.state_directory import read_record
+from warrener.config.config_file import load_configuration
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
 from warrener.scheduling.alerts import redact_secrets
-
-UP_LOCK = "up.lock"
-"""The name of the file, next to the gateway's socket, that holds the process ID of a running `warrener up`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +26,8 @@ class GatewayAddress:
     token: str
     is_distributed: bool = False
     """Whether a gateway address or a broker is configured, which means that `warrener up` is not in use."""
+    session: LocalServerSession | None = field(default=None, compare=False, repr=False)
+    """Finds or starts a server on this host. If it has one, that server's address replaces this address."""
 
     @property
     def headers(self) -> dict[str, str]:
@@ -39,36 +41,64 @@ class GatewayAddress:
     @property
     def up_pid(self) -> int | None:
         """The process ID of the running `warrener up` that owns this socket, or `None` if there is none."""
-        if self.socket is None:
+        record = None if self.socket is None else read_record(Path(self.socket).parent)
+        if record is None or record.mode != "up":
             return None
         try:
-            pid = int(Path(self.socket).with_name(UP_LOCK).read_text())
-            os.kill(pid, 0)
-        except (OSError, ValueError, OverflowError):  # The process has exited. If it was killed, it left its ID behind.
+            os.kill(record.pid, 0)
+        except OSError:  # The process was killed, and has left its record behind.
             return None
-        return pid
+        return record.pid
 
 
-def resolve_gateway_address(gateway: str | None, token: str | None) -> GatewayAddress:
-    """Return the gateway's address from the arguments, or else from `WARRENER_GATEWAY` and `WARRENER_TOKEN`.
+def resolve_gateway_address(
+    gateway: str | GatewayAddress | None, token: str | None, profile: str | None = None, directory: Path | None = None
+) -> GatewayAddress:
+    """Return the gateway's address from the arguments, or else from the environment and `warrener.toml`.
+
+    Args:
+        gateway: The address. If it is given, `warrener.toml` is not read, so a token in it stays with its own gateway.
+        token: The token, or `None` to use the configured one.
+        profile: The profile of `warrener.toml` to use.
+        directory: The directory of the workflow file, from which the search for the project starts.
 
     Raises:
         InvalidSettingsError: If a setting is invalid.
         InvalidRequestError: If the address is neither a Unix socket nor an HTTP or HTTPS URL.
     """
-    settings = Settings.read()
-    url = gateway or settings.gateway_url
-    is_distributed = bool(gateway or settings.gateway or settings.join or not settings.has_memory_broker)
-    token = settings.token.partition(",")[0].strip() if token is None else token
+    if isinstance(gateway, GatewayAddress):
+        return gateway
+    if gateway:
+        return build_gateway_address(Settings.read(gateway=gateway), token)
+    configuration = load_configuration(directory, profile)
+    if token:
+        configuration.protect_credential("token")
+    session = None if is_gateway_configured(configuration) else LocalServerSession(configuration, directory)
+    return build_gateway_address(configuration.read_settings(Settings), token, session=session)
+
+
+def build_gateway_address(
+    settings: Settings, token: str | None = None, *, session: LocalServerSession | None = None
+) -> GatewayAddress:
+    """Return the address of the gateway that the settings name. Raise `InvalidRequestError` if it is invalid."""
+    address = parse_gateway_url(
+        settings.gateway_url, settings.token.partition(",")[0].strip() if token is None else token
+    )
+    is_distributed = bool(settings.gateway or settings.join or not settings.has_memory_broker)
+    return replace(address, is_distributed=is_distributed, session=session)
+
+
+def parse_gateway_url(url: str, token: str) -> GatewayAddress:
+    """Parse `unix:/path` or an HTTP or HTTPS URL. Raise `InvalidRequestError` if it is neither."""
     if url.startswith("unix:"):
         path = url.removeprefix("unix:")
-        return GatewayAddress(path, "http://warrener", path, token, is_distributed=is_distributed)
+        return GatewayAddress(path, "http://warrener", path, token)
     if not url.startswith(("http://", "https://")):
         raise InvalidRequestError(
             f"WARRENER_GATEWAY is not a valid gateway address (got {_format_invalid_url(url)}); "
             "use unix:/path or http(s)://host:port"
         )
-    return GatewayAddress(redact_secrets(url), url.rstrip("/"), None, token, is_distributed=is_distributed)
+    return GatewayAddress(redact_secrets(url), url.rstrip("/"), None, token)
 
 
 def _format_invalid_url(url: str) -> str:

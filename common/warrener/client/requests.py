@@ -37,6 +37,13 @@ DEFAULT_IN_FLIGHT = 1_000
 """The default number of concurrent calls in a `map`."""
 
 
+_HANDLED_BY_GATEWAY = re.compile(
+    r"/runs/(completions|results)|.*/dry-runs?|/schedules(?!.*/(trigger|backfills)$).*|/sources"
+    r"|/(cache|circuits|code|config|limits|scheduling-policy|subscriptions|suspensions|targets).*"
+)
+"""The paths of requests that only read or store something, although their method is not GET."""
+
+
 @dataclass(frozen=True, slots=True)
 class HttpRequest:
     """An HTTP request to the gateway.
@@ -58,6 +65,16 @@ class HttpRequest:
     def full_path(self) -> str:
         """The path including `API_PREFIX`."""
         return API_PREFIX + self.path
+
+    @property
+    def affected_runs(self) -> Sequence[str] | None:
+        """The runs for which this request needs a scheduler: empty if it may be any, and `None` if it needs none."""
+        if self.method == "GET" or _HANDLED_BY_GATEWAY.fullmatch(self.path):
+            return None
+        if self.path == "/runs/cancel" and isinstance(self.body, dict):
+            return list(self.body.get("runs", ()))
+        found = re.fullmatch(r"/runs/([^/]+)/.*", self.path)
+        return [found[1]] if found else []
 
     @property
     def kwargs(self) -> dict[str, Any]:

@@ -72,6 +72,12 @@ def build_unavailable_error(address: GatewayAddress, error: Exception) -> Gatewa
             f"cannot reach the gateway at {address.display_name} ({reason}), "
             f"although `warrener up` is running (process {pid}); check its output"
         )
+    if address.session is not None and isinstance(error, httpx.ConnectError):
+        return GatewayNotRunningError(
+            f"cannot reach the gateway at {address.display_name} ({reason}), and no workflow has been run in this "
+            "directory. Run one with `warrener run FILE`, start a server with `warrener up`, or set WARRENER_GATEWAY "
+            "to a gateway's address"
+        )
     command = "warrener serve gateway" if address.is_distributed else "warrener up"
     return (GatewayNotRunningError if isinstance(error, httpx.ConnectError) else GatewayUnavailableError)(
         f"cannot reach the gateway at {address.display_name} ({reason}); is `{command}` running? Start it, "

@@ -7,7 +7,7 @@
         run.wait(timeout=600)
         print(run.outputs())
 
-By default, the client connects to the address in `WARRENER_GATEWAY`, or else to the Unix socket of `warrener up`.
+By default, the client connects to the configured gateway, or else to a server on this host (docs/configuration.md).
 Submitting again with the same owner and key returns the same run. The client retries idempotent requests automatically,
 and backs off while the gateway is overloaded.
 
@@ -32,7 +32,7 @@ from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
-from warrener.client.gateway_address import resolve_gateway_address
+from warrener.client.gateway_address import GatewayAddress, resolve_gateway_address
 from warrener.client.requests import DEFAULT_IN_FLIGHT
 from warrener.client.responses import OVERLOAD_TIMEOUT_S
 from warrener.core.errors import ClientClosedError
@@ -126,31 +126,34 @@ class Client(_BlockingWrapper[_CombinedClientApi]):
 
     def __init__(
         self,
-        gateway: str | None = None,
+        gateway: str | GatewayAddress | None = None,
         *,
         token: str | None = None,
+        profile: str | None = None,
         overload_timeout_s: float = OVERLOAD_TIMEOUT_S,
         on_busy: BusyCallback | None = None,
     ) -> None:
         """Create a client. It connects to the gateway on first use.
 
         Args:
-            gateway: The gateway's address, as `unix:/path` or an HTTP or HTTPS URL. The default is `WARRENER_GATEWAY`,
-                or else the Unix socket of `warrener up`.
-            token: The gateway's bearer token. The default is `WARRENER_TOKEN`.
+            gateway: The gateway's address, as `unix:/path` or an HTTP or HTTPS URL. The default is the configured
+                gateway, or else a running `warrener up`, or else the embedded server of the project in or above the
+                current directory. That server is started on demand, and keeps running until the runs that this client
+                submits have finished.
+            token: The gateway's bearer token. The default is the setting `token`.
+            profile: The profile of `warrener.toml` to use. The default is `WARRENER_PROFILE`.
             overload_timeout_s: How many seconds to keep retrying a request while the gateway is overloaded. After that,
                 the method raises `OverloadedError`.
             on_busy: Called before each such retry, with the error and the seconds that the client will wait.
         """
+        address = resolve_gateway_address(gateway, token, profile)
 
         def create_async_client() -> AsyncClient:
             from warrener.client.async_client import AsyncClient
 
-            return AsyncClient(gateway, token=token, overload_timeout_s=overload_timeout_s, on_busy=on_busy)
+            return AsyncClient(address, overload_timeout_s=overload_timeout_s, on_busy=on_busy)
 
-        self._connection = BlockingGatewayConnection(
-            resolve_gateway_address(gateway, token), overload_timeout_s, on_busy
-        )
+        self._connection = BlockingGatewayConnection(address, overload_timeout_s, on_busy)
         super().__init__(_CombinedClientApi(self._connection))
         self._create_async_client = create_async_client
         self._thread: FunctionCallThread | None = None
@@ -162,6 +165,11 @@ class Client(_BlockingWrapper[_CombinedClientApi]):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    @property
+    def is_embedded(self) -> bool:
+        """Whether the client's requests have gone to an embedded server, which runs only while it is needed."""
+        return self._connection.is_embedded
 
     def close(self) -> None:
         """Close the client's connections. The runs of unfinished function calls continue."""

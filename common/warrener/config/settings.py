@@ -87,6 +87,12 @@ class WorkerSettings(CommonSettings):
     """
     batch_options: str = ""
     """Additional command-line options for every batch submission, such as `--partition=long --account=chemistry`."""
+    inherit_env: bool = False
+    """Whether jobs inherit all of the worker's environment variables, except those that start with `WARRENER_`.
+
+    Otherwise they inherit only PATH, HOME, LANG and TMPDIR. The embedded server enables this by default, and so does
+    `warrener up` unless it listens on a TCP port. Jobs on SSH hosts never inherit variables from the worker.
+    """
     orphan_after: PositiveDuration | Literal["never"] = timedelta(days=7)
     """How long jobs on another host or in a batch system keep running while no worker monitors them.
 
@@ -552,6 +558,7 @@ _NON_SETTING_VARIABLES = frozenset(
         "LAST_PROGRESS",
         "CHECKPOINT",
         "RESUME",
+        "PROFILE",
     )
 )
 """`WARRENER_` variables that are not settings. They are used by tests, logs, jobs and isolated functions."""

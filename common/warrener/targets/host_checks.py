@@ -21,6 +21,8 @@ from warrener.core.doctor_findings import DoctorFinding, fault, ok, warning
 from warrener.core.sizes import format_size
 
 INHERITED_ENV_VARS: Final = ("PATH", "HOME", "LANG", "TMPDIR")
+_SHELL_ENV_VARS: Final = ("PWD", "OLDPWD", "SHLVL", "_")
+"""The variables that describe the shell from which the worker was started, and would be wrong in a job."""
 """The only variables that a job inherits from its host. Other variables may contain passwords."""
 _MAX_OUTPUT_BYTES: Final = 64 * 1024 * 1024
 _MIN_FREE_BYTES: Final = 10**9
@@ -38,9 +40,14 @@ class HostCommandResult(NamedTuple):
     stderr: str = ""
 
 
-def get_base_env() -> dict[str, str]:
-    """Return the environment variables of this process that jobs inherit."""
-    found = {name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ}
+def get_base_env(*, inherit_all: bool = False) -> dict[str, str]:
+    """Return the environment variables of this process that jobs inherit. Warrener's own are never among them."""
+    found = {
+        name: value
+        for name, value in os.environ.items()
+        if name in INHERITED_ENV_VARS
+        or (inherit_all and name not in _SHELL_ENV_VARS and not name.upper().startswith("WARRENER_"))
+    }
     return {"PATH": os.defpath, "LANG": "C.UTF-8"} | found
 
 

@@ -331,6 +331,19 @@ class LocalTarget:
             os.close(read_fd)
 
 
+async def stop_all_jobs(attempts: Path) -> None:
+    """Stop the running jobs in an attempts directory, and wait until they have ended. Their worker must have stopped.
+
+    The next worker reports these attempts as lost, so their tasks run again.
+    """
+    target = LocalTarget(attempts)
+    for job in (jobs := [job for job in await target.list_jobs() if disk.is_running(target.get_attempt_dir(job.ref))]):
+        await target.kill(job, "revoked")
+    while jobs:
+        states = await target.poll(jobs, STOP_TIMEOUT_S)
+        jobs = [job for job in jobs if isinstance(states[job.ref], JobActive)]
+
+
 def _reject_cluster_options(job: Job) -> None:
     if job.options:
         message = f"the job sets the option {min(job.options)}, but its worker has no batch system; remove `options`"

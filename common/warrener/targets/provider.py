@@ -224,4 +224,4 @@ class LocalTargetProvider(TargetProvider):
         ]
 
     async def run_command(self, argv: Sequence[str]) -> HostCommandResult:
-        return await run_command(argv, get_base_env(), CHECK_TIMEOUT_S)
+        return await run_command(argv, get_base_env(inherit_all=self.settings.inherit_env), CHECK_TIMEOUT_S)

@@ -18,6 +18,7 @@ from warrener.membership.tags import WorkerGossipTag
 from warrener.messages.base import decode
 from warrener.messages.dispatches import SchedulerReplyToWorker
 from warrener.runtime.messaging import consume_forever
+from warrener.runtime.readiness import notify_ready
 from warrener.worker.attempt_manager import AttemptManager
 from warrener.worker.control_messages import ControlMessageHandler
 from warrener.worker.dispatch_consumer import DispatchConsumer
@@ -195,9 +196,13 @@ class WorkerService:
         consuming any work.
         """
         with suppress(asyncio.CancelledError):
-            await self._consumer.run(self._attempts, self.ready.set)
+            await self._consumer.run(self._attempts, self._on_ready)
         raise_if_cancelled()
         raise RuntimeError("the dispatch consumer stopped unexpectedly")
+
+    def _on_ready(self) -> None:
+        self.ready.set()
+        notify_ready()
 
     async def _run_heartbeats(self) -> None:
         """Declare the queues that the replies need, and then send heartbeats until cancelled."""

@@ -28,6 +28,7 @@ from warrener.messages.base import encode
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.runtime.db_startup import migrate_when_available
+from warrener.runtime.readiness import notify_ready
 from warrener.workflow.planning.run_admission import RunQuotaTracker
 from warrener.workflow.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
 from warrener.workflow.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
@@ -140,6 +141,7 @@ class GatewayContext:
         await self.clock.sync_with_retry()
         self.shards = installation.shards
         await self.reload_config()
+        notify_ready()
         await self.clock.sync_forever()
 
     def get_shard_count(self) -> int:

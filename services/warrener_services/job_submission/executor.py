@@ -84,6 +84,7 @@ class JobExecutor:
         stager: Transfers the jobs' files. It is required if jobs or their runs have their directories outside this
             site.
         get_log_retention: Returns how long full logs are kept.
+        inherit_env: Whether jobs that share this worker's files inherit its whole environment.
     """
 
     kind = TaskKind.JOB
@@ -97,6 +98,7 @@ class JobExecutor:
         worker: WorkerName,
         stager: JobFileStager | None = None,
         get_log_retention: Callable[[], timedelta] = lambda: timedelta(days=1),
+        inherit_env: bool = False,
     ) -> None:
         self._target = target
         self.enforces_lease = isinstance(target, LeaseEnforcingTarget)
@@ -106,7 +108,7 @@ class JobExecutor:
         self._secrets_dir = secrets_dir
         self._site, self._remote_site = site, remote_site
         self._worker, self._cache_attempts = worker, ResultCacheFileHandler(site)
-        self._base_env = get_base_env() if remote_site is None else {}
+        self._base_env = get_base_env(inherit_all=inherit_env) if remote_site is None else {}
         self._handles: dict[AttemptRef, JobHandle] = {}
         self._redactors: dict[AttemptRef, SecretRedactor] = {}
         self._start_semaphore = asyncio.Semaphore(MAX_CONCURRENT_STARTS)

@@ -57,4 +57,5 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
             worker=provider.worker,
             stager=JobFileStager(target, site, remote_site, cross_site, settings.gateway_url),
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
+            inherit_env=settings.inherit_env,
         )

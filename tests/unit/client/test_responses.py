@@ -6,6 +6,7 @@ import json
 import os
 import re
 import traceback
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ from warrener.client import gateway_address, requests, responses
 from warrener.client.async_client import AsyncClient
 from warrener.client.gateway_address import GatewayAddress
 from warrener.client.requests import HttpRequest
+from warrener.client.state_directory import SERVER_LOCK, ServerRecord
 from warrener.client.sync_client import Client
 from warrener.core.errors import (
     ConflictError,
@@ -125,9 +127,11 @@ def test_refused_connection_is_not_retried_but_reset_is() -> None:
 
 @pytest.mark.parametrize(("lock", "waits"), [("living", True), ("dead", False), ("free", False)])
 def test_client_waits_for_gateway_that_is_still_starting(lock: str, waits: bool, tmp_path: Path) -> None:
-    process = {"living": str(os.getpid()), "dead": str(2**22 + 1), "free": ""}[lock]
     at = GatewayAddress("here", "http://warrener", str(tmp_path / "gateway.sock"), "")
-    (tmp_path / gateway_address.UP_LOCK).write_text(process)
+    (path := tmp_path / SERVER_LOCK).touch()
+    if lock != "free":
+        pid = os.getpid() if lock == "living" else 2**22 + 1
+        path.write_text(json.dumps(asdict(ServerRecord("up", "here", pid, "", path.stat().st_ino))))
     error = responses.build_unavailable_error(at, httpx.ConnectError("refused"))
     delay_s = responses.RequestRetrier(
         HttpRequest("POST", "/runs", idempotent=False), overload_timeout_s=10

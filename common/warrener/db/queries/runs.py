@@ -63,6 +63,7 @@ from warrener.db.tables import (
     package_chunks,
     packages,
     run_annotations,
+    run_commands,
     runs,
     tasks,
     workflows,
@@ -212,6 +213,14 @@ class RunQueries(BaseQueries):
             | ((tasks.c.state == TaskState.DEFERRED) & tasks.c.cause.is_not(None))
         )
         return bool(self._connection.scalar(select(exists().where(tasks.c.run.in_(sorted(ids)), is_working))))
+
+    def is_any_unfinished(self, ids: Collection[RunId] | None = None) -> bool:
+        """Return whether any of these runs, or any run at all, is unfinished or has a command that may restart it."""
+        unfinished, commanded = exists().where(runs.c.finished_at.is_(None)), select(run_commands.c.run).exists()
+        if ids is not None:
+            unfinished = unfinished.where(runs.c.id.in_(sorted(ids)))
+            commanded = commanded.where(run_commands.c.run.in_(sorted(ids)))
+        return bool(self._connection.scalar(select(unfinished | commanded)))
 
     def count_unfinished_by_owner(self) -> dict[str, int]:
         """Count each owner's unfinished runs, except child runs and restarts that are waiting for the quota."""

@@ -1,4 +1,4 @@
-"""Implement `warrener up`, which runs all services in one process with the in-process broker and SQLite.
+"""Runs all services in one process, with the in-process broker and SQLite: `warrener up`, and the embedded server.
 
 If the previous `warrener up` did not shut down cleanly, the attempts that it interrupted are listed at startup.
 """
@@ -6,38 +6,53 @@ If the previous `warrener up` did not shut down cleanly, the attempts that it in
 from __future__ import annotations
 
 import asyncio
-import fcntl
+import gc
 import os
+import resource
 import shlex
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
-from datetime import UTC, datetime
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from importlib import import_module
 from importlib.metadata import version
 from pathlib import Path
-from typing import NamedTuple, TextIO
+from typing import TYPE_CHECKING, NamedTuple
+from urllib.parse import urlsplit
 
 from warrener.broker.factory import open_broker
-from warrener.client.async_client import AsyncClient
-from warrener.client.gateway_address import UP_LOCK
+from warrener.client import state_directory as states
+from warrener.client.local_server import SHARED_SETTINGS, find_state_dir
+from warrener.client.state_directory import ServerClaim
+from warrener.config.config_file import load_configuration
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettingsError, UnavailableError, WarrenerError, describe_error
+from warrener.core.errors import (
+    InvalidSettingsError,
+    StoreRejectedError,
+    StoreUnavailableError,
+    UnavailableError,
+    WarrenerError,
+    describe_error,
+)
 from warrener.core.task_kinds import SERVICE_BY_KIND
+from warrener.db.base import Store, Transaction
+from warrener.db.store import open_store
 from warrener.fs.safe_io import close_on_fork
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.signing import create_keys
 from warrener.plugins import PluginError
 from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.health import OFF
-from warrener.runtime.service import run_until_stopped
-from warrener.worker.executor import EXECUTOR_PROVIDERS, TaskExecutor
-from warrener.worker.functions.worker import Worker
-from warrener.worker.persistence.attempt_journal import read_interrupted_attempts
-from warrener.worker.startup import get_site, run_worker
-from warrener_services.cli.formatting.terminal import print_line, print_stderr
-from warrener_services.cli.launch.app_loader import load_apps
+from warrener.runtime.readiness import READY_CALLBACK
+from warrener.runtime.service import run_until_stopped, schedule_forced_exit
+from warrener.runtime.sockets import MAX_PATH_BYTES
+from warrener_services.cli.launch.control import ControlServer
+
+if TYPE_CHECKING:  # The embedded server does not need these modules, and a user is waiting for it.
+    from warrener.client.async_client import AsyncClient
+    from warrener.worker.executor import TaskExecutor
+    from warrener.worker.functions.worker import Worker
 
 _MAX_LISTED_ATTEMPTS = 5
 
@@ -63,6 +78,8 @@ def _list_interrupted_attempts(site: SiteLayout) -> list[str]:
 
     A worker's records may also contain attempts from earlier crashes, which are ignored.
     """
+    from warrener.worker.persistence.attempt_journal import read_interrupted_attempts
+
     names: dict[str, None] = {}
     for directory in sorted((site.root / "spool").glob("*/")):
         found = read_interrupted_attempts(directory)
@@ -80,6 +97,11 @@ _SERVICES = ("scheduler", "gossip", "gateway")
 _WORKERS = tuple(SERVICE_BY_KIND.values())
 _READY_POLL_S = 0.05
 _READY_TIMEOUT_S = 15.0
+_WORKER_START_TIMEOUT_S = 5.0
+"""How long clients wait for the workers, so that they learn of a worker that fails. A target may be slow to respond."""
+_EMBEDDED_STOP_TIMEOUT = timedelta(seconds=5)
+_MAX_OPEN_FILES = 65_536
+"""Jobs inherit the limit, and some programs start by closing every possible descriptor."""
 
 
 class _PluginWorker(NamedTuple):
@@ -89,40 +111,96 @@ class _PluginWorker(NamedTuple):
 
 
 def run_all_in_one(app: Sequence[str], *, slots: int | None, state: Path | None, verbose: bool) -> int:
-    """Run all services until Ctrl-C, and return the exit code.
+    """Run `warrener up` until Ctrl-C, and return the exit code.
 
     Raises:
         InvalidSettingsError: If the settings are invalid or the state directory is in use.
     """
-    settings = _load_local_settings(slots, state, verbose=verbose)
+    from warrener_services.cli.launch.app_loader import load_apps
+
+    configuration = load_configuration()
+    configuration.read_settings(Settings, **({"slots": slots} if slots else {}))  # Its errors have line numbers.
+    state = state or find_state_dir(configuration)
+    os.environ.update(configuration.variables)  # Plug-ins read their settings from the environment.
+    is_project = state is not None and state.name == states.STATE_DIR_NAME
+    settings = _load_local_settings(
+        slots, state, verbose=verbose, project=state.parent if state and is_project else None
+    )
     apps = load_apps(app)
     plugin_workers = _load_plugin_workers(settings, apps)
-    with _lock_state_dir(settings.state) as was_clean_shutdown:
-        if not was_clean_shutdown:
-            for line in describe_unclean_shutdown(get_site(settings)):
-                print_stderr(line)
+    with _lock_state_dir(settings.state) as claim:
+        if claim.follows_crash:
+            for line in describe_unclean_shutdown(SiteLayout(settings.site, settings.site_dir)):
+                _warn(line)
+        if is_project or len(os.fsencode(settings.health_dir / "up.sock")) > MAX_PATH_BYTES:
+            settings = _use_socket_dir(settings, claim)
+        return _run(settings, claim, ControlServer(claim), apps, plugin_workers)
+
+
+def run_embedded(claim: ServerClaim, control: ControlServer, state: Path, project: Path, *, slots: int | None) -> int:
+    """Run the embedded server until it is no longer needed, and return the exit code."""
+    settings = _use_socket_dir(_load_local_settings(slots, state, project=project), claim)
+    if "stop_timeout" not in settings.model_fields_set:
+        settings = settings.model_copy(update={"stop_timeout": _EMBEDDED_STOP_TIMEOUT})
+    if claim.record.mode == "read-only":
+        return _run(settings, claim, control, (), ())
+    exit_code = _run(settings, claim, control, (), _load_plugin_workers(settings, ()))
+    if not (settings.batch_system or settings.target_url):
+        from warrener.targets.local import stop_all_jobs
+
+        asyncio.run(stop_all_jobs(SiteLayout(settings.site, settings.site_dir).attempts_dir))
+    return exit_code
+
+
+def _run(
+    settings: Settings,
+    claim: ServerClaim,
+    control: ControlServer,
+    apps: Sequence[Worker],
+    plugin_workers: Sequence[_PluginWorker],
+) -> int:
+    async def main() -> None:
+        try:
+            await _run_services(settings, claim.record.mode, control, apps, plugin_workers)
+        except Exception as error:
+            control.announce_failure(error)
+            raise
+
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, _MAX_OPEN_FILES)), hard))
+    with states.explain_os_errors(settings.state):
         create_keys(settings.keys_dir)
-        return run_until_stopped(
-            lambda: _run_services(settings, apps, plugin_workers),
-            name="warrener up",
-            stop_timeout=settings.stop_timeout,
-            level=settings.log,
-        )
+    name = "warrener up" if claim.record.mode == "up" else "embedded server"
+    return run_until_stopped(main, name=name, stop_timeout=settings.stop_timeout, level=settings.log)
+
+
+def _show(line: str) -> None:
+    from warrener_services.cli.formatting.terminal import print_line
+
+    print_line(line)
+
+
+def _warn(line: str) -> None:
+    from warrener_services.cli.formatting.terminal import print_stderr
+
+    print_stderr(line)
 
 
 def _load_plugin_workers(settings: Settings, apps: Sequence[Worker]) -> list[_PluginWorker]:
     """Return the workers that plug-ins add. A plug-in that is broken is reported and skipped."""
+    from warrener.worker.executor import EXECUTOR_PROVIDERS
+
     found: list[_PluginWorker] = []
     for plugin in EXECUTOR_PROVIDERS.list_names():
         try:
             executors = dict(EXECUTOR_PROVIDERS.load(plugin)().create_executors(settings))
         except PluginError as error:
-            print_stderr(f"warning: {error}")
+            _warn(f"warning: {error}")
             continue
         except WarrenerError:
             raise  # The plug-in has rejected its configuration.
         except (Exception, SystemExit) as error:  # noqa: BLE001 - the other services do not need the plug-in
-            print_stderr(f"warning: The executor provider {plugin!r} failed: {describe_error(error)}")
+            _warn(f"warning: The executor provider {plugin!r} failed: {describe_error(error)}")
             continue
         for name, executor in executors.items():
             if name in [app.app for app in apps] + [worker.app for worker in found]:
@@ -131,7 +209,9 @@ def _load_plugin_workers(settings: Settings, apps: Sequence[Worker]) -> list[_Pl
     return found
 
 
-def _load_local_settings(slots: int | None, state: Path | None, *, verbose: bool = False) -> Settings:
+def _load_local_settings(
+    slots: int | None, state: Path | None, *, verbose: bool = False, project: Path | None = None
+) -> Settings:
     """Read the settings for `warrener up`, overriding those that would require external servers."""
     overrides: dict[str, object] = {
         "broker": BROKER,
@@ -148,115 +228,184 @@ def _load_local_settings(slots: int | None, state: Path | None, *, verbose: bool
         overrides["state"] = state.absolute()
     for variable in ("WARRENER_BROKER", "WARRENER_STORE", "WARRENER_GOSSIP", "WARRENER_AGENT"):
         if os.environ.get(variable):
-            print_stderr(
-                f"{variable} is ignored, because `warrener up` needs no servers. For a fleet, use `warrener serve`."
-            )
+            _warn(f"{variable} is ignored, because `warrener up` needs no servers. For a fleet, use `warrener serve`.")
     settings = Settings.read(**overrides)
     if verbose or "log" not in settings.model_fields_set:
         settings = settings.model_copy(update={"log": "info" if verbose else "warning"})
-    if not settings.stage_roots and Path.cwd() != Path("/"):
-        settings = settings.model_copy(update={"stage_roots": (Path.cwd(),)})
+    if "inherit_env" not in settings.model_fields_set:  # Over TCP, other people may be able to submit jobs.
+        settings = settings.model_copy(update={"inherit_env": settings.listen_url.startswith("unix:")})
+    if not settings.stage_roots and (root := (project or Path()).absolute()) != Path("/"):
+        settings = settings.model_copy(update={"stage_roots": (root,)})
     return settings
 
 
+def _use_socket_dir(settings: Settings, claim: ServerClaim) -> Settings:
+    """Move the default sockets out of the state directory, which may be on NFS or have a long path."""
+    directory = claim.record.socket_dir
+    listen = settings.listen or f"unix:{directory}/{states.GATEWAY_SOCKET}"
+    health = settings.health or f"unix:{directory}/{states.HEALTH_SOCKET}"
+    return settings.model_copy(update={"listen": listen, "health": health})
+
+
 @contextmanager
-def _lock_state_dir(state: Path) -> Iterator[bool]:
-    """Lock the state directory, and yield whether the previous `warrener up` there shut down cleanly.
+def _lock_state_dir(state: Path) -> Iterator[ServerClaim]:
+    """Become the server of a state directory.
 
     Raises:
-        InvalidSettingsError: If the directory is not writable, or another `warrener up` is using it.
+        InvalidSettingsError: If the directory is not writable, or another server is using it.
     """
-    path = state / UP_LOCK
-    try:
-        state.mkdir(parents=True, exist_ok=True, mode=0o700)
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    except OSError as error:
-        raise InvalidSettingsError(
-            f"cannot write to {state}: {error.strerror}; choose another directory with --state"
-        ) from error
-    with close_on_fork(descriptor), os.fdopen(descriptor, "r+", closefd=False) as file:
+    states.create_state_dir(state)
+    with states.hold_start_lock(state):
+        while (found := states.connect_to_server(state)) is not None:
+            record, connection = found
+            if record.mode == "read-only":
+                states.stop_server(record, connection)
+            elif record.mode == "up":
+                raise InvalidSettingsError(
+                    f"another {record.description} is already running in {state}; use it, "
+                    "stop it with Ctrl-C, or choose another directory with --state"
+                )
+            elif connection.wait_for_message() is not None:  # Otherwise it was stopping.
+                raise InvalidSettingsError(
+                    f"{record.description} is running in {state}; wait until its runs have finished, "
+                    "or choose another directory with --state"
+                )
+        claim = states.claim_server(state, "up")
+    with close_on_fork(claim.lock_fd), claim.listener:
         try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError:
-            holder = file.read().strip()
-            holder_note = f" (process {holder})" if holder.isdigit() else ""
-            raise InvalidSettingsError(
-                f"another `warrener up`{holder_note} is already running in {state}; use it, "
-                "stop it with Ctrl-C, or choose another directory with --state"
-            ) from None
-        was_clean_shutdown = not file.read().strip()
-        _overwrite(file, f"{os.getpid()}\n")
-        yield was_clean_shutdown
-        _overwrite(file, "")
+            yield claim
+        finally:
+            claim.release()
 
 
-def _overwrite(file: TextIO, text: str) -> None:
-    file.seek(0)
-    file.truncate()
-    file.write(text)
-    file.flush()
-
-
-async def _run_services(settings: Settings, apps: Sequence[Worker], plugin_workers: Sequence[_PluginWorker]) -> None:
+async def _run_services(
+    settings: Settings,
+    mode: states.ServerMode,
+    control: ControlServer,
+    apps: Sequence[Worker],
+    plugin_workers: Sequence[_PluginWorker],
+) -> None:
     """Run all services. At shutdown, the workers stop first so that the scheduler receives their last reports."""
     # The process has one health endpoint for all services.
     without_health = settings.model_copy(update={"health": OFF})
     is_ready = partial(_is_ready, expected=len(_WORKERS) + len(apps) + len(plugin_workers), since=datetime.now(UTC))
     check_ready = partial(_check_ready, settings, is_ready)
+    service_names, worker_names = (("gateway",), ()) if mode == "read-only" else (_SERVICES, _WORKERS)
+    started = {name: asyncio.Event() for name in (*service_names, *worker_names)}
+
+    async def run_service(name: str) -> None:
+        READY_CALLBACK.set(started[name].set)
+        await modules[name].run(without_health)
+
     async with (
+        _open_database(settings) as store,
         # This connection keeps the in-process broker alive while services start and stop.
         open_broker(BROKER, name="up") as broker,
         monitor_service(settings, "up", "up", broker=broker, extra_checks={"services": check_ready}),
         asyncio.TaskGroup() as services,
     ):
-        tasks = [services.create_task(_run_service(name, without_health), name=name) for name in _SERVICES]
-        services.create_task(_print_banner_when_ready(settings, apps, plugin_workers, is_ready))
+        modules = {name: import_module(f"warrener_services.{name}.__main__") for name in started}
+        gc.freeze()
+        gc.enable()
+        service_tasks = [services.create_task(run_service(name), name=name) for name in service_names]
+        service_tasks.append(services.create_task(_announce_when_ready(settings, control, started)))
+        if mode == "up":
+            services.create_task(_print_banner_when_ready(settings, apps, plugin_workers, is_ready))
         async with asyncio.TaskGroup() as workers:
-            tasks += [workers.create_task(_run_service(name, without_health), name=name) for name in _WORKERS]
-            tasks += [workers.create_task(app.serve(without_health), name=app.app) for app in apps]
-            tasks += [
-                workers.create_task(run_worker(without_health, None, item.executor, apps=(item.app,)))
-                for item in plugin_workers
-            ]
+            worker_tasks = [workers.create_task(run_service(name), name=name) for name in worker_names]
+            worker_tasks += [workers.create_task(app.serve(without_health), name=app.app) for app in apps]
+            worker_tasks += [workers.create_task(_run_plugin_worker(without_health, item)) for item in plugin_workers]
             try:
-                await asyncio.get_running_loop().create_future()
+                await control.serve(partial(_has_unfinished, store))
             except asyncio.CancelledError:
                 # Otherwise, a service has failed and its error is printed instead.
-                if not any(task.done() for task in tasks):
-                    print_line(
+                if mode == "up" and not any(task.done() for task in (*service_tasks[:-1], *worker_tasks)):
+                    _show(
                         "\nStopping; waiting briefly for running tasks to finish. "
                         "Press Ctrl-C again to exit immediately."
                     )
                 raise
+            schedule_forced_exit(settings.stop_timeout + _EMBEDDED_STOP_TIMEOUT, "embedded server")
+            service_tasks[-1].cancel()
+            for task in worker_tasks:
+                task.cancel()
+        for task in service_tasks:
+            task.cancel()
 
 
-async def _run_service(service: str, settings: Settings) -> None:
-    """Run one service, which opens its own connection to the shared in-process broker."""
-    await import_module(f"warrener_services.{service}.__main__").run(settings)
+@asynccontextmanager
+async def _open_database(settings: Settings) -> AsyncIterator[Store]:
+    """Open and migrate the database. The services would wait for one that is unavailable, but a file stays so."""
+    async with open_store(settings.store_url) as store:
+        try:
+            await store.migrate(shards=settings.shards)
+        except StoreUnavailableError as error:
+            raise StoreRejectedError(f"{error}; check that {settings.state} is writable and has free space") from error
+        yield store
+
+
+async def _run_plugin_worker(settings: Settings, worker: _PluginWorker) -> None:
+    from warrener.worker.startup import run_worker
+
+    await run_worker(settings, None, worker.executor, apps=(worker.app,))
+
+
+async def _announce_when_ready(settings: Settings, control: ControlServer, started: dict[str, asyncio.Event]) -> None:
+    for name in started.keys() & {"gateway", "scheduler"}:
+        await started[name].wait()
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_WORKER_START_TIMEOUT_S):
+            for name in started.keys() & set(_WORKERS):
+                await started[name].wait()
+    shared = {name: getattr(settings, name) for name in SHARED_SETTINGS}
+    control.announce_ready(gateway=settings.listen_url, settings=shared)
+
+
+async def _has_unfinished(store: Store, references: Collection[str] | None) -> bool:
+    """Return whether a run is unfinished. `references` limits this to some runs, given as a user would name them."""
+    from warrener_services.gateway.queries.runs import find_run
+
+    def read(tx: Transaction) -> bool:
+        if references is None:
+            return tx.runs.is_any_unfinished()
+        ids = []
+        for reference in references:
+            with suppress(WarrenerError):  # The client was told that there is no such run.
+                ids.append(find_run(tx, reference).id)
+        return tx.runs.is_any_unfinished(ids)
+
+    try:
+        return await store.read(read)
+    except StoreUnavailableError:  # The project was deleted or moved.
+        return False
 
 
 # Startup banner
 
-_ReadinessCheck = Callable[[AsyncClient], Awaitable[bool]]
+_ReadinessCheck = Callable[["AsyncClient"], Awaitable[bool]]
 
 
 async def _print_banner_when_ready(
     settings: Settings, apps: Sequence[Worker], plugin_workers: Sequence[_PluginWorker], is_ready: _ReadinessCheck
 ) -> None:
     """Wait until the gateway and the workers are ready, then print the gateway's address and the next steps."""
+    from warrener.client.async_client import AsyncClient
+
     try:
         async with asyncio.timeout(_READY_TIMEOUT_S), AsyncClient(settings.listen_url, token=settings.token) as client:
             while not await is_ready(client):  # noqa: ASYNC110 - the gateway can only be polled
                 await asyncio.sleep(_READY_POLL_S)
     except TimeoutError:
-        print_stderr("Not all services have started yet; use --verbose to see their logs.")
+        _warn("Not all services have started yet; use --verbose to see their logs.")
     for line in format_banner(settings, apps, plugin_workers):
-        print_line(line)
+        _show(line)
     sys.stdout.flush()
 
 
 async def _check_ready(settings: Settings, is_ready: _ReadinessCheck) -> str:
     """Return an empty string if the gateway and all workers are ready, and otherwise an error message."""
+    from warrener.client.async_client import AsyncClient
+
     async with AsyncClient(settings.listen_url, token=settings.token) as client:
         return "" if await is_ready(client) else "the gateway or a worker is not ready yet"
 
@@ -279,12 +428,17 @@ def format_banner(
     """Return the lines of the startup banner."""
     slots = "1 slot" if settings.slots == 1 else f"{settings.slots} slots"
     default = Settings.model_fields["state"].get_default(call_default_factory=True)
-    is_custom_dir = settings.state not in (default, Path(os.environ.get("WARRENER_STATE", default)))
+    is_custom_dir = settings.state not in (
+        default,
+        Path(os.environ.get("WARRENER_STATE", default)),
+        states.find_project_state(),
+    )
     return [
         f"Warrener {version('warrener')} is up, with {slots} for each kind of task.",
         "",
         f"  gateway     {settings.listen_url}",
         f"  state       {settings.state}",
+        f"  jobs        {_describe_job_target(settings)}",
         f"  staging     {' '.join(str(root) for root in settings.stage_roots) or 'no local directories'}",
         *(f"  app         {app.app}: {_format_functions(app)}" for app in apps),
         *(f"  {worker.plugin:<11} {worker.app}" for worker in plugin_workers),
@@ -292,12 +446,21 @@ def format_banner(
         "In another terminal:",
         "",
         *([f"  export WARRENER_STATE={shlex.quote(str(settings.state))}"] if is_custom_dir else []),
-        "  warrener submit FILE --watch     run a workflow",
+        "  warrener run FILE                run a workflow",
         "  warrener runs                    list runs",
         "  warrener --help                  list all commands",
         "",
         "Press Ctrl-C to stop. Accepted runs continue at the next start.",
     ]
+
+
+def _describe_job_target(settings: Settings) -> str:
+    url = urlsplit(settings.target_url)
+    host = f"on {url.hostname} over SSH" if url.scheme == "ssh" else f"on {settings.target_url or 'this machine'}"
+    if not settings.batch_system:
+        return f"run {host}"
+    options = f", with {settings.batch_options}" if settings.batch_options else ""
+    return f"are submitted to {settings.batch_system.capitalize()} {host}{options}"
 
 
 def _format_functions(app: Worker) -> str:

@@ -49,6 +49,7 @@ from warrener.messages.control import SchedulerDemand
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.runtime.messaging import consume_forever, decode_deliveries
+from warrener.runtime.readiness import notify_ready
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import OUTBOX_BATCH_SIZE, SchedulerEngine
 from warrener_services.scheduler.loop.crash_points import crash_point
@@ -226,6 +227,7 @@ class SchedulerService:
                 unsent = await self._flush_outbox(leftover, publisher)
                 publisher.publish([_require_claim(message) for message in unsent], [self._build_heartbeat_request()])
                 log.info("scheduling", shards=len(self._leases.epochs), unsent=len(unsent))
+                notify_ready()
                 tick_loop = TickLoop(
                     self._engine,
                     self._store,

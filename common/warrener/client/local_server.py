@@ -1,0 +1,312 @@
+"""A client's session with a server on this host: `warrener up`, or an embedded server that the client starts.
+
+The client keeps a connection to the server's control socket, which the kernel closes even if the client is killed. An
+embedded server stops when its last connection has closed. The messages on that connection are:
+
+    server  {"gateway": URL, "settings": {...}}   the server is ready
+    server  {"error": TEXT, "is_invalid": BOOL}   the server has failed
+    client  {"keep": [RUN, ...]}                  keep running until these runs, or all if none is given, have finished
+    client  {"leave": true}                       the client is done, and waits for a reply or the server's exit
+    server  {"stays": true}                       the server is still needed
+    client  {"stop": true}                        make way for a full server (only for a read-only server)
+
+A server that is stopping sends nothing, so a new client waits until the connection closes, and then starts the next
+server. `warrener.client.state_directory` describes the locks.
+
+This module imports only the standard library, so that the server and the client load their modules at the same time.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, BinaryIO
+
+from warrener.client import state_directory as states
+from warrener.client.state_directory import ControlConnection, ServerMode, ServerRecord
+from warrener.config.config_file import Configuration
+from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
+
+SHARED_SETTINGS = ("slots", "batch_system", "batch_options", "target_url")
+"""The settings that decide where and how jobs run. A client that submits work must agree with its server on them."""
+_SERVER_MODULE = "warrener_services.cli.launch.embedded"
+_MAX_STARTS, _START_WINDOW_S = 5, 60.0
+_MAX_LOG_BYTES = 10 * 1024 * 1024
+_LOG_TAIL_BYTES = 1500
+
+
+class ServerStartError(WarrenerError):
+    """The embedded server could not be started, or keeps crashing."""
+
+
+def is_gateway_configured(configuration: Configuration) -> bool:
+    """Return whether the settings name a gateway or a fleet. No local server is then used."""
+    broker = configuration.get("broker")
+    return bool(configuration.get("gateway") or configuration.get("join") or (broker and broker[:7] != "memory:"))
+
+
+def find_state_dir(configuration: Configuration, directory: Path | None = None) -> Path | None:
+    """Return the configured state directory, or else the nearest project's in or above a directory."""
+    configured = configuration.get("state")
+    return Path(configured).absolute() if configured else states.find_project_state(directory)
+
+
+class LocalServerSession:
+    """Finds or starts a server on this host, keeps it alive, and restarts it if it dies. It is thread-safe.
+
+    Attributes:
+        state_dir: The state directory of the server, once there is one.
+        record: Describes the server, once there is one.
+        settings: The server's values of `SHARED_SETTINGS`, once it is ready.
+        is_automatic: Whether each request decides which kind of server is needed, and whether it keeps running.
+    """
+
+    def __init__(
+        self,
+        configuration: Configuration,
+        directory: Path | None = None,
+        *,
+        creates_state: bool = False,
+        read_only: bool = True,
+        slots: int | None = None,
+    ) -> None:
+        """Create a session without connecting.
+
+        Args:
+            configuration: The user's settings, which a new server inherits.
+            directory: The project's directory. By default, the nearest project above the current directory is used.
+            creates_state: Whether to create the state directory if there is none. The session is then not automatic.
+            read_only: Whether a server without a scheduler and workers is sufficient.
+            slots: The number of slots of a new server.
+        """
+        self._configuration, self._directory = configuration, directory
+        self._creates_state, self._read_only, self._slots = creates_state, read_only, slots
+        self.is_automatic = not creates_state
+        self.state_dir: Path | None = None
+        self.record: ServerRecord | None = None
+        self.settings: Mapping[str, Any] = {}
+        self._connection: ControlConnection | None = None
+        self._process: subprocess.Popen[bytes] | None = None
+        self._gateway: str | None = None
+        self._kept: set[tuple[str, ...]] = set()
+        self._start_times_s: list[float] = []
+        self._lock, self._pid = threading.RLock(), os.getpid()
+
+    @property
+    def is_embedded(self) -> bool:
+        """Whether the server stops by itself, in contrast to `warrener up`."""
+        return self.record is not None and self.record.mode != "up"
+
+    @property
+    def live_gateway(self) -> str | None:
+        """The address of the gateway if the server is ready and sufficient, and otherwise `None`. This never blocks."""
+        connection, record = self._connection, self.record
+        if connection is None or record is None or not self._is_sufficient(record):
+            return None
+        poller = select.poll()
+        try:
+            poller.register(connection.socket, select.POLLIN)
+        except ValueError:  # Another thread has closed the socket.
+            return None
+        return None if poller.poll(0) else self._gateway  # A ready server sends nothing until it fails.
+
+    def keep_running(self, runs: Sequence[str] = ()) -> None:
+        """Require a full server, which keeps running until these runs, or by default all runs, have finished."""
+        if tuple(runs) in self._kept:
+            return
+        with self._lock:
+            self._read_only = False
+            self._kept.add(tuple(runs))
+            if self._connection is not None and self.live_gateway:
+                self._connection.send(keep=runs)
+
+    def connect(self) -> bool:
+        """Connect to a server, which is started if necessary but may not be ready yet. Return whether there is one.
+
+        Raises:
+            InvalidSettingsError: If the state directory cannot be used.
+        """
+        with self._lock:
+            if self._connection is not None:
+                return True
+            if self.state_dir is not None:  # Only the same state has the runs that the client knows.
+                return self._connect_to(self.state_dir, may_start=self.is_embedded)
+            state, may_start = self._choose_state()
+            if state is not None and self._connect_to(state, may_start=False):
+                return True
+            if not self._configuration.get("state"):
+                with suppress(InvalidSettingsError):  # The home directory may be read-only, or shared with other hosts.
+                    if self._connect_to(states.get_default_state_dir(), may_start=False):
+                        return True
+            if state is None or not may_start or _has_fleet_gateway(self._configuration):
+                return False
+            return self._connect_to(state, may_start=True)
+
+    def _choose_state(self) -> tuple[Path | None, bool]:
+        """Return the state directory to use, and whether an embedded server may be started on it."""
+        if self._configuration.get("state"):
+            state = find_state_dir(self._configuration)
+            # Other commands must not take the directory of a `warrener up` or a fleet that happens to be stopped.
+            return state, state is not None and (self._creates_state or os.path.lexists(state / states.SERVER_LOG))
+        found = None if self._directory and self._creates_state else states.find_project_state(self._directory)
+        if found is None and self._creates_state:
+            return (self._directory or Path()).absolute() / states.STATE_DIR_NAME, True
+        return found, True
+
+    def get_gateway(self) -> str | None:
+        """Wait until a server is ready, and return its gateway's address, or `None` if there is no server to use.
+
+        Raises:
+            InvalidSettingsError: If the state directory or a setting cannot be used.
+            ServerStartError: If the server fails for another reason.
+            GatewayUnavailableError: If the server does not respond.
+        """
+        with self._lock:
+            if self._gateway is not None:
+                if gateway := self.live_gateway:
+                    return gateway
+                self._disconnect()
+            while self.connect():
+                if gateway := self._wait_until_ready():
+                    return gateway
+            return None
+
+    def close(self, *, wait: bool = True) -> None:
+        """Leave the server. With `wait`, if this makes it stop, wait until its process has exited."""
+        with self._lock:
+            if self._connection is not None and self._pid == os.getpid() and self.is_embedded and wait:
+                self._connection.send(leave=True)
+                with suppress(TimeoutError, subprocess.TimeoutExpired):
+                    while (message := self._connection.wait_for_message()) and not message.get("stays"):
+                        pass
+                    if message is None and self._process is not None:
+                        self._process.wait(5)
+            self._disconnect()
+
+    def _is_sufficient(self, record: ServerRecord) -> bool:
+        return self._read_only or record.mode != "read-only"
+
+    def _disconnect(self) -> None:
+        connection, process = self._connection, self._process
+        self._connection = self._process = self._gateway = None
+        if connection is not None:
+            connection.socket.close()
+        if process is not None and process.poll() is None:
+            threading.Thread(target=process.wait, name="embedded server reaper", daemon=True).start()
+
+    def _connect_to(self, state: Path, *, may_start: bool) -> bool:
+        if may_start:
+            states.create_state_dir(state)
+        elif not os.access(state / states.SERVER_LOCK, os.W_OK):
+            return False
+        with states.hold_start_lock(state):
+            found = states.connect_to_server(state)
+            if found is not None and not self._is_sufficient(found[0]):
+                states.stop_server(*found)
+                found, may_start = states.connect_to_server(state), True
+            if found is None and may_start:
+                found = self._start(state, "read-only" if self._read_only else "embedded")
+        if found is not None:
+            self.state_dir, (self.record, self._connection), self._pid = state, found, os.getpid()
+        return found is not None
+
+    def _start(self, state: Path, mode: ServerMode) -> tuple[ServerRecord, ControlConnection]:
+        now_s = time.monotonic()
+        self._start_times_s = [*(at_s for at_s in self._start_times_s if at_s > now_s - _START_WINDOW_S), now_s]
+        if len(self._start_times_s) > _MAX_STARTS:
+            raise ServerStartError(f"the embedded server keeps stopping{_format_log_tail(state)}")
+        project = state.parent if state.name == states.STATE_DIR_NAME else (self._directory or Path()).absolute()
+        environment = os.environ | self._configuration.variables
+        claim = states.claim_server(state, mode)
+        try:
+            with states.explain_os_errors(state), _open_log(state) as log:
+                connection = states.connect_to_control_socket(claim.record)
+                descriptors = (claim.lock_fd, claim.listener.fileno())
+                # With -P, a file of the project, such as `queue.py`, cannot replace a module that the server imports.
+                self._process = subprocess.Popen(  # noqa: S603 - this is our own module
+                    [
+                        sys.executable,
+                        "-P",
+                        "-m",
+                        _SERVER_MODULE,
+                        state,
+                        project,
+                        *map(str, (self._slots or 0, *descriptors)),
+                    ],
+                    env=environment,
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                    pass_fds=descriptors,
+                    start_new_session=True,
+                )
+                record = claim.set_pid(self._process.pid)
+        except BaseException:
+            if self._process is None:
+                claim.release()
+            raise
+        finally:
+            claim.close()
+        return record, connection
+
+    def _wait_until_ready(self) -> str | None:
+        """Return the gateway's address, or disconnect and return `None` if the server was stopping."""
+        assert self._connection is not None and self.record is not None and self.state_dir is not None  # noqa: PT018
+        if not self._is_sufficient(self.record):
+            self._disconnect()
+            return None
+        try:
+            message = self._connection.wait_for_message()
+        except TimeoutError:
+            self._disconnect()
+            raise GatewayUnavailableError(
+                f"{self.record.description} on {self.state_dir} does not respond; if it was suspended, resume it"
+            ) from None
+        if message is not None and "gateway" in message:
+            self._gateway, self.settings = str(message["gateway"]), message["settings"]
+            for runs in self._kept:
+                self._connection.send(keep=runs)
+            return self._gateway
+        exit_code = self._process.wait() if self._process is not None else 0
+        self._disconnect()
+        if message is not None:
+            raise (InvalidSettingsError if message["is_invalid"] else ServerStartError)(message["error"])
+        if exit_code:
+            raise ServerStartError(
+                f"the embedded server ended with exit code {exit_code} while starting{_format_log_tail(self.state_dir)}"
+            )
+        return None
+
+
+def _has_fleet_gateway(configuration: Configuration) -> bool:
+    """Return whether `warrener serve gateway` listens on its default socket."""
+    state = Path(configuration.get("state") or states.get_default_state_dir())
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe, suppress(OSError):
+        probe.connect(str(state / states.GATEWAY_SOCKET))
+        return True
+    return False
+
+
+def _open_log(state: Path) -> BinaryIO:
+    path = state / states.SERVER_LOG
+    with suppress(FileNotFoundError):
+        if path.stat().st_size > _MAX_LOG_BYTES:
+            path.replace(path.with_suffix(".log.old"))
+    return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW, 0o600), "ab")
+
+
+def _format_log_tail(state: Path) -> str:
+    path = state / states.SERVER_LOG
+    try:
+        tail = path.read_bytes()[-_LOG_TAIL_BYTES:].decode(errors="replace").strip()
+    except OSError:
+        tail = ""
+    return f"; the end of {path} is:\n{tail}" if tail else ""

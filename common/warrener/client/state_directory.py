@@ -1,0 +1,349 @@
+"""Finds a project's state directory, and ensures that at most one server runs on a state directory.
+
+A server holds an flock(2) on `server.lock` for as long as it runs. The file contains a `ServerRecord`, which a clean
+shutdown erases. The short-lived `start.lock` makes "find the server, or else become it" one atomic step: whoever takes
+`server.lock` listens on the control socket and writes the record before releasing `start.lock`. A client that finds the
+server lock taken can therefore connect at once, even while the server is still importing its modules.
+
+The state directory may be on NFS or have a long path, so sockets are not kept in it. They are in a new private
+directory with an unpredictable name, which the record names. SQLite's shared memory works only on one host, and the
+server lock guarantees that too. Because some mounts keep locks local to each host (`nolock`, `localflock`), a server
+also touches its lock file regularly, and a recent record from another host counts as a running server.
+
+This module imports only the standard library, because a client needs it before it starts the embedded server.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import json
+import os
+import socket
+import struct
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Any, Literal
+
+from warrener.config.config_file import list_search_directories
+from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError
+
+STATE_DIR_NAME = ".warrener"
+SERVER_LOCK = "server.lock"
+SERVER_LOG = "server.log"
+_START_LOCK = "start.lock"
+_SOCKET_DIR_PREFIX = "warrener-server-"
+CONTROL_SOCKET, GATEWAY_SOCKET, HEALTH_SOCKET = "control.sock", "gateway.sock", "health.sock"
+
+TOUCH_INTERVAL_S = 5.0
+"""How often a server updates the modification time of its lock file."""
+_STALE_AFTER_S = 30.0
+_DYING_TIMEOUT_S, _DYING_POLL_S = 2.0, 0.01
+"""A server that was killed closes its control socket a moment before the kernel releases its lock."""
+_REPLY_TIMEOUT_S = 120.0
+_RECORD_BYTES = 1024
+"""Records are padded to this size, so that one write replaces a record."""
+
+ServerMode = Literal["up", "embedded", "read-only"]
+"""`up` runs until it is stopped. The others stop with their last client, and `read-only` runs only the gateway."""
+
+
+class ServerOnOtherHostError(InvalidSettingsError):
+    """The server of a state directory on a shared file system runs on another host."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServerRecord:
+    """Describes the server that holds, or last held, the lock of a state directory.
+
+    Attributes:
+        mode: What kind of server it is.
+        host: The name of its host.
+        pid: Its process ID.
+        socket_dir: The private directory that contains its sockets.
+        inode: The inode of the lock file. It differs in a copy of the state directory, where the record is void.
+    """
+
+    mode: ServerMode
+    host: str
+    pid: int
+    socket_dir: str
+    inode: int
+
+    @property
+    def description(self) -> str:
+        return f"{'`warrener up`' if self.mode == 'up' else 'the embedded server'} (process {self.pid})"
+
+
+@dataclass(frozen=True, slots=True)
+class ServerClaim:
+    """The right to be the server of a state directory.
+
+    Attributes:
+        lock_fd: The descriptor that holds the server lock.
+        listener: The listening control socket.
+        record: The content of the lock file.
+        follows_crash: Whether the previous server was a `warrener up` that did not shut down cleanly.
+    """
+
+    lock_fd: int
+    listener: socket.socket
+    record: ServerRecord
+    follows_crash: bool = False
+
+    def set_pid(self, pid: int) -> ServerRecord:
+        """Record that another process has inherited the claim, and return the new record."""
+        record = replace(self.record, pid=pid)
+        _write_record(self.lock_fd, record)
+        return record
+
+    def release(self) -> None:
+        """Record a clean shutdown, and release the lock. Clients that have connected keep waiting until `close`."""
+        with suppress(OSError):
+            os.ftruncate(self.lock_fd, 0)
+        fcntl.flock(self.lock_fd, fcntl.LOCK_UN)
+        _remove_socket_dir(self.record)
+
+    def close(self) -> None:
+        """Close this process's descriptors."""
+        os.close(self.lock_fd)
+        self.listener.close()
+
+
+class ControlConnection:
+    """One end of a connection to a server's control socket, which carries one JSON object per line."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self.socket = sock
+        self._buffer = b""
+
+    def __del__(self) -> None:
+        self.socket.close()  # A client need not be closed explicitly.
+
+    def send(self, **message: Any) -> None:
+        """Send a message. If the other end has gone, the next `receive` reports that."""
+        with suppress(OSError):
+            self.socket.sendall(json.dumps(message).encode() + b"\n", socket.MSG_NOSIGNAL)
+
+    def receive(self) -> list[dict[str, Any]] | None:
+        """Wait for data, and return the messages that it completes, or `None` if the other end has gone."""
+        try:
+            data = self.socket.recv(65536)
+        except ConnectionError:
+            return None
+        *lines, self._buffer = (self._buffer + data).split(b"\n")
+        return [json.loads(line) for line in lines] if data else None
+
+    def wait_for_message(self) -> dict[str, Any] | None:
+        """Return the next message, or `None` if the other end has gone. Raise `TimeoutError` if neither happens."""
+        while (messages := self.receive()) == []:
+            pass
+        return messages[-1] if messages else None
+
+    def wait_until_closed(self) -> None:
+        """Wait until the other end closes the connection. Raise `TimeoutError` if it does not."""
+        while self.receive() is not None:
+            pass
+
+
+def get_default_state_dir() -> Path:
+    """Return the state directory that is used outside projects."""
+    return Path.home() / ".local/state/warrener"
+
+
+def find_project_state(directory: Path | None = None) -> Path | None:
+    """Return the nearest `.warrener` in or above a directory that belongs to this user and that a server has used."""
+    for parent in list_search_directories(directory):
+        state = parent / STATE_DIR_NAME
+        if _is_owned(state) and os.path.lexists(state / SERVER_LOCK):
+            return state
+    return None
+
+
+def _is_owned(path: Path) -> bool:
+    try:
+        return path.lstat().st_uid == path.stat().st_uid == os.geteuid()
+    except OSError:
+        return False
+
+
+def create_state_dir(state: Path) -> None:
+    """Create a state directory unless it exists. A project's state directory tells Git to ignore it.
+
+    Raises:
+        InvalidSettingsError: If the directory cannot be written, or if a project's belongs to another user.
+    """
+    with explain_os_errors(state):
+        state.mkdir(parents=True, exist_ok=True, mode=0o700)
+        if state.name != STATE_DIR_NAME:
+            return
+        if not _is_owned(state):
+            raise InvalidSettingsError(
+                f"{state} belongs to another user; set WARRENER_STATE, or `state` in warrener.toml, "
+                "to your own directory"
+            )
+        state.chmod(0o700)  # A copy may have lost its permissions.
+        if not os.path.lexists(ignore_file := state / ".gitignore"):
+            ignore_file.write_text("# Warrener keeps this project's runs and cache here.\n*\n")
+
+
+@contextmanager
+def explain_os_errors(state: Path) -> Iterator[None]:
+    """Convert an `OSError` into an `InvalidSettingsError` that says how to choose another state directory."""
+    try:
+        yield
+    except OSError as error:
+        lacks_locks = error.errno in (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP)
+        reason = "its file system does not support locks" if lacks_locks else error.strerror or error
+        raise InvalidSettingsError(
+            f"cannot write to {state}: {reason}; to use another directory, set WARRENER_STATE, or `state` in "
+            "warrener.toml"
+        ) from error
+
+
+def read_record(state: Path) -> ServerRecord | None:
+    """Return the record in a state directory's lock file. Its server may have crashed."""
+    try:
+        with (state / SERVER_LOCK).open("rb") as file:
+            return _read_record(file.fileno())
+    except OSError:
+        return None
+
+
+def _read_record(lock_fd: int) -> ServerRecord | None:
+    try:
+        record = ServerRecord(**json.loads(os.pread(lock_fd, _RECORD_BYTES, 0)))
+    except (ValueError, TypeError):
+        return None
+    return record if record.inode == os.fstat(lock_fd).st_ino else None
+
+
+def _write_record(lock_fd: int, record: ServerRecord) -> None:
+    os.pwrite(lock_fd, json.dumps(asdict(record)).encode().ljust(_RECORD_BYTES - 1) + b"\n", 0)
+    os.fsync(lock_fd)  # Other hosts must see it.
+
+
+def _open_lock(path: Path) -> int:
+    # On NFS, an exclusive lock requires a descriptor that is open for writing.
+    return os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+
+
+@contextmanager
+def hold_start_lock(state: Path) -> Iterator[None]:
+    """Keep other processes from starting a server, as `connect_to_server` and `claim_server` require."""
+    with ExitStack() as stack:
+        with explain_os_errors(state):
+            descriptor = _open_lock(state / _START_LOCK)
+            stack.callback(os.close, descriptor)
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+            stack.callback(fcntl.flock, descriptor, fcntl.LOCK_UN)  # A forked child may have the descriptor too.
+        yield
+
+
+def connect_to_server(state: Path) -> tuple[ServerRecord, ControlConnection] | None:
+    """Connect to the control socket of the state directory's server, or return `None` if no server is running.
+
+    Raises:
+        ServerOnOtherHostError: If the server runs on another host.
+        GatewayUnavailableError: If the server runs on this host, but cannot be reached.
+    """
+    deadline_s = time.monotonic() + _DYING_TIMEOUT_S
+    while True:
+        with explain_os_errors(state):
+            is_locked, record, age_s = _inspect_lock(state)
+        if record and record.host != socket.gethostname() and (is_locked or age_s < _STALE_AFTER_S):
+            hint = "" if is_locked else f". If it was killed, try again in {_STALE_AFTER_S - age_s + 1:.0f} s"
+            raise ServerOnOtherHostError(
+                f"{state} is in use by {record.description} on the host {record.host}; run this command on that host, "
+                f"or wait until that server has stopped{hint}"
+            )
+        if not is_locked:
+            return None
+        with suppress(OSError):
+            if record:
+                return record, connect_to_control_socket(record)
+        if time.monotonic() > deadline_s:
+            raise GatewayUnavailableError(
+                f"{state} is in use by {record.description if record else 'another server'}, but its socket cannot be "
+                "reached; run this command in the same container or batch job, or stop that process"
+            )
+        time.sleep(_DYING_POLL_S)
+
+
+def _inspect_lock(state: Path) -> tuple[bool, ServerRecord | None, float]:
+    """Return whether the server lock is held, its record, and the seconds since the file was last touched."""
+    descriptor = _open_lock(state / SERVER_LOCK)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(descriptor, fcntl.LOCK_UN)
+            is_locked = False
+        except BlockingIOError:
+            is_locked = True
+        os.utime(start_lock := state / _START_LOCK)  # Both times come from the file server's clock.
+        return is_locked, _read_record(descriptor), start_lock.stat().st_mtime - os.fstat(descriptor).st_mtime
+    finally:
+        os.close(descriptor)
+
+
+def connect_to_control_socket(record: ServerRecord) -> ControlConnection:
+    """Connect to a server's control socket. Raise `OSError` if nothing listens, or if another user does."""
+    connection = ControlConnection(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
+    connection.socket.connect(str(Path(record.socket_dir, CONTROL_SOCKET)))
+    connection.socket.settimeout(_REPLY_TIMEOUT_S)
+    _, uid, _ = struct.unpack("iII", connection.socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+    if os.geteuid() not in (0, uid) or Path(record.socket_dir).lstat().st_uid != uid:
+        raise PermissionError(errno.EACCES, "the socket belongs to another user")
+    return connection
+
+
+def stop_server(record: ServerRecord, connection: ControlConnection) -> None:
+    """Stop a read-only server to make way for a full one. Its clients then connect to the new server."""
+    connection.send(stop=True)
+    try:
+        connection.wait_until_closed()
+    except TimeoutError:
+        raise GatewayUnavailableError(f"{record.description} does not respond; stop that process") from None
+
+
+def claim_server(state: Path, mode: ServerMode) -> ServerClaim:
+    """Take the server lock, and listen on a new control socket. `connect_to_server` must have returned `None`.
+
+    Raises:
+        InvalidSettingsError: If the state directory or the directory for sockets cannot be written.
+    """
+    with ExitStack() as undo, explain_os_errors(state):
+        lock_fd = _open_lock(state / SERVER_LOCK)
+        undo.callback(os.close, lock_fd)
+        fcntl.flock(lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if previous := _read_record(lock_fd):
+            _remove_socket_dir(previous)
+        record = ServerRecord(mode, socket.gethostname(), os.getpid(), _create_socket_dir(), os.fstat(lock_fd).st_ino)
+        undo.callback(_remove_socket_dir, record)
+        listener = undo.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
+        listener.bind(str(Path(record.socket_dir, CONTROL_SOCKET)))
+        listener.listen(socket.SOMAXCONN)
+        _write_record(lock_fd, record)
+        undo.pop_all()
+    return ServerClaim(lock_fd, listener, record, follows_crash=previous is not None and previous.mode == "up")
+
+
+def _create_socket_dir() -> str:
+    # TMPDIR is the last choice: it may be long or on NFS. XDG_RUNTIME_DIR is deleted at logout, under a detached run.
+    for parent in ("/tmp", "/var/tmp", "/dev/shm", None):  # noqa: S108 - `mkdtemp` is safe in shared directories
+        with suppress(OSError):
+            return tempfile.mkdtemp(prefix=_SOCKET_DIR_PREFIX, dir=parent)
+    raise InvalidSettingsError("cannot create a directory for the server's sockets; set TMPDIR to a writable directory")
+
+
+def _remove_socket_dir(record: ServerRecord) -> None:
+    directory = Path(record.socket_dir)
+    if directory.name.startswith(_SOCKET_DIR_PREFIX) and _is_owned(directory):
+        with suppress(OSError):
+            for name in (CONTROL_SOCKET, GATEWAY_SOCKET, HEALTH_SOCKET):
+                (directory / name).unlink(missing_ok=True)
+            directory.rmdir()

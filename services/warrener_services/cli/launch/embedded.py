@@ -1,0 +1,46 @@
+"""The entry point of the embedded server, which `warrener.client.local_server` starts as a background process.
+
+    python -m warrener_services.cli.launch.embedded STATE PROJECT SLOTS LOCK_FD LISTENER_FD
+
+It inherits the server lock and the control socket. SLOTS is 0 if the settings decide.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import socket
+import sys
+import traceback
+from pathlib import Path
+from typing import NoReturn
+
+from warrener.client.state_directory import ServerClaim, read_record
+from warrener_services.cli.launch.control import ControlServer
+
+
+def main(state: str, project: str, slots: str, lock_fd: str, listener_fd: str) -> NoReturn:
+    """Run the services until the last client has left."""
+    gc.disable()  # Importing creates hardly any garbage. The server enables collection when it has loaded its modules.
+    for descriptor in (lock_fd, listener_fd):
+        os.set_inheritable(int(descriptor), False)
+    record = read_record(Path(state))
+    if record is None:
+        sys.exit(f"{state} was removed while the server was starting")
+    claim = ServerClaim(int(lock_fd), socket.socket(fileno=int(listener_fd)), record)
+    control, exit_code = ControlServer(claim), 1
+    try:
+        from warrener_services.cli.launch.up import run_embedded
+
+        exit_code = run_embedded(claim, control, Path(state), Path(project), slots=int(slots) or None)
+    except BaseException as error:  # noqa: BLE001 - the clients must learn of every failure
+        control.announce_failure(error)
+        traceback.print_exc()
+    finally:
+        claim.release()
+        # A client is waiting, so skip the interpreter's slow finalization. Exiting closes the clients' connections.
+        os._exit(exit_code)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
