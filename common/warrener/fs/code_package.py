@@ -16,8 +16,8 @@ import re
 import stat
 import subprocess
 import tarfile
-from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from functools import cached_property
@@ -154,6 +154,8 @@ class CodePackage:
 
     content: bytes = field(repr=False)
     source: str = ""
+    python: str = ""
+    """For the functions of a Python workflow, the host and the interpreter that packaged them, as `HOST:PATH`."""
 
     @cached_property
     def digest(self) -> str:
@@ -162,7 +164,8 @@ class CodePackage:
     @property
     def code(self) -> dict[str, str]:
         """The value of the `code` field for a workflow that uses this package."""
-        return {"digest": self.digest} | ({"source": self.source} if self.source else {})
+        fields = {"digest": self.digest, "source": self.source, "python": self.python}
+        return {name: value for name, value in fields.items() if value}
 
 
 class PackageFile(NamedTuple):
@@ -181,7 +184,7 @@ def build_package(directory: Path, source: str = "") -> CodePackage:
     """
     content, directory = bytearray(), Path(os.path.realpath(directory))
     try:
-        names = {*_list_source_files(directory)}
+        names = {*list_source_files(directory)}
         for name in sorted(names):
             content += _build_tar_entry(
                 directory, name, names, MAX_PACKAGE_BYTES - len(_TAR_END_MARKER) - len(content) - _TAR_BLOCK_BYTES
@@ -193,6 +196,21 @@ def build_package(directory: Path, source: str = "") -> CodePackage:
             f"{source or directory} has no files to package; specify the directory that contains the jobs' code"
         )
     return CodePackage(bytes(content + _TAR_END_MARKER), source)
+
+
+def build_package_from_files(files: Mapping[str, bytes]) -> bytes:
+    """Return the content of a package with the given files, by name.
+
+    Raises:
+        InvalidRequestError: If a name cannot be stored, or if the package would be too large.
+    """
+    content = b"".join(_format_tar_entry(name, files[name], 0) for name in sorted(files)) + _TAR_END_MARKER
+    if len(content) > MAX_PACKAGE_BYTES or len(files) > MAX_PACKAGE_FILES:
+        raise InvalidRequestError(
+            f"the workflow's code and constants have {len(content) >> 20} MiB in {len(files):,} files, and the maximum "
+            f"is {MAX_PACKAGE_BYTES >> 20} MiB in {MAX_PACKAGE_FILES:,} files; load large data in a task instead"
+        )
+    return content
 
 
 def list_package_files(content: bytes) -> list[PackageFile]:
@@ -244,15 +262,28 @@ def _ignore_lines(path: Path) -> list[str]:
         raise InvalidRequestError(f"cannot read {path}: {error.strerror}") from error
 
 
-def _list_source_files(directory: Path) -> Iterator[str]:
+def list_source_files(directory: Path, *, skip: Collection[Path] = (), strict: bool = True) -> Iterator[str]:
+    """Yield the relative paths of the files below a directory that belong in a package.
+
+    Args:
+        directory: The directory.
+        skip: Subdirectories to leave out.
+        strict: Whether it is an error if git ignores the whole directory, or cannot say what it ignores.
+
+    Raises:
+        InvalidRequestError: If there are too many files.
+    """
     lines = _ignore_lines(directory / IGNORE_FILE)
     patterns = [*_ALWAYS_EXCLUDED, *(line.strip().rstrip("/") for line in lines if not line.startswith("#"))]
-    ignored, pending, files = list_git_ignored(directory), [directory], 0
+    ignored, pending, files = set[str](), [directory], 0
+    with nullcontext() if strict else suppress(InvalidRequestError):
+        ignored = list_git_ignored(directory)
     while pending:
         for path in pending.pop().iterdir():
             name = str(path.relative_to(directory))
             if (
                 name in ignored
+                or path in skip
                 or _is_excluded(name, patterns)
                 or any((path / marker).exists() for marker in _EXCLUDED_DIR_MARKERS)
             ):
@@ -288,8 +319,12 @@ def _build_tar_entry(directory: Path, name: str, names: Collection[str], availab
                 f"use a stage task for data, and {_IGNORE_HINT}"
             )
         content = file.read(stats.st_size)
+    return _format_tar_entry(name, content, stats.st_mode)
+
+
+def _format_tar_entry(name: str, content: bytes, mode: int) -> bytes:
     header = tarfile.TarInfo(name)
-    header.size, header.mode = len(content), _normalize_mode(stats.st_mode)
+    header.size, header.mode = len(content), _normalize_mode(mode)
     try:
         return header.tobuf(tarfile.USTAR_FORMAT, "utf-8", "strict") + content + bytes(-len(content) % _TAR_BLOCK_BYTES)
     except ValueError:

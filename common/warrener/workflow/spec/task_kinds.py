@@ -50,7 +50,7 @@ from warrener.workflow.spec.base import SpecModel
 from warrener.workflow.templates import TEMPLATE_OPEN
 
 NON_TEMPLATE_FIELDS = frozenset(
-    {"function", "once", "manager", "lock", "time", "application", "target", "options", "files", "cases"}
+    {"function", "once", "manager", "lock", "time", "application", "target", "options", "files", "cases", "kwargs"}
 )
 """The fields that cannot be given as a template. In other fields, a template is validated once it is rendered."""
 
@@ -209,7 +209,17 @@ DIRECTORY_FIELDS = frozenset({"directory", "directory_inode", "needs_directory",
 LITERAL_FIELDS = {
     TaskKind.ENV: {"lock"},
     TaskKind.STAGE: {*DIRECTORY_FIELDS},
-    TaskKind.JOB: {"shell", "files", "target", "application", "options", "file_layout", *DIRECTORY_FIELDS},
+    TaskKind.JOB: {
+        "shell",
+        "files",
+        "target",
+        "application",
+        "options",
+        "file_layout",
+        "function",
+        "python",
+        *DIRECTORY_FIELDS,
+    },
     TaskKind.CALL: set[str](),
     TaskKind.SWITCH: {"on", "cases", "default"},  # These hold expressions without braces.
     TaskKind.WORKFLOW: {"name"},
@@ -223,11 +233,12 @@ _MAX_GLOB_PATTERNS = 20
 """The maximum number of a job's inputs, or outputs, with a `*`. The worker matches each against a whole directory."""
 _MAX_PATH_DEPTH = 100
 _MAX_DECLARED_FILES = 1_000
-COMMAND_FIELDS: Final = ("argv", "shell", "application")
+COMMAND_FIELDS: Final = ("argv", "shell", "application", "function")
 """The fields that give the command of a job. A job has exactly one of them."""
 
 _PYTHON_MINOR_VERSIONS = range(7, 31)
 _FUNCTION_PATTERN = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){1,8}")
+_JOB_FUNCTION_REGEX = r"^[^:/\x00-\x1f{]{1,255}:[\w.]{1,255}$"
 _ENV_NAME_REGEX = r"^[A-Za-z_][A-Za-z0-9_]{0,254}$"
 APPLICATION_NAME_REGEX = r"^[A-Za-z0-9][A-Za-z0-9._+-]{0,63}$"
 """The pattern for the names of the applications in the targets file."""
@@ -583,6 +594,14 @@ class JobSpec(WorkflowDirectorySpec, JobCommandSpec):
     """An application from the targets file, instead of a command. See `warrener admin targets list`."""
     args: tuple[ProcessText, ...] = Field(default=(), max_length=10_000)
     """The arguments for `application`."""
+    function: Annotated[str, StringConstraints(pattern=_JOB_FUNCTION_REGEX)] | None = None
+    """A Python function as `module:name`, instead of a command. It is imported from the workflow's code package."""
+    kwargs: dict[str, Json] = Field(default={})
+    """The keyword arguments for `function`."""
+    fingerprint: SkipJsonSchema[DigestText | None] = None
+    """A digest of the code that `function` uses. It replaces the digest of the whole package in the cache key."""
+    python: SkipJsonSchema[str] = ""
+    """See `CodePackageSpec.python`."""
     env: dict[EnvName, ProcessText] = Field(default_factory=dict)
     """Environment variables. The worker fills a variable that the workflow sets to `secret://NAME` from its secrets."""
     secrets: SkipJsonSchema[dict[EnvName, SecretReference]] = Field(default_factory=dict)
@@ -621,8 +640,11 @@ class JobSpec(WorkflowDirectorySpec, JobCommandSpec):
     @model_validator(mode="before")
     @classmethod
     def _accept_shell(cls, value: Any) -> Any:
-        named = isinstance(value, dict) and "application" in value and not {"argv", "shell"} & value.keys()
-        return {**value, "argv": [value["application"]]} if named else _expand_shell(value)
+        if isinstance(value, dict) and not {"argv", "shell"} & value.keys():
+            for field in ("application", "function"):
+                if field in value:
+                    return {**value, "argv": [value[field]]}
+        return _expand_shell(value)
 
     @field_validator("files", mode="before")
     @classmethod
@@ -637,6 +659,10 @@ class JobSpec(WorkflowDirectorySpec, JobCommandSpec):
     def _validate_single_command(self) -> Self:
         if self.application is not None and self.argv != (self.application,):
             raise ValueError("has both application and a command (argv or shell); keep one of them")
+        if self.function is not None and self.argv != (self.function,):
+            raise ValueError("has both function and a command (argv, shell or application); keep one of them")
+        if self.function is None and self.kwargs:
+            raise ValueError("kwargs requires function; otherwise put the arguments in argv")
         if self.application is None and self.args:
             raise ValueError("args requires application; otherwise put the arguments in argv")
         return self

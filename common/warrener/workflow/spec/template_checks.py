@@ -54,6 +54,7 @@ _TASK_FIELDS: FieldTree = {
 _WORKFLOW_FIELDS: FieldTree = {
     "tasks": _EXEMPT,
     "workflows": _EXEMPT,
+    "returns": _RENDERED,
     "awaits": _AWAITS_FIELDS,
     "defaults": _mark_rendered("limits"),
     "concurrency": _mark_rendered("key"),

@@ -18,6 +18,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import ValidationProblem, format_name
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint
 from warrener.messages.base import DigestText, NameText
+from warrener.sdk.encoding import wrap_templates
 from warrener.workflow.spec.base import (
     NameSyntaxRule,
     SpecModel,
@@ -100,6 +101,8 @@ class CodePackageSpec(SpecModel):
     """The SHA-256 digest of the package."""
     source: str = Field(default="", max_length=2_000)
     """The origin of the package, for display only."""
+    python: str = Field(default="", max_length=4_400)
+    """For a Python workflow, the interpreter that packaged it, as `HOST:PATH`. Only functions get such a package."""
 
 
 class NotifySpec(SpecModel):
@@ -150,6 +153,8 @@ class WorkflowFieldsSpec(SpecModel):
     """Lets workers verify that they see the same directory as the client. The client sets this field."""
     needs_directory: bool = Field(default=False, strict=True)
     """Whether the jobs read files from the directory. The client sets this field."""
+    returns: Any = None
+    """The result of a Python workflow. The client renders its templates when the run has succeeded."""
     notify: NotifySpec | None = None
     """Email notifications for the owner of a run."""
     site: SiteName = ""
@@ -251,9 +256,8 @@ def _apply_workflow_settings(
     """Apply the workflow's wait conditions, code package, directory and time zone to its tasks."""
     if awaits := parse_awaits(header.awaits, (), problems):
         tasks = tuple(_add_workflow_awaits(task, awaits) for task in tasks)
-    if header.code is not None:
-        for job in (task for task in tasks if task.kind is TaskKind.JOB):
-            job.spec["code"] = header.code.digest
+    for job in (task for task in tasks if task.kind is TaskKind.JOB):
+        _attach_code(job, header.code)
     if header.directory is not None:
         inherited = header.model_dump(include={*WORKFLOW_DIRECTORY_FIELDS}, exclude_defaults=True)
         for task in (task for task in tasks if task.kind in (TaskKind.JOB, TaskKind.STAGE)):
@@ -262,6 +266,15 @@ def _apply_workflow_settings(
     if isinstance(zone, str):
         tasks = tuple(_apply_timezone(task, zone) for task in tasks)
     return tasks
+
+
+def _attach_code(job: TaskSpec, code: CodePackageSpec | None) -> None:
+    """Give a job the workflow's code package, and mark the templates in a function's arguments as plain data."""
+    is_function = "function" in job.spec
+    if "kwargs" in job.spec:
+        job.spec["kwargs"] = {name: wrap_templates(value) for name, value in job.spec["kwargs"].items()}
+    if code is not None and (is_function or not code.python):
+        job.spec.update({"code": code.digest} | ({"python": code.python} if code.python else {}))
 
 
 def _add_workflow_awaits(task: TaskSpec, awaits: list[Json]) -> TaskSpec:

@@ -1,0 +1,361 @@
+"""Builds the code package of a Python workflow: its functions' modules, their local imports, and large constants.
+
+A module is *local* unless it belongs to the standard library, to Warrener, or to a `site-packages` directory. Each
+local module is stored under its import name, so the package has one root even if the project has a `src/` layout or is
+an editable install. A function that cannot be imported, because it comes from a notebook or is defined inside another
+function, is pickled with cloudpickle. Only the job unpickles it.
+"""
+
+from __future__ import annotations
+
+import ast
+import hashlib
+import importlib.util
+import inspect
+import io
+import json
+import os
+import socket
+import sys
+import sysconfig
+import types
+import warnings
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from functools import cache, partial
+from pathlib import Path
+from typing import Any
+
+from warrener.core.errors import InvalidRequestError
+from warrener.core.json_utils import Json
+from warrener.fs.code_package import CodePackage, build_package_from_files, list_source_files
+from warrener.fs.python_imports import LocalModule, find_modules, iter_imports, list_with_parents, parse_source
+from warrener.sdk.conversion import find_object, get_module_name
+from warrener.sdk.job import ORIGINS_FILE, PICKLED_MODULE
+from warrener.sdk.serialization import get_class_tag
+from warrener.sdk.storage import ConstantStore
+
+Function = Callable[..., Any]
+
+MAX_DATA_FILE_BYTES = 4 * 1024 * 1024
+"""The size above which a file in a Python package counts as a data set, and is left out."""
+_OWN_PACKAGES = frozenset({"warrener", "warrener_services", "warrener_plugins"})
+_SECRET_PATTERNS = (
+    "*.pem",
+    "*.key",
+    "*.p12",
+    "*.pfx",
+    "*.env",
+    "id_rsa*",
+    "id_ed25519*",
+    "id_ecdsa*",
+    "*secret*",
+    "*credential*",
+    ".*",
+)
+_DYNAMIC_LOOKUPS = frozenset({"globals", "vars", "eval", "exec", "modules", "__globals__", "import_module"})
+"""Code that uses one of these names may call any function of its module."""
+_FUNCTION_NODES = (ast.FunctionDef, ast.AsyncFunctionDef)
+
+
+@dataclass(frozen=True)
+class FunctionPackage:
+    """The code of a Python workflow. Set the workflow's `code` to `package.code`, and upload `package`."""
+
+    package: CodePackage
+    _job_fields: Mapping[int, dict[str, Json]]
+
+    def get_job_fields(self, function: Function) -> dict[str, Json]:
+        """Return the fields `function` and `fingerprint` of a job that calls one of the packaged functions."""
+        return dict(self._job_fields[id(function)])
+
+
+def build_function_package(
+    functions: Iterable[Function], constants: ConstantStore | None = None, *, entry: Path | None = None
+) -> FunctionPackage:
+    """Package the code that some functions need.
+
+    Args:
+        functions: The functions that jobs call: plain ones, or wrappers with `__wrapped__`. The job calls whatever the
+            module has under the function's name, with keyword arguments.
+        constants: The large constants from `warrener.sdk.values.build_argument`.
+        entry: The workflow's file, if it has one. The default directory of the workflow is the current one.
+
+    Raises:
+        InvalidRequestError: If a function cannot be packaged, or if its file has changed since it was imported.
+    """
+    functions, directory = [*functions], Path.cwd() if entry is None else entry.absolute().parent
+    names = {id(function): _get_import_name(function) for function in functions}
+    pickles = {id(function): _pickle(function) for function in functions if names[id(function)] is None}
+    locate = cache(partial(_locate_module, directory))
+    start = dict(_iter_start_files([f for f in functions if names[id(f)] is not None], entry, locate))
+    try:
+        modules = find_modules(start, locate, [name for _, used in pickles.values() for name in used])
+        data = dict(_iter_package_files(modules, directory))
+        others = {name[:-3].replace("/", ".").removesuffix(".__init__") for name in data if name.endswith(".py")}
+        modules = find_modules(start, locate, [*modules, *others])
+        files = {name: path.read_bytes() for name, path in data.items() if not name.endswith(".py")}
+    except OSError as error:
+        raise InvalidRequestError(f"{error.filename} cannot be packaged: {error.strerror}") from error
+    for name, module in modules.items():
+        _check_unchanged(name, module)
+    fingerprints, job_fields = _Fingerprints(modules, dict(files)), dict[int, dict[str, Json]]()
+    for key, import_name in names.items():
+        if import_name is not None:
+            job_fields[key] = {"function": import_name, "fingerprint": fingerprints.for_name(import_name)}
+            continue
+        content, used = pickles[key]
+        digest = hashlib.sha256(content).hexdigest()
+        files[f"{PICKLED_MODULE}/f{digest}"] = content
+        job_fields[key] = {"function": f"{PICKLED_MODULE}:f{digest}", "fingerprint": fingerprints.for_imports(used)}
+    paths = {_get_archive_name(name, module): module for name, module in modules.items()}
+    origins = {name: os.path.relpath(module.path, directory) for name, module in sorted(paths.items())}
+    files |= {name: module.source for name, module in paths.items()} | {ORIGINS_FILE: json.dumps(origins).encode()}
+    files |= (constants.files if constants else {}) | (_read_cloudpickle() if pickles else {})
+    interpreter = f"{socket.gethostname()}:{sys.executable}"
+    return FunctionPackage(CodePackage(build_package_from_files(files), python=interpreter), job_fields)
+
+
+def _get_import_name(function: Function) -> str | None:
+    """Return `module:qualname` for a function, or `None` if importing that name would not give the function."""
+    plain = inspect.unwrap(function)
+    module, qualname = getattr(plain, "__module__", None), getattr(plain, "__qualname__", "<unnamed>")
+    namespace = vars(sys.modules[module]) if module in sys.modules else getattr(plain, "__globals__", {})
+    if module is None or inspect.ismethod(plain) or get_module_name(module) == "__main__":
+        return None
+    first, *attributes = qualname.split(".")
+    found = namespace.get(first)
+    for attribute in attributes:
+        found = getattr(found, attribute, None)
+    # A decorated task keeps its function in the attribute `function`.
+    wrappers = (found, getattr(found, "function", None))
+    is_same = any(wrapper is not None and inspect.unwrap(wrapper) is plain for wrapper in wrappers)
+    return f"{get_module_name(module)}:{qualname}" if is_same else None
+
+
+def _iter_start_files(
+    functions: Iterable[Function], entry: Path | None, locate: Callable[[str], list[Path]]
+) -> Iterator[tuple[str, Path]]:
+    """Yield the name and the file of the workflow's own module, and of each local module that defines a function."""
+    for name, module in [*sys.modules.items()] if entry is not None else ():
+        file = getattr(module, "__dict__", {}).get("__file__")
+        if isinstance(file, str) and name != "__mp_main__" and entry is not None and Path(file).name == entry.name:
+            with suppress(OSError):
+                yield from [(get_module_name(name), entry.absolute())] if entry.samefile(file) else []
+    for function in map(inspect.unwrap, functions):
+        loaded = sys.modules.get(function.__module__)
+        file = (vars(loaded) if loaded else function.__globals__).get("__file__")
+        name = get_module_name(function.__module__)
+        if file and (_is_local(Path(file)) or locate(name)) and name.partition(".")[0] not in _OWN_PACKAGES:
+            yield name, Path(file).absolute()
+
+
+def _locate_module(directory: Path, name: str) -> list[Path]:
+    """Return the directories that contain a top-level module, if it is local."""
+    if name in _OWN_PACKAGES or name in sys.builtin_module_names or name == "__main__" or not name:
+        return []
+    try:
+        spec = importlib.util.find_spec(name)
+    except (ImportError, ValueError):
+        spec = None
+    if spec is None:  # A function may change `sys.path` before it imports the module.
+        return [directory, directory / "src"]
+    paths = spec.submodule_search_locations or ([spec.origin] if spec.has_location and spec.origin else [])
+    return [path.parent for path in (Path(path).absolute() for path in paths) if _is_local(path)]
+
+
+def _is_local(path: Path) -> bool:
+    is_installed = not {"site-packages", "dist-packages"}.isdisjoint(path.parts)
+    return not (is_installed or any(path.is_relative_to(sysconfig.get_path(key)) for key in ("stdlib", "platstdlib")))
+
+
+def _get_archive_name(name: str, module: LocalModule) -> str:
+    return name.replace(".", "/") + ("/__init__.py" if module.is_package else ".py")
+
+
+def _iter_package_files(modules: Mapping[str, LocalModule], directory: Path) -> Iterator[tuple[str, Path]]:
+    """Yield the name and the path of every module and data file in the packages among the modules."""
+    packages = {name: module.path.parent for name, module in modules.items() if module.is_package}
+    excluded = [directory / "data", directory / "results"]
+    for name, root in packages.items():
+        if any(parent in packages for parent in list_with_parents(name)[:-1]):
+            continue
+        for file in list_source_files(root, skip=excluded, strict=False):
+            path = root / file
+            if file.endswith(".py") and not all(part.isidentifier() for part in Path(file[:-3]).parts):
+                continue
+            if file.endswith(".py") or _is_package_data(path, file):
+                yield f"{name.replace('.', '/')}/{file}", path
+
+
+def _is_package_data(path: Path, name: str) -> bool:
+    parts = Path(name.lower()).parts
+    if "results" in parts[:-1] or any(fnmatchcase(part, pattern) for part in parts for pattern in _SECRET_PATTERNS):
+        return False
+    if path.is_symlink() or not path.is_file():
+        return False
+    if (is_large := path.stat().st_size > MAX_DATA_FILE_BYTES) and path.suffix not in (".pyc", ".ipynb"):
+        warnings.warn(
+            f"{path} is left out of the code package, because it is larger than {MAX_DATA_FILE_BYTES >> 20} MiB; "
+            "declare it in the inputs of the tasks that read it, or list it in .warrenerignore",
+            stacklevel=1,
+        )
+    return not is_large and path.suffix not in (".pyc", ".ipynb")
+
+
+# ── Making sure that the package has the code that was traced ────────────────────────────────────────────────
+
+
+def _check_unchanged(name: str, module: LocalModule) -> None:
+    """Raise `InvalidRequestError` if a loaded module's functions differ from those in its file."""
+    loaded = sys.modules.get("__main__" if name == get_module_name("__main__") else name)
+    if loaded is None or getattr(loaded, "__file__", None) is None:
+        return
+    # A test runner may compile its modules differently, for example to rewrite their assertions.
+    if not isinstance(getattr(loaded, "__loader__", None), importlib.machinery.SourceFileLoader):
+        return
+    try:
+        with warnings.catch_warnings(action="ignore"):
+            current = {*_iter_code(compile(module.source, module.path, "exec", dont_inherit=True))}
+    except (SyntaxError, ValueError):
+        current = set()
+    for function in _iter_functions(loaded):
+        if function.__code__.co_filename == loaded.__file__ and function.__code__ not in current:
+            raise InvalidRequestError(
+                f"{module.path}:{function.__code__.co_firstlineno}: {function.__qualname__} has been edited since it "
+                "was imported, so its workflow may be out of date; restart Python, or reload the module"
+            )
+
+
+def _iter_code(code: types.CodeType) -> Iterator[types.CodeType]:
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, types.CodeType):
+            yield from _iter_code(constant)
+
+
+def _iter_functions(module: types.ModuleType) -> Iterator[types.FunctionType]:
+    """Yield the functions and methods that a module has under their own names, without their decorators."""
+    classes = [item for item in vars(module).values() if type(item) is type and item.__module__ == module.__name__]
+    for owner in (module, *classes):
+        for name, item in [*vars(owner).items()]:
+            plain = item
+            for _ in range(10):
+                plain = inspect.getattr_static(plain, "__wrapped__", plain)
+            if isinstance(plain, types.FunctionType) and plain.__code__.co_name == name:
+                yield plain
+
+
+# ── Functions without a file ─────────────────────────────────────────────────────────────────────────────────
+
+
+def _pickle(function: Function) -> tuple[bytes, set[str]]:
+    """Pickle a function with the classes that its values may have. Also return the modules that it needs."""
+    cloudpickle = importlib.import_module("cloudpickle")
+    used, script = set[str](), get_module_name("__main__")
+
+    class Pickler(cloudpickle.Pickler):  # type: ignore[misc,name-defined]
+        def reducer_override(self, item: Any) -> Any:
+            if isinstance(item, types.CodeType):
+                used.update(item.co_names)  # These include the modules that the function imports itself.
+            elif isinstance(item, types.ModuleType):
+                used.add(item.__name__)
+            elif isinstance(item, (type, types.FunctionType)):
+                used.add(item.__module__ or "")
+                if isinstance(item, type) and item.__module__ == "__main__" != script and "<" not in item.__qualname__:
+                    return find_object, (f"{script}:{item.__qualname__}",)
+            return super().reducer_override(item)
+
+    def dump(value: Any) -> bytes:
+        Pickler(buffer := io.BytesIO()).dump(value)
+        return buffer.getvalue()
+
+    classes = {}
+    for name, item in [*vars(sys.modules["__main__"]).items()] if script == "__main__" else ():
+        if get_class_tag(item) and item.__module__ == "__main__":
+            with suppress(Exception):  # A class that the function uses fails again below.
+                dump(item)
+                classes[name] = item
+    try:
+        return f"{sys.version_info[0]}.{sys.version_info[1]}\n".encode() + dump((function, classes)), used
+    except Exception as error:
+        raise InvalidRequestError(
+            f"the function {getattr(function, '__name__', function)} cannot be sent to a worker: {error}; create "
+            "connections, locks and open files inside the function, or move the function to a module"
+        ) from error
+
+
+def _read_cloudpickle() -> dict[str, bytes]:
+    """Return the source of cloudpickle, which the job needs for unpickling and may not have installed."""
+    directory = Path(inspect.getfile(importlib.import_module("cloudpickle"))).parent
+    return {f"cloudpickle/{path.name}": path.read_bytes() for path in directory.glob("*.py")}
+
+
+# ── Fingerprints for the result cache ────────────────────────────────────────────────────────────────────────
+
+
+class _Fingerprints:
+    """Computes digests of the code that functions can reach.
+
+    Of the function's own module, the digest covers everything except the `__main__` block and the top-level functions
+    that the function never names. It covers the modules that this code imports entirely, and the classes of all other
+    modules, because an argument may be an instance of any of them. Comments and formatting do not count.
+    """
+
+    def __init__(self, modules: Mapping[str, LocalModule], data_files: Mapping[str, bytes]) -> None:
+        self._modules = modules
+        self._trees = {name: parse_source(module.source) for name, module in modules.items()}
+        self._dump = cache(ast.dump)
+        self._data = [(name, hashlib.sha256(content).hexdigest()) for name, content in sorted(data_files.items())]
+
+    def for_name(self, function: str) -> str:
+        """Return the fingerprint of the function `module:qualname`."""
+        module, _, qualname = function.partition(":")
+        return self._compute({module: qualname.partition(".")[0]}, list_with_parents(module)[:-1])
+
+    def for_imports(self, imports: Iterable[str]) -> str:
+        """Return the fingerprint of the modules that a pickled function uses."""
+        return self._compute({}, imports)
+
+    def _compute(self, functions: Mapping[str, str], imports: Iterable[str]) -> str:
+        covered, pending = dict[str, list[ast.stmt]](), [*imports]
+        for name, tree in self._trees.items():
+            if name in functions or any(isinstance(node, ast.ClassDef) for node in tree.body):
+                covered[name] = _select_statements(tree, functions.get(name))
+                package = name if self._modules[name].is_package else name.rpartition(".")[0]
+                pending += iter_imports(ast.Module(covered[name], []), package)
+        whole = set[str]()
+        while pending:
+            for name in {*list_with_parents(pending.pop())}.intersection(self._modules) - whole:
+                whole.add(name)
+                covered[name] = self._trees[name].body
+                pending += self._modules[name].imports
+        code = [(name, [*map(self._dump, body)]) for name, body in sorted(covered.items())]
+        return hashlib.sha256(json.dumps([code, self._data]).encode()).hexdigest()
+
+
+def _select_statements(tree: ast.Module, function: str | None) -> list[ast.stmt]:
+    """Return the top-level statements of a module that can affect one of its functions, or its classes."""
+    body = [node for node in tree.body if not _is_main_block(node)]
+    optional = [node for node in body if isinstance(node, _FUNCTION_NODES) and _has_no_effect(node)]
+    selected, names = {*body}.difference(optional), {function}
+    new = [*selected]
+    while True:
+        names |= {getattr(node, "id", None) or getattr(node, "attr", None) for top in new for node in ast.walk(top)}
+        if not names.isdisjoint(_DYNAMIC_LOOKUPS):
+            return body
+        if not (new := [node for node in optional if node.name in names and node not in selected]):
+            return [node for node in body if node in selected]
+        selected.update(new)
+
+
+def _is_main_block(node: ast.stmt) -> bool:
+    return isinstance(node, ast.If) and not node.orelse and ast.unparse(node.test) == "__name__ == '__main__'"
+
+
+def _has_no_effect(node: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
+    """Return whether defining a function only binds its name. An unknown decorator could register it somewhere."""
+    called = (decorator.func if isinstance(decorator, ast.Call) else decorator for decorator in node.decorator_list)
+    return all(ast.unparse(name).rpartition(".")[2] in ("task", "workflow", "cache", "lru_cache") for name in called)

@@ -1,0 +1,107 @@
+"""Finds the local modules that Python code imports, by reading its source. Nothing is imported or run."""
+
+from __future__ import annotations
+
+import ast
+import sys
+import warnings
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from warrener.fs.safe_io import read_bytes
+
+ModuleLocator = Callable[[str], Sequence[Path]]
+"""Returns the directories in which a top-level module is searched, or none if the module is not local."""
+
+
+class LocalModule(NamedTuple):
+    """The source of a module, and the names of the modules that it may import."""
+
+    path: Path
+    source: bytes
+    imports: frozenset[str]
+
+    @property
+    def is_package(self) -> bool:
+        return self.path.name == "__init__.py"
+
+
+def parse_source(source: bytes) -> ast.Module:
+    """Parse Python source. Invalid source gives an empty module, because its error appears when it is imported."""
+    try:
+        with warnings.catch_warnings(action="ignore"):
+            return ast.parse(source)
+    except (SyntaxError, ValueError, RecursionError):
+        return ast.Module([], [])
+
+
+def iter_imports(tree: ast.AST, package: str) -> Iterator[str]:
+    """Yield the absolute names that the code may import, also in functions and with `import_module("name")`.
+
+    For `from a import b`, the name is `a.b`, whether or not that is a module.
+
+    Args:
+        tree: The code.
+        package: The package that relative imports start from.
+    """
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            yield from (alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            parents = package.split(".") if package and node.level else []
+            base = [*parents[: len(parents) - node.level + 1], *([node.module] if node.module else [])]
+            yield from (".".join([*base, alias.name]) for alias in node.names)
+        elif isinstance(node, ast.Call) and node.args and isinstance(name := node.args[0], ast.Constant):
+            called = getattr(node.func, "attr", None) or getattr(node.func, "id", None)
+            if called in ("import_module", "__import__") and isinstance(name.value, str) and "/" not in name.value:
+                yield package + name.value if name.value.startswith(".") else name.value
+
+
+def list_with_parents(name: str) -> list[str]:
+    """Return `a`, `a.b` and `a.b.c` for `a.b.c`."""
+    parts = name.split(".")
+    return [".".join(parts[:length]) for length in range(1, len(parts) + 1)]
+
+
+def find_modules(files: Mapping[str, Path], locate: ModuleLocator, names: Iterable[str] = ()) -> dict[str, LocalModule]:
+    """Return some modules, and all local modules that they import directly or indirectly, by name.
+
+    Args:
+        files: The files of the modules to start from, by module name.
+        locate: Says where each top-level module is.
+        names: Further modules to start from, which are ignored unless they are local.
+
+    Raises:
+        OSError: If a file cannot be read.
+    """
+    found, seen, pending = dict[str, LocalModule](), set[str](), [*files, *names]
+    while pending:
+        for name in list_with_parents(pending.pop()):
+            if name in seen:
+                continue
+            seen.add(name)
+            if (path := files.get(name) or _find_file(name, locate(name.partition(".")[0]))) is not None:
+                source, package = read_bytes(path), name if path.name == "__init__.py" else name.rpartition(".")[0]
+                found[name] = LocalModule(path, source, frozenset(iter_imports(parse_source(source), package)))
+                pending.extend(found[name].imports)
+    return found
+
+
+def find_local_imports(script: Path, roots: Sequence[Path] = ()) -> list[Path]:
+    """Return the files that a Python script imports, directly or indirectly, from its own directory or from `roots`.
+
+    Raises:
+        OSError: If a file cannot be read.
+    """
+    directories = [script.parent, *roots]
+    found = find_modules({"__main__": script}, lambda name: () if name in sys.builtin_module_names else directories)
+    return sorted({module.path for module in found.values()} - {script})
+
+
+def _find_file(name: str, roots: Sequence[Path]) -> Path | None:
+    *parents, last = name.split(".")
+    if not all((*parents, last)):
+        return None
+    files = (root.joinpath(*parents, file) for root in roots for file in (f"{last}/__init__.py", f"{last}.py"))
+    return next((path for path in files if path.is_file()), None)
