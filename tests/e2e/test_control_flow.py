@@ -142,7 +142,7 @@ def test_job_resumes_from_checkpoint(client: Client) -> None:
     solve = """
         trap 'exit 85' USR1
         echo try >> "$WARRENER_CHECKPOINT/tries"
-        case "$(wc -l < "$WARRENER_CHECKPOINT/tries")$WARRENER_RESUME" in
+        case "$(wc -l < "$WARRENER_CHECKPOINT/tries")${WARRENER_RESUME:-}" in
             1) while :; do sleep 0.05; done ;;   # until its time is over
             21) exit 85 ;;
         esac

@@ -139,8 +139,9 @@ class ConditionalDependency(NamedTuple):
 class BuilderTask:
     """A task of a workflow.
 
-    A task has exactly one of `env`, `stage`, `job`, `call`, `external`, `switch` and `workflow`, or it requests manual
-    approval with `approve`. The other fields are the same as in YAML, and None means that a field is omitted.
+    A task has exactly one of `shell`, `argv`, `env`, `stage`, `job`, `call`, `external`, `switch` and `workflow`, or it
+    requests manual approval with `approve`.
+    The other fields are the same as in YAML, and None means that a field is omitted.
 
     Durations may be given as `timedelta` objects. `needs` and the `environment` of a job accept tasks or task names. A
     dependency may have a condition, as in `needs=[fetch.failed]` or `needs=[kind.case("large")]`.

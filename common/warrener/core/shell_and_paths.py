@@ -10,7 +10,7 @@ from collections.abc import Sequence
 POSIX_SHEBANG = "#!/bin/sh\n"
 """The first line of a script that keeps running after a command has failed."""
 
-_STRICT_BASH = ("bash", "-e", "-o", "pipefail", "-c")
+_STRICT_BASH = ("bash", "-e", "-u", "-o", "pipefail", "-c")
 _FIND_BASH = """\
 for bash in bash /bin/bash; do
   command -v "$bash" >/dev/null && exec "$bash" "$@"
@@ -18,8 +18,8 @@ done
 echo "warrener: warning: this host has no bash, so /bin/sh runs the script and may ignore a failure inside a pipeline.\
  Install bash, or begin the script with #!/bin/sh." >&2
 (set -o pipefail) 2>/dev/null && exec /bin/sh "$@"
-shift 3
-exec /bin/sh -e "$@"
+shift 4
+exec /bin/sh -e -u "$@"
 """
 
 
@@ -28,7 +28,7 @@ def build_script_command(script: str) -> list[str]:
 
     Args:
         script: The text of the script. A first line such as `#!/bin/sh` chooses its interpreter and that
-            interpreter's options. Without one, bash runs it with `-e` and `pipefail`.
+            interpreter's options. Without one, bash runs it with `-e`, `-u` and `pipefail`.
 
     Returns:
         The program and its arguments. The last two are `-c` and the script.
@@ -53,7 +53,7 @@ def add_shell_fallback(argv: Sequence[str]) -> Sequence[str]:
         argv: Any command. Only the default command of `build_script_command` is changed.
 
     Returns:
-        A command that runs bash if it exists, and otherwise prints a warning and runs `/bin/sh -e`.
+        A command that runs bash if it exists, and otherwise prints a warning and runs `/bin/sh -e -u`.
     """
     if tuple(argv[:-1]) != _STRICT_BASH:
         return argv

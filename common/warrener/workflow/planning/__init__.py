@@ -9,6 +9,7 @@ sub_workflow_validation.py  validates and orders the sub-workflows of a definiti
 plan.py                     the plan of one run
 map_items.py                the items of `for_each` tasks
 unresolved_spec.py          task specs that can be rendered only at run time
+job_templates.py            renders the templates of a job, whose commands can refer to its files
 task_results.py             loads the results of upstream tasks for templates
 target_settings.py          applies a target's defaults and limits to a job
 run_admission.py            turns a submission into a run, and enforces quotas and `concurrency`

@@ -549,9 +549,9 @@ def _parse_task(
     spec, references, is_workerless = task.spec, task_refs.task, task.kind in WORKERLESS_KINDS
     is_plain = task.when is None and task.for_each is None and task.repeat is None and not task.data
     is_constant = is_plain and references == TemplateReferences() and not is_workerless
+    is_constant = is_constant and not any(TEMPLATE_OPEN in text for _, text in list_spec_templates(task.kind, spec, ()))
     if is_constant:
         spec = validate_spec(task.kind, spec, task.spec_path, problems)
-        is_constant = not any(TEMPLATE_OPEN in text for _, text in list_spec_templates(task.kind, task.spec, ()))
     plan = TaskPlan(
         n=n,
         name=task.name,

@@ -7,7 +7,7 @@ dependency cycles, dependencies on cases that a switch does not have, and joins 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from functools import reduce
+from functools import partial, reduce
 from graphlib import TopologicalSorter
 from typing import Any, NamedTuple
 
@@ -24,6 +24,7 @@ from warrener.scheduling.joins import (
     EdgeCondition,
     JoinMode,
 )
+from warrener.workflow.planning.job_templates import can_use_job_variables, compile_command_template
 from warrener.workflow.spec import workflow as fields
 from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
 from warrener.workflow.spec.data_fields import iter_data_templates
@@ -31,7 +32,7 @@ from warrener.workflow.spec.job_forms import FILE_FIELDS, list_file_locations
 from warrener.workflow.spec.params import ParamSpec, validate_param_value
 from warrener.workflow.spec.secrets import find_misplaced_secrets
 from warrener.workflow.spec.task import TaskSpec
-from warrener.workflow.spec.task_kinds import LITERAL_FIELDS
+from warrener.workflow.spec.task_kinds import JOB_VARIABLES, LITERAL_FIELDS
 from warrener.workflow.templates.compiler import (
     Template,
     TemplateReferences,
@@ -270,7 +271,17 @@ def _iter_task_templates(task: TaskSpec) -> Iterator[tuple[Sequence[_TemplateSou
     """Yield groups of a task's templates and expressions, each with the extra names that are defined only there."""
     templates = list_spec_templates(task.kind, task.spec, task.spec_path)
     runtime_names = [name for field, name in (("awaits", "awaited"), ("defer", "defer_token")) if field in task.data]
-    yield [(path, text, compile_template) for path, text in templates if "{" in text], runtime_names
+    for path, text in templates:
+        location = path[len(task.spec_path) :]
+        if "{" not in text:
+            continue
+        if task.kind is TaskKind.JOB and can_use_job_variables(location):
+            yield (
+                [(path, text, partial(compile_command_template, task.spec, location))],
+                [*runtime_names, *JOB_VARIABLES],
+            )
+        else:
+            yield [(path, text, compile_template)], runtime_names
     for path, text in _iter_expressions(task):
         yield [(path, text, compile_expression)], () if path[2] == "when" else runtime_names
     if task.repeat is not None and task.repeat.until is not None:

@@ -32,8 +32,8 @@ from warrener.core.validation_messages import (
     to_source_path,
 )
 from warrener.scheduling.retries import FailureNames, RetryPolicy
+from warrener.workflow.planning.job_templates import JobRenderer
 from warrener.workflow.planning.target_settings import apply_target_settings, parse_target_settings
-from warrener.workflow.spec.job_forms import FILE_FIELDS, list_paths
 from warrener.workflow.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS
 from warrener.workflow.templates.compiler import compile_expression, evaluate_condition, render_value
 from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget, to_text
@@ -188,7 +188,8 @@ def resolve_spec(
         TaskFailedError: With the cause `TEMPLATE`. The message names the task, the field and the missing value.
     """
     kind, task = TaskKind(unresolved_spec["kind"]), unresolved_spec["task"]
-    path: JsonPath = ("tasks", task, kind.value)
+    # The fields of a job are named without `job.`, which is correct for the short form and clear for the long form.
+    path: JsonPath = ("tasks", task) if kind is TaskKind.JOB else ("tasks", task, kind.value)
     problems: list[ValidationProblem] = []
     context = build_context(unresolved_spec, results, item)
     context |= {"params": {**context["params"], **param_overrides}, "attempt": attempt}
@@ -197,7 +198,10 @@ def resolve_spec(
     if "target_settings" in unresolved_spec and not problems:
         body = apply_target_settings(body, parse_target_settings(unresolved_spec["target_settings"]), path, problems)
     if problems:
-        messages = (f"{format_path(to_source_path(problem.path)[2:])}: {problem.message}" for problem in problems[:5])
+        messages = (
+            f"{format_path(to_source_path(problem.path)[2:]) or kind.value}: {problem.message}"
+            for problem in problems[:5]
+        )
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{task}', {'; '.join(messages)}")
     return body
 
@@ -224,15 +228,14 @@ def render_spec(
 ) -> dict[str, Json]:
     """Render the templates in a task spec. With `keep_deferred`, templates that need task results are kept as is."""
     literal, budget = LITERAL_FIELDS[kind], TemplateOutputBudget(eval_budget=eval_budget)
-    rendered = {
+    if kind is TaskKind.JOB:
+        return JobRenderer(spec, context, budget, path, problems, keep_deferred).render()
+    return {
         name: value
         if name in literal
         else render_value(value, context, budget, (*path, name), problems, keep_deferred=keep_deferred)
         for name, value in spec.items()
     }
-    if kind is TaskKind.JOB:  # An entry can be a template that gives a list of paths.
-        rendered |= {name: list_paths(dict(enumerate(rendered[name]))) for name in FILE_FIELDS if name in rendered}
-    return rendered
 
 
 def validate_spec(

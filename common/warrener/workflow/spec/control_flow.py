@@ -22,12 +22,12 @@ from warrener.scheduling.joins import ON_EACH, EdgeCondition
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS, MAX_MAP_ITEMS
 from warrener.scheduling.retries import Duration
 from warrener.workflow.spec.base import SpecModel, validate_model
-from warrener.workflow.spec.task_kinds import UNRENDERED_CONTEXT, RelativePath
+from warrener.workflow.spec.task_kinds import JOB_VARIABLES, UNRENDERED_CONTEXT, RelativePath
 from warrener.workflow.templates import TEMPLATE_OPEN
 
 _PATH_ADAPTER = TypeAdapter(RelativePath)
 _PERCENT_PATTERN = re.compile(r"(?:100|[0-9]{1,2})(?:\.[0-9]{1,3})?%")
-_TEMPLATE_VARIABLES = ("params", "run", "tasks", "attempt")
+_TEMPLATE_VARIABLES = ("params", "run", "tasks", "attempt", *JOB_VARIABLES)
 _TEMPLATE_KEYWORDS = ("true", "false", "none", "and", "or", "not", "in", "is", "if", "else")
 
 

@@ -9,43 +9,50 @@ and `options: {partition: gpu}`.
 """
 
 from __future__ import annotations
-
 import re
 from datetime import timedelta
 from pathlib import PurePosixPath
-from typing import Annotated, Any, Final, Literal, Self
-
-from pydantic import (
-    AfterValidator,
-    BaseModel,
-    BeforeValidator,
-    ConfigDict,
-    Field,
-    PlainSerializer,
-    PlainValidator,
-    StringConstraints,
-    TypeAdapter,
-    ValidationInfo,
-    WithJsonSchema,
-    field_validator,
-    model_validator,
-)
+from typing import Annotated
+from typing import Any
+from typing import Final
+from typing import Literal
+from typing import Self
+from pydantic import AfterValidator
+from pydantic import BaseModel
+from pydantic import BeforeValidator
+from pydantic import ConfigDict
+from pydantic import Field
+from pydantic import PlainSerializer
+from pydantic import PlainValidator
+from pydantic import StringConstraints
+from pydantic import TypeAdapter
+from pydantic import ValidationInfo
+from pydantic import WithJsonSchema
+from pydantic import field_validator
+from pydantic import model_validator
 from pydantic.json_schema import SkipJsonSchema
-
 from warrener.core.json_utils import Json
 from warrener.core.redaction import SecretReference
-from warrener.core.shell_and_paths import build_script_command, normalize_path
-from warrener.core.sizes import SIZE_REGEX, parse_size
+from warrener.core.shell_and_paths import build_script_command
+from warrener.core.shell_and_paths import normalize_path
+from warrener.core.sizes import SIZE_REGEX
+from warrener.core.sizes import parse_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import is_target_name
-from warrener.core.validation_messages import describe_value, format_name, has_scheme, suggest_name
+from warrener.core.validation_messages import describe_value
+from warrener.core.validation_messages import format_name
+from warrener.core.validation_messages import has_scheme
+from warrener.core.validation_messages import suggest_name
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint
 from warrener.environments.base import ENVIRONMENT_BUILDERS
 from warrener.messages.base import DigestText
 from warrener.plugins import PluginError
 from warrener.scheduling.retries import PositiveDuration
-from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
-from warrener.transfers.base import DirectoryCapableTransfer, WritableTransfer, load_transfer_class
+from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
+from warrener.targets.base import JobResources
+from warrener.transfers.base import DirectoryCapableTransfer
+from warrener.transfers.base import WritableTransfer
+from warrener.transfers.base import load_transfer_class
 from warrener.workflow.spec.base import SpecModel
 from warrener.workflow.templates import TEMPLATE_OPEN
 
@@ -210,7 +217,6 @@ LITERAL_FIELDS = {
     TaskKind.ENV: {"lock"},
     TaskKind.STAGE: {*DIRECTORY_FIELDS},
     TaskKind.JOB: {
-        "shell",
         "files",
         "target",
         "application",
@@ -235,6 +241,8 @@ _MAX_PATH_DEPTH = 100
 _MAX_DECLARED_FILES = 1_000
 COMMAND_FIELDS: Final = ("argv", "shell", "application", "function")
 """The fields that give the command of a job. A job has exactly one of them."""
+JOB_VARIABLES: Final = ("inputs", "outputs", "resources")
+"""The fields of a job that the templates in its commands and environment variables can refer to."""
 
 _PYTHON_MINOR_VERSIONS = range(7, 31)
 _FUNCTION_PATTERN = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){1,8}")
@@ -259,8 +267,11 @@ def _reject_nul(value: str) -> str:
 
 def validate_relative_path(value: str, info: ValidationInfo) -> str:
     """Check that a relative path stays inside its base directory, and return it normalized."""
-    if _is_unrendered(info, value):
-        return value
+    return value if _is_unrendered(info, value) else _check_relative_path(value)
+
+
+def _check_relative_path(value: str) -> str:
+    """Return a rendered path normalized. Raise `ValueError` unless it names a file inside its base directory."""
     parts = value.split("/")
     if "\n" in value:
         raise ValueError(f"{value[:80]!r} contains a newline, which a file name cannot have here; rename the file")
@@ -273,14 +284,18 @@ def validate_relative_path(value: str, info: ValidationInfo) -> str:
 
 def _validate_declared_path(value: str, info: ValidationInfo) -> str:
     """Check a job's input or output, and return it normalized. Only an input may be absolute or start with `../`."""
-    if not (info.context or {}).get("is_input"):
-        return validate_relative_path(value, info)
-    if _is_unrendered(info, value):
-        return value
+    is_input = bool(info.context and info.context.get("is_input"))
+    return value if _is_unrendered(info, value) else check_declared_path(value, is_input=is_input)
+
+
+def check_declared_path(value: str, *, is_input: bool) -> str:
+    """Return a rendered input or output of a job normalized. Raise `ValueError` if it is not a valid path."""
+    if not is_input or "\n" in value:
+        return _check_relative_path(value)
     name = normalize_path(value)
     rest = re.sub(r"^(?:/|(?:\.\./)+)", "", name)
-    if not rest or ".." in rest.split("/") or "\0" in rest or "\n" in rest:
-        raise ValueError(f"{value[:80]!r} must name a file or directory on one line, with '..' only at its start")
+    if not rest or ".." in rest.split("/") or "\0" in rest:
+        raise ValueError(f"{value[:80]!r} must name a file or directory, with '..' only at its start")
     return name
 
 
@@ -494,12 +509,6 @@ def _expand_shell(value: Any) -> Any:
         raise ValueError("has both argv and shell; keep one of them")
     if not isinstance(script, str) or not script.strip():
         raise ValueError("shell: expected the text of a script")
-    if TEMPLATE_OPEN in script:
-        raise ValueError(
-            "shell: templates are not allowed in a script, because a value "
-            "with a quote or a semicolon would be run as code; "
-            'pass it as env: {VALUE: "{{ … }}"} and write "$VALUE" in the script'
-        )
     return {name: field for name, field in value.items() if name != "shell"} | {"argv": build_script_command(script)}
 
 
@@ -520,8 +529,8 @@ class JobCommandSpec(TaskKindSpec):
     shell: Annotated[None, JsonSchemaTypeHint(str)] = None
     """A script, which is converted to the `argv` that runs it.
 
-    bash runs it with `-e` and `pipefail`, unless a first line such as `#!/bin/sh` chooses another shell. Templates are
-    not allowed, so pass values in `env`.
+    bash runs it with `-e`, `-u` and `pipefail`, unless a first line such as `#!/bin/sh` chooses another shell. The
+    values of templates are quoted automatically.
     """
 
     @model_validator(mode="before")

@@ -19,10 +19,12 @@ from warrener.core.validation_messages import MAX_SUGGESTION_CANDIDATES, format_
 from warrener.workflow.templates.filters import (
     FILTERS,
     NODE_COST,
+    FileList,
     TemplateCostBudget,
     TemplateError,
     TemplateOutputBudget,
     check_cpu_limit,
+    reject_file_patterns,
     to_text,
 )
 
@@ -71,6 +73,8 @@ def format_unknown_name(name: str, known: Iterable[str]) -> str:
 def _evaluate_lookup(node: Any, context: Mapping[str, Json], budget: TemplateOutputBudget) -> Json:
     container = evaluate(node.node, context, budget)
     key = node.attr if isinstance(node, nodes.Getattr) else evaluate(node.arg, context, budget)
+    if isinstance(container, FileList) and isinstance(key, str):
+        container = container.names
     if isinstance(container, Mapping) and isinstance(key, str):
         if key in container:
             return container[key]
@@ -81,6 +85,7 @@ def _evaluate_lookup(node: Any, context: Mapping[str, Json], budget: TemplateOut
         raise _UndefinedValueError(
             lambda: f"{_format_node(node.node)} has no item {key}: its length is {len(container)}"
         )
+    reject_file_patterns(container)
     raise _UndefinedValueError(
         lambda: f"{_format_node(node.node)} is {_describe_type(container)}, so it has no '{format_name(key)}'"
     )
@@ -137,6 +142,8 @@ def _evaluate_filter(node: Any, context: Mapping[str, Json], budget: TemplateOut
             return arguments[0]
         raise
     check_cpu_limit()
+    if not FILTERS[node.name].accepts_patterns:
+        reject_file_patterns(value)
     budget.eval_budget.consume(
         sum(len(item) for item in (value, *arguments) if isinstance(item, (str, list, tuple, Mapping)))
     )
@@ -220,6 +227,7 @@ def _build_arithmetic(
 
 
 def _require_number(value: Json) -> int | float:
+    reject_file_patterns(value)
     if isinstance(value, bool) or not isinstance(value, (int, float)):
         raise TemplateError(f"arithmetic needs numbers, not {_describe_type(value)}")
     return _validate_number(value)

@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from warrener.core.cpu_limit import get_cpu_limit_error
 from warrener.core.timezones import get_timezone
-from warrener.core.validation_messages import describe_value
+from warrener.core.validation_messages import describe_value, format_name
 from warrener.sdk.encoding import SerializationError, get_elements, select_part, to_plain
 from warrener.workflow.templates import time_filters
 
@@ -40,6 +40,49 @@ _TIME_COST = 2_000
 
 class TemplateError(ValueError):
     """A template is invalid or cannot be rendered. The message gives the reason."""
+
+
+@dataclass(frozen=True, slots=True)
+class FilePattern:
+    """An input or output of a job in which the workflow's author wrote a `*`.
+
+    It is not a string, so that no operation can turn it into a path with a literal `*` unnoticed.
+    """
+
+    parts: tuple[str, ...]
+    """The text before, between and after the wildcards. A `*` inside a part comes from data, and is not a wildcard."""
+    is_input: bool
+
+    @property
+    def text(self) -> str:
+        return "*".join(self.parts)
+
+    def build_error(self) -> TemplateError:
+        """Return the error for a use of the pattern at a place where it cannot become the matching files."""
+        if not self.is_input:
+            return TemplateError(
+                f"the output '{format_name(self.text)}' is a pattern for files that do not exist yet; "
+                "write the path that the command needs, or apply a filter such as dirname"
+            )
+        return TemplateError(
+            f"the input '{format_name(self.text)}' is a pattern, which becomes the matching files only as a separate "
+            "argument in shell; write for example shell: cat {{ inputs }}, or loop with: for file in {{ inputs }}"
+        )
+
+
+class FileList(list["str | FilePattern"]):
+    """The inputs or outputs of a job in templates: a list of paths, whose entries may also have names."""
+
+    def __init__(self, files: Iterable[str | FilePattern], names: Mapping[str, Json] | None = None) -> None:
+        super().__init__(files)
+        self.names = names or {}
+
+
+def reject_file_patterns(value: Json) -> None:
+    """Raise `TemplateError` if a value is a `FilePattern`, or a list of files that contains one."""
+    for item in value if isinstance(value, FileList) else [value]:
+        if isinstance(item, FilePattern):
+            raise item.build_error()
 
 
 def check_cpu_limit() -> None:
@@ -141,13 +184,25 @@ def charge_value_size(value: Json, budget: TemplateOutputBudget) -> None:
         elif isinstance(item, int):
             budget.consume(item.bit_length() // 3 + 1)
         elif item is not None and not isinstance(item, float):
+            reject_file_patterns(item)
             raise TemplateError(f"a {type(item).__name__} is not a JSON value")
 
 
 def to_text(value: Json, budget: TemplateOutputBudget) -> str:
-    """Convert a value for use inside a string. Strings are unchanged, null is an error, and the rest become JSON."""
+    """Convert a value for use inside a string.
+
+    Strings are unchanged, the files of a job are separated by spaces, null is an error, and the rest become JSON.
+    """
     if isinstance(value, str):
         return value
+    if isinstance(value, FileList):
+        paths = [to_text(path, budget) for path in value]
+        if len(paths) > 1 and (ambiguous := next((path for path in paths if len(path.split()) != 1), None)):
+            raise TemplateError(
+                f"the file name '{format_name(ambiguous)}' contains a space, so the names cannot be separated by "
+                "spaces; make the template a separate argument, or choose a separator with | join(',')"
+            )
+        return budget.consume_text(" ".join(paths))
     if value is None:
         raise TemplateError("null cannot be inserted into text; provide a default: {{ … | default('x') }}")
     return _filter_tojson(budget, value)
@@ -230,6 +285,8 @@ def validate_date_format(format_spec: Json) -> str:
 
 
 def _require_string(value: Json, name: str) -> str:
+    if isinstance(value, FileList) and len(value) == 1:
+        value = value[0]
     if not isinstance(value, str):
         raise TemplateError(f"the filter '{name}' needs text")
     return value
@@ -279,8 +336,41 @@ def _filter_round(value: Json, digits: Json = 0) -> Json:
     return round(value, digits) if digits else round(value)
 
 
-def _filter_basename(value: Json) -> str:
-    return _require_string(value, "basename").rstrip("/").rpartition("/")[2]
+def _get_basename(path: str) -> str:
+    return path.rstrip("/").rpartition("/")[2]
+
+
+def _get_dirname(path: str) -> str:
+    return path.rstrip("/").rpartition("/")[0].rstrip("/") or ("/" if path.startswith("/") else ".")
+
+
+def _get_suffix(path: str) -> str:
+    stem, _, extension = _get_basename(path).rpartition(".")
+    return f".{extension}" if stem and extension else ""
+
+
+def _get_stem(path: str) -> str:
+    return _get_basename(path).removesuffix(_get_suffix(path))
+
+
+def _build_path_filter(name: str, compute: Callable[[str], str]) -> TemplateFilter:
+    """Return a filter that takes a part of a path, or of each path in a list."""
+
+    def apply(budget: TemplateOutputBudget, path: Json) -> str:
+        if not isinstance(path, FilePattern):
+            return budget.consume_text(compute(_require_string(path, name)))
+        if "*" in (part := compute(path.text)):
+            raise path.build_error()
+        return budget.consume_text(part)
+
+    def apply_to_all(budget: TemplateOutputBudget, value: Json) -> Json:
+        if not isinstance(value, (list, tuple)):
+            return apply(budget, value)
+        budget.eval_budget.consume(ITEM_COST * len(value))
+        parts = [apply(budget, path) for path in value]
+        return FileList(parts) if isinstance(value, FileList) else parts
+
+    return TemplateFilter(name, range(1), apply_to_all, accepts_patterns=True)
 
 
 class StoredList(dict[str, Any]):
@@ -313,6 +403,8 @@ class TemplateFilter:
     usage: str
     arguments: range
     compute: Callable[..., Json]
+    accepts_patterns: bool = False
+    """Whether the value can be a `FilePattern`."""
 
 
 FILTERS: dict[str, TemplateFilter] = {
@@ -331,7 +423,10 @@ FILTERS: dict[str, TemplateFilter] = {
     "upper": TemplateFilter("upper", range(1), lambda b, v: b.consume_text(_require_string(v, "upper").upper())),
     "trim": TemplateFilter("trim", range(1), lambda b, v: b.consume_text(_require_string(v, "trim").strip())),
     "replace": TemplateFilter("replace(old, new)", range(2, 3), _filter_replace),
-    "basename": TemplateFilter("basename", range(1), lambda b, v: b.consume_text(_filter_basename(v))),
+    "basename": _build_path_filter("basename", _get_basename),
+    "dirname": _build_path_filter("dirname", _get_dirname),
+    "stem": _build_path_filter("stem", _get_stem),
+    "suffix": _build_path_filter("suffix", _get_suffix),
     "plain": TemplateFilter("plain", range(1), _wrap_result_filter(to_plain)),
     "part": TemplateFilter("part(key)", range(1, 2), _wrap_result_filter(select_part)),
     "elements": TemplateFilter("elements", range(1), _wrap_result_filter(_filter_elements)),

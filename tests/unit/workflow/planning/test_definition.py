@@ -115,7 +115,7 @@ def test_example_workflow_is_planned():
     assert python.spec == {"manager": "venv", "requirements": ["matplotlib==3.9.4"], "python": "3.11"}
     assert table.spec["items"][1] == {"from": "out/plot.png", "to": "file:results/2012.png"}
     assert shell.spec == {
-        "argv": ["bash", "-e", "-o", "pipefail", "-c", 'echo "$RUN" ${#RUN}'],
+        "argv": ["bash", "-e", "-u", "-o", "pipefail", "-c", 'echo "$RUN" ${#RUN}'],
         "env": {"RUN": "0123456789abcdef 2026-11-21T00:00:00+00:00"},
     }
     assert plot.policy == TaskPolicy(timeout_s=300, retry=RetryPolicy(count=2, delay=timedelta(minutes=1)))
@@ -290,9 +290,10 @@ def test_all_problems_are_reported_together():
         ({**JOB, "gang": 4}, "tasks.t.gang: 'gang' is not supported yet"),
         ({**JOB, "requires": ["gpu.cout > 1"]}, "tasks.t.requires[0]: there is no attribute 'gpu.cout'"),
         ({**JOB, "call": {"function": "a.b"}}, "call, switch, workflow, external; this one has job and call"),
-        ({}, "exactly one of env, stage, job, call, switch, workflow, external; this one has none"),
-        ("ls", "tasks.t: expected a mapping with one of env, stage, job, call, switch, workflow, external, got the"),
-        ({"job": {"shell": "echo {{ params.x }}"}}, "tasks.t.job: shell: templates are not allowed in a script"),
+        ({}, "exactly one of shell, argv, env, stage, job, call, switch, workflow, external; this one has none"),
+        ("ls", ("tasks.t: expected a mapping with one of shell, argv, env, stage, job, call, switch, workflow, "
+"external, got the")),
+        ({"job": {"shell": "echo '{{ run.id }}'"}}, "tasks.t.job.shell: the template is inside single quotes"),
         ({"job": {"shell": ""}}, "expected the text of a script"),
         ({"job": {"argv": ["{% if x %}"]}}, "tasks.t.job.argv[0]: statements such as {% for %}"),
         ({"job": {"argv": ["{{ foo }}"]}}, "tasks.t.job.argv[0]: unknown name 'foo'"),
@@ -301,7 +302,7 @@ def test_all_problems_are_reported_together():
         ({"job": {"argv": ["x"], "environment": "t"}}, "tasks.t.job.environment: the task 't' is not an env task"),
         ({"job": {"argv": ["x"], "environment": {}}}, "environment: expected an env task's name, got a mapping"),
         ({"job": "echo hi"}, 'expected a mapping, got the text \'echo hi\'; write {shell: "echo hi"}'),
-        ({"job": {"command": "ls", "argv": ["a"]}}, "unknown field 'command'; write job: {argv: [PROGRAM"),
+        ({"job": {"command": "ls", "argv": ["a"]}}, "unknown field 'command'; write shell: SCRIPT or argv: [PROGRAM"),
         ({**JOB, "depends_on": ["u"]}, "tasks.t.depends_on: unknown field 'depends_on'; write needs: [TASK, …]"),
         ({**JOB, "retry": {"times": 3}}, "tasks.t.retry.times: unknown field 'times'; write retry: 3"),
         ({**JOB, "retry": "many"}, "tasks.t.retry: expected a number of retries, such as 3, or a mapping"),
@@ -519,8 +520,8 @@ def test_missing_or_mismatched_output_fails_task_with_reason(outputs, descriptio
 
 def test_output_of_wrong_type_is_reported_with_field():
     spec = plan({"a": JOB, "b": {"job": {"argv": ["{{ tasks.a.output }}"]}}}).tasks[1].spec
-    with pytest.raises(TaskFailedError, match=r"task 'b', job\.argv\[0\]: expected text, got a list"):
-        with_outputs(spec, {"a": [1]})
+    with pytest.raises(TaskFailedError, match=r"task 'b', argv\[0\]: expected text, got a mapping"):
+        with_outputs(spec, {"a": {"b": 1}})
 
 
 def test_output_cannot_point_outside_run_directory():

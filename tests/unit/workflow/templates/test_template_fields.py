@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from pydantic.json_schema import SkipJsonSchema
 
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call
@@ -135,7 +136,8 @@ def test_sample_workflow_covers_every_text_field() -> None:
         "sets_result",
         "generates_tasks",
     }
-    assert fields - used - without_text == {"description", "setup", "secrets", "external"}
+    set_by_warrener = {name for name, field in JobSpec.model_fields.items() if SkipJsonSchema() in field.metadata}
+    assert fields - used - without_text - set_by_warrener == {"description", "external"}
 
 
 def test_template_is_compiled_or_rejected_in_every_field() -> None:

@@ -1,0 +1,179 @@
+"""The short form of a job, files by name, and the templates that refer to a job's files."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+from jsonschema import Draft202012Validator
+
+from warrener.core.errors import InvalidWorkflowError, TaskFailedError
+from warrener.workflow.loader import load_workflow
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunAttributes, TaskPlan
+from warrener.workflow.planning.revision import update_task_fields
+from warrener.workflow.planning.unresolved_spec import build_item_spec, resolve_spec
+from warrener.workflow.spec.json_schema import build_json_schema
+from warrener.workflow.templates.filters import TemplateCostBudget
+
+
+def plan(task: dict[str, Any], **params: Any) -> TaskPlan:
+    definition = {
+        "workflow": "w",
+        "params": {name: {"default": type(value)()} for name, value in params.items()},
+        "tasks": {"up": {"argv": ["true"]}, "t": task},
+    }
+    return WorkflowDefinition.parse(definition).plan(params, run=RunAttributes("0" * 16, "owner")).tasks[1]
+
+
+def resolve(spec: dict[str, Any], output: Any = None) -> dict[str, Any]:
+    return resolve_spec(spec, {"up": {"state": "succeeded", "output": output}}, eval_budget=TemplateCostBudget())
+
+
+def test_both_forms_give_the_same_job() -> None:
+    job = {
+        "shell": "cat {{ inputs.reads }} > {{ outputs }}",
+        "env": {"A": "{{ params.x }}", "KEY": "secret://key"},
+        "inputs": {"index": ["a", "b"], "reads": "{{ params.x }}.fq"},
+        "outputs": "out",
+        "resources": {"cpus": 2, "time": "1h"},
+        "after": {"argv": ["ls", "{{ inputs.index }}", "--out={{ outputs[0] }}", "{{ resources.cpus }}"]},
+    }
+    short, long = plan({**job, "retry": 2}, x="v"), plan({"job": job, "retry": 2}, x="v")
+    assert (short.spec, short.policy) == (long.spec, long.policy)
+    assert (short.spec["inputs"], short.spec["outputs"]) == (["a", "b", "v.fq"], ["out"])
+    assert short.spec["argv"][-1] == "cat 'v.fq' > 'out'"
+    assert short.spec["after"]["argv"] == ["ls", "a", "b", "--out=out", "2"]
+    assert "file_layout" not in short.spec
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ("shell: ls\n    resources: {cpus: many}", "5: tasks.t.resources.cpus: expected a number"),
+        ("shell: ls\n    outputs:\n      a: x\n      b: [y, /z]", "7: tasks.t.outputs.b[1]: '/z' must be a relative"),
+        ("shell: ls\n    inputs:\n      a: x\n      b: '{{ nope }}'", "7: tasks.t.inputs.b: unknown name 'nope'"),
+        ('shell: ls\n    outputs: "a\\nb"', "5: tasks.t.outputs: 'a\\nb' contains a newline"),
+        ("shell: ls\n    ouputs: [a]", "5: tasks.t.ouputs: unknown field 'ouputs'; did you mean 'outputs'?"),
+        ("shel: ls", "did you mean 'shell'?"),
+        ("job: {shell: ls}\n    outputs: [a]", "5: tasks.t.outputs: 'outputs' belongs in the job"),
+        ("shell: ls\n    call: {function: a.b}", "this one has shell and call"),
+        ("shell: ls\n    after: [t]", "5: tasks.t.after: after is a command"),
+        ("shell: ls\n    files: {a: '{{ run.id }}'}", "5: tasks.t.files.a: templates are not rendered here"),
+        (
+            "inputs: {reads: a}\n    shell: ls {{ inputs.raeds }}",
+            "5: tasks.t.shell: inputs has no 'raeds'; did you mean",
+        ),
+        ("inputs: [a]\n    shell: ls {{ inputs.reads }}", "write inputs: {reads: PATH}"),
+        ("shell: ls {{ outputs }}", "4: tasks.t.shell: the task has no outputs"),
+        ("shell: ls\n    inputs: a\n    outputs: '{{ inputs }}'", "6: tasks.t.outputs: unknown name 'inputs'"),
+        ("shell: ls\n    before: {shell: 'eval {{ run.id }}'}", "5: tasks.t.before.shell: the template would be run"),
+        ("shell: ls {{ params.key }}", "4: tasks.t.shell: params.key is a secret"),
+        ("env: {python: '{{ params.key }}'}", "4: tasks.t.env.python: params.key is a secret"),
+        ("inputs: '*.a'\n    argv: [ls, '{{ inputs }}']", "5: tasks.t.argv[1]: the input '*.a' is a pattern"),
+        ("inputs: '*.a'\n    shell: ls --in={{ inputs }}", "the input '*.a' is a pattern"),
+        ("inputs: '*.a'\n    shell: ls {{ inputs | length }}", "the input '*.a' is a pattern"),
+        ("inputs: {a: '*.a'}\n    shell: ls {{ inputs.a + 'i' }}", "the input '*.a' is a pattern"),
+        ("outputs: '*.a'\n    shell: touch {{ outputs }}", "files that do not exist yet"),
+        ("inputs: [a b, c]\n    shell: ls\n    env: {A: '{{ inputs }}'}", "6: tasks.t.env.A: the file name 'a b'"),
+    ],
+)
+def test_error_points_to_what_was_written(fields: str, expected: str) -> None:
+    with pytest.raises(InvalidWorkflowError) as caught:
+        load_workflow(f"workflow: w\ntasks:\n  t:\n    {fields}\nparams: {{key: {{type: secret}}}}\n")
+    assert any(expected in problem for problem in caught.value.problems), caught.value.problems
+
+
+def test_numbers_keep_their_spelling_in_the_short_form() -> None:
+    definition = load_workflow("workflow: w\ntasks:\n  t: {argv: [a, 1.10], env: {V: 2.50}}")
+    assert definition.task_templates[0].spec == {"argv": ["a", "1.10"], "env": {"V": "2.50"}}
+
+
+def test_value_is_rendered_once_in_every_phase() -> None:
+    value = "{{ run.id }} it's"
+
+    def build_job(expression: str, **fields: Any) -> dict[str, Any]:
+        template = f"{{{{ {expression} }}}}"
+        return {"inputs": {"a": template}, "shell": f"ls {template} {{{{ inputs.a }}}}", **fields}
+
+    specs = [
+        plan(build_job("params.x"), x=value).spec,
+        resolve(plan(build_job("tasks.up.output")).spec, value),
+        resolve(plan(build_job("params.x if attempt else ''"), x=value).spec),
+        resolve(build_item_spec(plan(build_job("item", for_each="params.x"), x=[value]).spec, value)),
+    ]
+    quoted = "'{{ run.id }} it'\\''s'"
+    assert [(spec["argv"][-1], spec["inputs"]) for spec in specs] == [(f"ls {quoted} {quoted}", [value])] * 4
+    assert plan({"shell": "echo '{{ '{{' }} run.id }}'"}).spec["argv"][-1] == "echo '{{ run.id }}'"
+
+
+def test_input_can_be_a_list_that_is_known_only_later() -> None:
+    spec = plan({"inputs": {"all": "{{ tasks.up.output }}", "b": "b"}, "argv": ["ls", "{{ inputs.all[1] }}"]}).spec
+    assert resolve(spec, ["x", "y"]).items() >= {"inputs": ["x", "y", "b"], "argv": ["ls", "y"]}.items()
+    with pytest.raises(TaskFailedError, match=r"task 't', inputs\.all: .* contains a newline"):
+        resolve(spec, ["x", "a\nb"])
+
+
+def test_script_cannot_come_from_a_value() -> None:
+    with pytest.raises(InvalidWorkflowError, match="a script cannot come from a value"):
+        plan({"shell": "ls", "before": "{{ params.x }}"}, x={"shell": "ls"})
+
+
+def test_only_a_star_that_the_author_wrote_expands(tmp_path: Path) -> None:
+    for name in ("d */a b.txt", "d */B'.txt", "d */[c].txt", "d */other", "d x/d.txt"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+    task = {"inputs": ["{{ params.x }}/*.txt", "{{ params.x }}"], "shell": "printf '%s\\n' {{ inputs }}"}
+    env = {"PATH": os.environ["PATH"], "LANG": "en_US.UTF-8"}
+    output = subprocess.check_output(plan(task, x="d *").spec["argv"], cwd=tmp_path, env=env, text=True)
+    assert output.splitlines() == ["d */B'.txt", "d */[c].txt", "d */a b.txt", "d *"]
+
+
+@pytest.mark.parametrize(
+    ("path", "expected"),
+    [
+        ("data/A.fastq.gz", ["data", "A.fastq.gz", "A.fastq", ".gz"]),
+        ("a.b/c/", ["a.b", "c", "c", ""]),
+        (".hidden", [".", ".hidden", ".hidden", ""]),
+        ("/a.txt", ["/", "a.txt", "a", ".txt"]),
+    ],
+)
+def test_path_filters(path: str, expected: list[str]) -> None:
+    argv = [f"{{{{ params.x | {name} }}}}" for name in ("dirname", "basename", "stem", "suffix")]
+    assert plan({"argv": argv}, x=path).spec["argv"] == expected
+
+
+def test_path_filters_apply_to_lists_and_patterns() -> None:
+    task = {"inputs": ["index/genome.*", "b.fq"], "argv": ["ls", "{{ inputs | stem }}", "{{ resources.cpus }}"]}
+    assert plan(task).spec["argv"] == ["ls", "genome", "b", "1"]
+
+
+@pytest.mark.parametrize(
+    ("task", "fields", "expected"),
+    [
+        ({"argv": ["a"], "env": {"A": "1"}}, {"shell": "b", "retry": 1}, {"shell": "b", "env": {"A": "1"}, "retry": 1}),
+        ({"job": {"argv": ["a"]}}, {"env": {"A": "1"}}, {"job": {"argv": ["a"], "env": {"A": "1"}}}),
+        ({"shell": "a", "outputs": "o", "retry": 1}, {"job": {"argv": ["b"]}}, {"job": {"argv": ["b"]}, "retry": 1}),
+    ],
+)
+def test_fields_can_be_updated_in_either_form(task: Any, fields: Any, expected: Any) -> None:
+    assert update_task_fields({"tasks": {"t": task}}, "t", fields) == {"tasks": {"t": expected}}
+
+
+@pytest.mark.parametrize(
+    ("task", "is_valid"),
+    [
+        ({"shell": "ls", "env": {"A": "1"}, "inputs": {"a": "x", "b": ["y"]}, "outputs": "z"}, True),
+        ({"env": {"requirements": ["numpy"]}}, True),
+        ({"env": {"A": "1"}}, False),
+        ({"shell": "ls", "argv": ["ls"]}, False),
+        ({"shell": "ls", "call": {"function": "a.b"}}, False),
+        ({"job": {"shell": "ls"}, "inputs": ["a"]}, False),
+        ({"shell": "ls", "inputs": {"a": {"b": "c"}}}, False),
+    ],
+)
+def test_json_schema_describes_the_short_form(task: Any, is_valid: bool) -> None:
+    assert Draft202012Validator(build_json_schema()).is_valid({"workflow": "w", "tasks": {"t": task}}) is is_valid
