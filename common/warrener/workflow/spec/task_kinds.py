@@ -9,50 +9,43 @@ and `options: {partition: gpu}`.
 """
 
 from __future__ import annotations
+
 import re
 from datetime import timedelta
 from pathlib import PurePosixPath
-from typing import Annotated
-from typing import Any
-from typing import Final
-from typing import Literal
-from typing import Self
-from pydantic import AfterValidator
-from pydantic import BaseModel
-from pydantic import BeforeValidator
-from pydantic import ConfigDict
-from pydantic import Field
-from pydantic import PlainSerializer
-from pydantic import PlainValidator
-from pydantic import StringConstraints
-from pydantic import TypeAdapter
-from pydantic import ValidationInfo
-from pydantic import WithJsonSchema
-from pydantic import field_validator
-from pydantic import model_validator
+from typing import Annotated, Any, Final, Literal, Self
+
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    PlainSerializer,
+    PlainValidator,
+    StringConstraints,
+    TypeAdapter,
+    ValidationInfo,
+    WithJsonSchema,
+    field_validator,
+    model_validator,
+)
 from pydantic.json_schema import SkipJsonSchema
+
 from warrener.core.json_utils import Json
 from warrener.core.redaction import SecretReference
-from warrener.core.shell_and_paths import build_script_command
-from warrener.core.shell_and_paths import normalize_path
-from warrener.core.sizes import SIZE_REGEX
-from warrener.core.sizes import parse_size
+from warrener.core.shell_and_paths import build_script_command, normalize_path
+from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import is_target_name
-from warrener.core.validation_messages import describe_value
-from warrener.core.validation_messages import format_name
-from warrener.core.validation_messages import has_scheme
-from warrener.core.validation_messages import suggest_name
+from warrener.core.validation_messages import describe_value, format_name, has_scheme, suggest_name
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint
 from warrener.environments.base import ENVIRONMENT_BUILDERS
 from warrener.messages.base import DigestText
 from warrener.plugins import PluginError
 from warrener.scheduling.retries import PositiveDuration
-from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
-from warrener.targets.base import JobResources
-from warrener.transfers.base import DirectoryCapableTransfer
-from warrener.transfers.base import WritableTransfer
-from warrener.transfers.base import load_transfer_class
+from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
+from warrener.transfers.base import DirectoryCapableTransfer, WritableTransfer, load_transfer_class
 from warrener.workflow.spec.base import SpecModel
 from warrener.workflow.templates import TEMPLATE_OPEN
 
