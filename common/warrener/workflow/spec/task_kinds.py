@@ -239,7 +239,7 @@ JOB_VARIABLES: Final = ("inputs", "outputs", "resources")
 
 _PYTHON_MINOR_VERSIONS = range(7, 31)
 _FUNCTION_PATTERN = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){1,8}")
-_JOB_FUNCTION_REGEX = r"^[^:/\x00-\x1f{]{1,255}:[\w.]{1,255}$"
+_JOB_FUNCTION_REGEX = r"^[^:/\x00-\x1f{]{1,255}:[\w.]+$"
 _ENV_NAME_REGEX = r"^[A-Za-z_][A-Za-z0-9_]{0,254}$"
 APPLICATION_NAME_REGEX = r"^[A-Za-z0-9][A-Za-z0-9._+-]{0,63}$"
 """The pattern for the names of the applications in the targets file."""
@@ -596,7 +596,7 @@ class JobSpec(WorkflowDirectorySpec, JobCommandSpec):
     """An application from the targets file, instead of a command. See `warrener admin targets list`."""
     args: tuple[ProcessText, ...] = Field(default=(), max_length=10_000)
     """The arguments for `application`."""
-    function: Annotated[str, StringConstraints(pattern=_JOB_FUNCTION_REGEX)] | None = None
+    function: Annotated[str, StringConstraints(pattern=_JOB_FUNCTION_REGEX, max_length=512)] | None = None
     """A Python function as `module:name`, instead of a command. It is imported from the workflow's code package."""
     kwargs: dict[str, Json] = Field(default={})
     """The keyword arguments for `function`."""
