@@ -19,7 +19,7 @@ from warrener.core.field_types import Int64, LongString, SanitizeForStorage, Utc
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.messages.base import MAX_TAGS, KeyText, NameText, NoteText, ProjectText, TagText
+from warrener.messages.base import MAX_PARALLEL, MAX_TAGS, KeyText, NameText, NoteText, ProjectText, TagText
 
 TaskNameText = Annotated[str, Field(min_length=1, max_length=300), SanitizeForStorage]
 
@@ -64,6 +64,12 @@ class ChangeRunRequest(RunCommandRequest):
     task: TaskNameText | None = Field(default=None, description="The task whose fields change.")
     fields: dict[str, Json] = Field(default={}, description="The task's new fields. A null value removes a field.")
     workflow: dict[str, Json] | None = Field(default=None, description="A complete new definition.")
+
+
+class ThrottleRunRequest(RunCommandRequest):
+    """A request to change the `max_parallel` with which a run was submitted."""
+
+    max_parallel: int = Field(ge=1, le=MAX_PARALLEL)
 
 
 class AddTasksRequest(RunCommandRequest):
@@ -127,6 +133,11 @@ class RunRequest(RequestModel):
     task_class: NameText | None = Field(default=None, description="The class of every task, such as urgent.")
     project: ProjectText | None = Field(
         default=None, description="The run's project. It scopes the key, and is part of the run directory's path."
+    )
+    max_parallel: Annotated[int, Field(ge=1, le=MAX_PARALLEL)] | None = Field(
+        default=None,
+        description="The maximum number of tasks that are active at once, including those of sub-workflows. "
+        "The workflow's own `max_parallel` also applies.",
     )
     strict: bool = Field(default=False, description="Reject the run if one of its tasks matches no known worker.")
     force: bool = Field(
@@ -258,6 +269,7 @@ class RunView(ResponseModel):
     key: LongString
     state: LongString
     priority: Int64 | None = None
+    max_parallel: Int64 | None = Field(default=None, description="The limit that was set for this run, if any.")
     logical_time: UtcDatetime | None = None
     not_before: UtcDatetime | None = Field(
         default=None, description="The earliest start time, while the run is waiting for it."

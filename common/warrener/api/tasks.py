@@ -59,6 +59,7 @@ class TaskView(ResponseModel):
     )
     has_note: bool = Field(default=False, description="Whether the task succeeded with a warning in `message`.")
     exit_code: Int64 | None = None
+    child_run: LongString | None = Field(default=None, description="The latest child run of a `workflow` task.")
     items: MapItemsView | None = Field(default=None, description="The task's items, if it has `for_each`.")
     progress: ProgressSnapshot | None = Field(
         default=None, description="The progress that the running attempt has reported, and its estimated end time."

@@ -136,8 +136,8 @@ def serialize_run(run: RunRequest) -> str:
         fields["params"] = run.params
     if run.priority is not None:
         fields["priority"] = run.priority
-    if run.task_class or run.project or run.strict:
-        fields |= run.model_dump(include={"task_class", "project", "strict"}, exclude_defaults=True)
+    if run.task_class or run.project or run.strict or run.max_parallel:
+        fields |= run.model_dump(include={"task_class", "project", "strict", "max_parallel"}, exclude_defaults=True)
     if run.logical_time or run.not_before or run.expires:
         fields |= run.model_dump(mode="json", include={"logical_time", "not_before", "expires"}, exclude_none=True)
     if run.force:

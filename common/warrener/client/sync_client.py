@@ -197,6 +197,7 @@ class Client(_BlockingWrapper[_CombinedClientApi]):
     approve = blocking(_CombinedClientApi.approve)
     pause = blocking(_CombinedClientApi.pause)
     resume = blocking(_CombinedClientApi.resume)
+    throttle = blocking(_CombinedClientApi.throttle)
     list_run_completions = blocking(_CombinedClientApi.list_run_completions)
     list_dependencies = blocking(_CombinedClientApi.list_dependencies)
     explain_run = blocking(_CombinedClientApi.explain_run)

@@ -204,7 +204,7 @@ _RUN_CHANGES = (
     *_ADMISSION_COLUMNS,
     *_CONCURRENCY_COLUMNS,
 )
-_REVISION_COLUMNS = ("digest", "params", "priority", "groups")
+_REVISION_COLUMNS = ("digest", "params", "priority", "groups", "max_parallel")
 """Columns that are written only when a run has been revised."""
 _get_run_change_values = attrgetter("id", *_RUN_CHANGES)
 _get_revision_values = attrgetter(*_REVISION_COLUMNS)
@@ -227,7 +227,7 @@ _RUN_EDITS = (
             ("project",),
             ("paused_at",),
             _RUN_RULE_COLUMNS,
-            ("groups",),
+            ("groups", "max_parallel"),
             ("force",),
             ("parent", "parent_n"),
             _SUBMISSION_COLUMNS,

@@ -21,6 +21,8 @@ KeyText = Annotated[str, StringConstraints(min_length=1, max_length=200, pattern
 TagText = Annotated[str, StringConstraints(pattern=r"^[^\x00-\x20\x7f,]{1,64}$")]
 NoteText = Annotated[str, StringConstraints(max_length=1_000), SanitizeForStorage]
 MAX_TAGS = 20
+MAX_PARALLEL = 1_000_000
+"""The largest `max_parallel` of a run. It is in effect no limit."""
 """The maximum number of tags on a run."""
 DigestText = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{64}$")]
 Token = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{32}$")]

@@ -102,7 +102,8 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
             note: A free-text note for users.
             rescue: The completed work of an earlier run, from `get_rescue_file`. This run does not repeat it.
             force: Whether to run every task even if its result is cached. The new results replace the cached ones.
-            **extra: Further fields of `RunRequest`: `task_class`, `project`, `strict`, `not_before` and `expires`.
+            **extra: Further fields of `RunRequest`: `task_class`, `project`, `strict`, `max_parallel`,
+                `not_before` and `expires`.
 
         Returns:
             A handle for the run.
@@ -390,6 +391,14 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
     async def resume(self, run: str, *, reason: str = "") -> RunCommandResponse:
         """Resume a paused run."""
         return await self._send_command("resume", run, reason)
+
+    async def throttle(self, run: str, max_parallel: int, *, reason: str = "") -> RunCommandResponse:
+        """Change how many of a run's tasks may be active at once. Tasks that are already active continue.
+
+        Raises:
+            ConflictError: If the run was submitted without `max_parallel`.
+        """
+        return await self._send_command("throttle", run, reason, max_parallel=max_parallel)
 
     async def list_run_completions(self, runs: Sequence[str | HasRunId]) -> list[RunCompletionStatus]:
         """Return the completion status of up to 10,000 runs, given as IDs or as the handles that `submit` returned.

@@ -53,6 +53,8 @@ class RunRow:
     """`succeeded` or `failed`, if a task sets the run's result."""
     groups: str | None = None
     """The maximum number of concurrent tasks per group, as JSON. The key `""` applies to all tasks."""
+    max_parallel: int | None = None
+    """The submission's limit on all tasks, which applies in addition to `groups` and can be changed later."""
     parent: RunId | None = None
     parent_n: int | None = None
     task_class: str | None = None
@@ -109,7 +111,7 @@ class RunRow:
     force: bool | None = None
     """Whether the run's tasks run even if their results are cached."""
     revised: bool = field(default=False, init=False)
-    """Whether the run's definition, parameters or priority have changed since the row was read."""
+    """Whether the run's definition, parameters, priority or limits have changed since the row was read."""
 
     @property
     def run_key(self) -> RunIdempotencyKey:
@@ -133,7 +135,10 @@ class RunRow:
     @property
     def group_limits(self) -> dict[str, int]:
         """The maximum number of active tasks, by group. The group "" is the whole run, and has its `max_parallel`."""
-        return {} if self.groups is None else json.loads(self.groups)
+        limits: dict[str, int] = {} if self.groups is None else json.loads(self.groups)
+        if self.max_parallel is not None:
+            limits[""] = min(self.max_parallel, limits.get("", self.max_parallel))
+        return limits
 
     @property
     def origin(self) -> RunOrigin | None:

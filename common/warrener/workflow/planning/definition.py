@@ -50,6 +50,7 @@ from warrener.workflow.planning.plan import (
     RunAttributes,
     RunPlan,
     TaskPlan,
+    add_to_run_group,
     plan_tasks,
     render_concurrency_key,
     resolve_limit,
@@ -217,6 +218,8 @@ class WorkflowDefinition:
             tasks, size = plan_tasks(self._tasks, context, run.priority, eval_budget)
         if any(use.name.endswith("*") for use in self.limits):
             tasks = resolve_limits(tasks, context, eval_budget)
+        if run.is_throttled and "" not in self.groups:
+            tasks = add_to_run_group(tasks)
         return RunPlan(self.name, self.version, self.digest, filled, tasks, size, run, self.classes)
 
     def build_sub_workflow(

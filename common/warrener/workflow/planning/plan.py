@@ -66,6 +66,8 @@ class RunAttributes:
     is_child: bool = False
     retry_class: str | None = None
     """See `RunRow.retry_class`."""
+    is_throttled: bool = False
+    """Whether the run has its own `max_parallel`, against which all of its tasks count."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,6 +205,13 @@ def plan_tasks(
     if problems:
         raise InvalidWorkflowError(format_problems(problems))
     return tuple(tasks), size
+
+
+def add_to_run_group(tasks: Sequence[TaskPlan]) -> tuple[TaskPlan, ...]:
+    """Return the tasks as members of the group "", which the `max_parallel` of their run limits."""
+    distinct = {id(task.policy): task.policy for task in tasks}  # Many tasks share one policy.
+    policies = {key: policy.model_copy(update={"groups": ("", *policy.groups)}) for key, policy in distinct.items()}
+    return tuple(replace(task, policy=policies[id(task.policy)]) for task in tasks)
 
 
 def validate_constant_templates(

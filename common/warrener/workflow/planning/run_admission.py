@@ -131,6 +131,7 @@ def build_run_row(
         final_task_count=definition.finally_count,
         on_failure=definition.on_failure,
         groups=dump_json(definition.groups) if definition.groups else None,
+        max_parallel=request.max_parallel,
         task_class=request.task_class,
         concurrency=key and f"{project}/{key}",
         max_runs=None if concurrency is None else concurrency.max,
@@ -157,6 +158,7 @@ def get_run_context(run: RunRow) -> RunAttributes:
         run.project,
         run.parent is not None,
         run.retry_class,
+        run.max_parallel is not None,
     )
 
 

@@ -186,8 +186,7 @@ def _format_changes(detail: Mapping[str, Json]) -> Iterator[str]:
     for name, value in detail.get("params", {}).items():
         if name not in before or before[name] != value:
             yield format_one_line(f"{name}={json.dumps(value, ensure_ascii=False)}", _MAX_CHANGE_CHARS)
-    if "priority" in detail:
-        yield f"priority={detail['priority']}"
+    yield from (f"{name}={detail[name]}" for name in ("priority", "max_parallel") if name in detail)
     for task in detail.get("must", ()):
         yield from (f"{task}.{format_one_line(name)}" for name in detail.get("fields", ()))
 

@@ -77,7 +77,7 @@ def load_run_explanation_context(tx: Transaction, run: RunRow, tasks: Sequence[T
 
     Group usage is counted with the scheduler's own `RunThrottle`, so that both agree.
     """
-    active = [*filter(is_active, tx.tasks.list_started(run.id, _MAX_STARTED_TASKS))] if run.groups else []
+    active = [*filter(is_active, tx.tasks.list_started(run.id, _MAX_STARTED_TASKS))] if run.group_limits else []
     throttle = RunThrottle.from_active(run.group_limits, (row.policy.groups for row in active))
     full: dict[str, list[TaskRow]] = {group: [] for group in throttle.full_groups}
     for row in active:
@@ -234,6 +234,8 @@ def _describe_full_group(task: TaskRow, run: RunRow, context: RunExplanationCont
         if group
         else f"its run has `max_parallel: {maximum}`"
     )
+    if not group and maximum == run.max_parallel:
+        bound = f"its run was started with `--jobs {maximum}`"
     if group.endswith(MAP_GROUP_SUFFIX):
         bound = f"its `for_each` has `max_parallel: {maximum}`"
     return f"{bound}, in use by {_format_task_states(context.full_groups[group])}"

@@ -20,6 +20,7 @@ from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import LEASED_STATES, TaskFlag, TaskState
 from warrener.core.validation_messages import suggest_name
 from warrener.db.base import Transaction
@@ -217,7 +218,16 @@ def build_task_views(tx: Transaction, rows: Sequence[TaskRow], maps: Mapping[int
         AttemptRef(item.run, item.n, item.attempt): item
         for item in tx.tasks.list_usage([row.ref for row in rows if row.state in LEASED_STATES])
     }
-    return build_views(rows, lambda row: build_task_view(row, maps.get(row.n), usage_by_attempt.get(row.attempt_ref)))
+
+    def build(row: TaskRow) -> TaskView:
+        view = build_task_view(row, maps.get(row.n), usage_by_attempt.get(row.attempt_ref))
+        # A task's row refers to its child run only while it waits for that run.
+        if row.kind == TaskKind.WORKFLOW and row.dispatched_at and not row.child_run:
+            child = tx.runs.get_child(row.ref)
+            return view.model_copy(update={"child_run": child and child.id})
+        return view
+
+    return build_views(rows, build)
 
 
 def get_latest_progress(tx: Transaction, rows: Sequence[TaskRow]) -> Mapping[int, ProgressSnapshot]:

@@ -1,10 +1,10 @@
-"""Routes for commands that control a run: rerun, skip, pause, resume and approve."""
+"""Routes for commands that control a run: rerun, skip, pause, resume, throttle and approve."""
 
 from __future__ import annotations
 
 from fastapi import APIRouter
 
-from warrener.api.runs import ApprovalRequest, RerunRequest, RunCommandRequest, RunCommandResponse, SkipTaskRequest
+from warrener.api.runs import ApprovalRequest, RerunRequest, RunCommandRequest, RunCommandResponse, SkipTaskRequest, ThrottleRunRequest
 from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
@@ -80,6 +80,12 @@ async def pause(run: RunIdParam, request: RunCommandRequest, gateway: GatewayDep
 async def resume(run: RunIdParam, request: RunCommandRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Resume a paused run. The tasks that the pause was holding back become ready."""
     return await _submit_command(gateway, run, "resume", request)
+
+
+@router.post("/throttle", status_code=202, summary="Change how many of a run's tasks may be active at once")
+async def throttle(run: RunIdParam, request: ThrottleRunRequest, gateway: GatewayDep) -> RunCommandResponse:
+    """Change the `max_parallel` with which a run was submitted. Tasks that are already active continue."""
+    return await _submit_command(gateway, run, "throttle", request, {"max_parallel": request.max_parallel})
 
 
 @router.post("/approve", status_code=202, summary="Approve or reject a task that is waiting for approval")

@@ -112,6 +112,7 @@ def parse_submission(
             tags=run_request.tags,
             note=run_request.note,
             task_class=run_request.task_class,
+            max_parallel=run_request.max_parallel,
             not_before=run_request.not_before,
             expires=run_request.expires,
             force=run_request.force,

@@ -422,6 +422,19 @@ def _handle_change(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     return True
 
 
+def _handle_throttle(tick: Tick, run: RunRow, command: RunCommand) -> bool:
+    """Change the `max_parallel` with which a run was submitted. For a finished run, it applies to later reruns."""
+    if run.max_parallel is None:
+        raise InvalidStateError("it was submitted without `max_parallel`, so its active tasks are not counted")
+    run.max_parallel, run.revised = json.loads(command.detail or "{}")["max_parallel"], True
+    tick.runs.mark_dirty(run)
+    if run.state in (RunState.RUNNING, RunState.CANCELLING):
+        tick.throttles.update_limits(run)
+    else:
+        tick.state.runs.throttles.pop(run.id, None)
+    return True
+
+
 def _handle_rescue(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Mark the tasks that an earlier run completed as succeeded in this new run, and start the remaining tasks."""
     if run.state in FINAL_RUN_STATES:
@@ -576,6 +589,7 @@ _COMMAND_HANDLERS: Mapping[str, Callable[[Tick, RunRow, RunCommand], bool]] = {
     "change": _handle_change,
     "add": _handle_change,
     "rescue": _handle_rescue,
+    "throttle": _handle_throttle,
     "approve": _handle_approval,
     "reject": _handle_approval,
     "halt": _handle_halt,

@@ -14,6 +14,7 @@ from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL, CommandAction, NewRunCommand, RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.messages.base import MAX_PARALLEL
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.scheduling.retries import compute_retry_delay
@@ -190,6 +191,8 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
     child.key, child.parent, child.parent_n = child.id, row.run, row.n
     child.logical_time, child.task_class = parent.logical_time, row.policy.task_class or None
     child.retry_class = row.policy.retry_class
+    if parent.max_parallel is not None:  # The child shares the parent's limit, and needs no lower one of its own.
+        child.max_parallel = MAX_PARALLEL
     planner = SubmissionPlanner(definition)
     try:
         plan = tick.prepare_plan(planner.plan(child, request.params))

@@ -64,6 +64,11 @@ class TickThrottles:
             self.freed_runs.add(row.run)
         self._update_outer_throttles(row.run, throttle)
 
+    def update_limits(self, run: RunRow) -> None:
+        """Apply a run's changed limits, and let it start more tasks if they now allow that."""
+        self.get(run.id).limits = run.group_limits
+        self.freed_runs.add(run.id)
+
     def recount(self, run: RunId) -> None:
         """Count a run's active tasks again, because the counts may be too high."""
         self._state.runs.throttles.pop(run, None)
@@ -89,7 +94,7 @@ class TickThrottles:
         for name, inner in sorted(
             self._runs.read_many({*stored, *new}).items(), key=lambda item: get_creation_key(item[0])
         ):
-            if inner.finished_at is None and inner.groups is not None:
+            if inner.finished_at is None and inner.group_limits:
                 self.get(name).parent = run.id if "" in inner.group_limits else None
                 throttle.update_lent(name, self.get(name))
                 throttle.borrowers[name] = None
