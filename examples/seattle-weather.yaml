@@ -1,8 +1,8 @@
 # Plots four years of Seattle weather data. The workflow builds a Python environment, stages in a CSV file and verifies
 # its checksum, runs a script that draws the plot and writes a report, and stages out both files.
 #
-#     warrener submit examples/seattle-weather.yaml --watch
-#     warrener submit examples/seattle-weather.yaml --param first_year=2014 --watch
+#     warrener run examples/seattle-weather.yaml
+#     warrener run examples/seattle-weather.yaml --param first_year=2014
 
 workflow: seattle-weather
 version: "1"

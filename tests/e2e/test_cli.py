@@ -131,7 +131,7 @@ def test_submit_watch_prints_tasks_and_outputs(terminal: Terminal) -> None:
     assert done.returncode == 0, done.stderr
     run = RUN_ID.search(done.stdout)
     assert run
-    assert f"{run[0]}/greet succeeded" in done.stdout
+    assert "greet | hello 5\ngreet succeeded" in done.stdout
     assert "double: 42" in done.stdout
     assert terminal.run("logs", run[0], "greet").stdout == "hello 5\n"
 
@@ -156,7 +156,7 @@ def test_imported_wfformat_execution_runs(terminal: Terminal) -> None:
     assert done.returncode == 0, done.stderr
     run = RUN_ID.search(done.stdout)
     assert run
-    assert "two  succeeded  2 succeeded" in done.stdout
+    assert ": 2 ran, 0 cached." in done.stdout
     assert terminal.run("workflows", "import", "executed.json", "--submit", "--key", "replayed").stdout.startswith(
         run[0]
     )

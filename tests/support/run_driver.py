@@ -22,11 +22,16 @@ class RunDriver:
     """Submits a workflow, and acts as its only worker and as its operator. Tasks are identified by name alone."""
 
     def __init__(
-        self, tasks: dict[str, Any], harness: SchedulerHarness | None = None, kind: TaskKind = TaskKind.CALL, **top: Any
+        self,
+        tasks: dict[str, Any],
+        harness: SchedulerHarness | None = None,
+        kind: TaskKind = TaskKind.CALL,
+        request: dict[str, Any] | None = None,
+        **top: Any,
     ) -> None:
         self.harness, self.worker = harness or SchedulerHarness(), FakeWorker("worker", kind, slots=50)
         self.harness.add_workers(self.worker)
-        self.run = submit_run(self.harness, tasks, **top)
+        self.run = submit_run(self.harness, tasks, request, **top)
         self.settle()
 
     @property

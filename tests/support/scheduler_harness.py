@@ -587,11 +587,13 @@ def insert_run(
     return run.id
 
 
-def submit_run(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> RunId:
-    """Submit a run of a workflow by message, and return its ID."""
+def submit_run(
+    harness: SchedulerHarness, tasks: dict[str, Any], request: dict[str, Any] | None = None, **top: Any
+) -> RunId:
+    """Submit a run of a workflow by message, and return its ID. `request` has further fields of the submission."""
     workflow = {"workflow": "w", "tasks": tasks, **top}
     accepted = harness.submit_and_get_reply(
-        SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key="k")])
+        SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key="k", **(request or {}))])
     ).results[0]
     assert accepted.run is not None, accepted.problems
     return accepted.run

@@ -58,6 +58,7 @@ class TaskView(ResponseModel):
         default=None, description="Why a cacheable task got no cached result, such as `data/B.fastq changed`."
     )
     has_note: bool = Field(default=False, description="Whether the task succeeded with a warning in `message`.")
+    excused: bool | None = Field(default=None, description="Whether the task's failure was allowed or handled.")
     exit_code: Int64 | None = None
     child_run: LongString | None = Field(default=None, description="The latest child run of a `workflow` task.")
     items: MapItemsView | None = Field(default=None, description="The task's items, if it has `for_each`.")

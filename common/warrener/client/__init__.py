@@ -9,6 +9,10 @@
     embedded.py                 `connect`, which starts an embedded server if there is no other
     local_server.py             a client's session with a server on this host
     state_directory.py          finds and locks a project's state directory
+    runner.py                   runs a workflow to its end, as `warrener run` does
+    resuming.py                 decides whether to resume a run, and stops abandoned runs
+    run_progress.py             follows a run, with its tasks' output and their reasons for waiting
+    run_summary.py              what a finished run did, and what failed first
     gateway_address.py          finds the gateway's address
     requests.py                 validates and serializes the arguments of requests
     responses.py                parses responses, and decides when to retry

@@ -60,13 +60,13 @@ def connect(
         directory: The directory of the workflow file. The project's state directory is `.warrener` in it, unless the
             setting `state` names another. With `None`, the nearest project in or above the current directory is used.
         profile: The profile of `warrener.toml` to use. The default is `WARRENER_PROFILE`.
-        slots: How many tasks of each kind may run at the same time.
+        slots: The least number of slots for each kind of task, if a server is started. A running one is used as it is.
         keep_running: Whether an embedded server keeps running afterwards, until its runs have finished.
         read_only: Whether the client only reads. A new server then neither resumes runs nor starts scheduled ones.
 
     Raises:
         InvalidSettingsError: If a setting or the state directory cannot be used, or if the server is already running
-            with other settings, such as another number of slots.
+            with other settings, such as another batch system.
         WarrenerError: If the embedded server fails to start for another reason.
     """
     configuration = load_configuration(directory, profile)
@@ -80,12 +80,7 @@ def connect(
         from warrener.client.sync_client import Client
         from warrener.config.settings import Settings
 
-        settings = configuration.read_settings(Settings, **({} if slots is None else {"slots": slots}))
-        if session is None and slots is not None and not read_only:
-            raise InvalidSettingsError(
-                "the number of jobs cannot be set for one run on a shared server, because its workers have their own "
-                "slots; omit it, and use `limits` in the workflow"
-            )
+        settings = configuration.read_settings(Settings)
         with Client(build_gateway_address(settings, session=session)) as client:
             if session is None:
                 yield Connection(client, is_embedded=False, state_dir=None, _session=None)
@@ -107,7 +102,9 @@ def _check_shared_settings(session: LocalServerSession, settings: Settings) -> N
         wanted, actual = getattr(settings, name), session.settings.get(name)
         # `warrener up` was configured on purpose. An embedded server has the settings of whichever command came first.
         is_required = name in settings.model_fields_set or (session.is_embedded and name != "slots")
-        if session.record is not None and is_required and wanted != actual:
+        # The option `--jobs` can have given an embedded server more slots than are configured.
+        is_met = wanted == actual or (name == "slots" and session.is_embedded and wanted < (actual or 0))
+        if session.record is not None and is_required and not is_met:
             remedy = "wait until its runs have finished" if session.is_embedded else "restart it with the new value"
             raise InvalidSettingsError(
                 f"{session.record.description} is already running on {session.state_dir} with {name} = {actual!r}, "

@@ -1,25 +1,26 @@
 """Messages between clients and schedulers: submissions, their replies, and cancellations."""
 
 from __future__ import annotations
-from typing import Annotated
-from typing import Literal
+
+from typing import Annotated, Literal
+
 from pydantic import Field
-from warrener.core.field_types import MessageText
-from warrener.core.field_types import SanitizeForStorage
-from warrener.core.field_types import ShortString
-from warrener.core.field_types import UtcDatetime
+
+from warrener.core.field_types import MessageText, SanitizeForStorage, ShortString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
-from warrener.messages.base import MAX_TAGS
-from warrener.messages.base import KeyText
-from warrener.messages.base import MessageBody
-from warrener.messages.base import MessageModel
-from warrener.messages.base import NameText
-from warrener.messages.base import NoteText
-from warrener.messages.base import ProjectText
-from warrener.messages.base import RunIdText
-from warrener.messages.base import TagText
-from warrener.messages.base import MAX_PARALLEL
+from warrener.messages.base import (
+    MAX_PARALLEL,
+    MAX_TAGS,
+    KeyText,
+    MessageBody,
+    MessageModel,
+    NameText,
+    NoteText,
+    ProjectText,
+    RunIdText,
+    TagText,
+)
 
 MAX_RUNS_PER_MESSAGE = 10_000
 """The maximum number of runs in one message."""

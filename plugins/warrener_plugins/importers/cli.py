@@ -13,7 +13,7 @@ import typer
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.plugins import PluginError
 from warrener_services.cli.command_groups import command
-from warrener_services.cli.commands.submit import submit_definition
+from warrener_services.cli.commands.submit import submit_loaded_workflow
 from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 from warrener_services.cli.options import JsonOption
 
@@ -41,7 +41,7 @@ A bundle is written to a directory, with one file per coordinator.
 
 [bold]Recorded executions in WfFormat 1.5[/bold] (wfcommons.org)
   warrener workflows import montage.json --time-scale 0.01 --submit --watch
-  warrener workflows import montage.json --real | warrener submit - --watch
+  warrener workflows import montage.json --real | warrener run -
 
 Each task sleeps for its recorded duration. With --real, it does so as a job in its own process. Otherwise it is a \
 cheap function call, which needs a worker for the replay app:
@@ -134,7 +134,10 @@ def import_(
         raise typer.Exit(_print_report(result, as_json=as_json))
     if submit:
         _require_submittable(result, file)
-        submit_definition(_validate(result, file), key=key, watch=watch, as_json=as_json)
+        from warrener.client.workflow_files import LoadedWorkflow
+
+        workflow = LoadedWorkflow(_validate(result, file), None, Path.cwd(), {})
+        submit_loaded_workflow(workflow, key=key, watch=watch, as_json=as_json)
     else:
         _write_result(result, file, output)
 

@@ -14,10 +14,10 @@ from warrener.core.errors import InvalidRequestError, WarrenerError
 from warrener_services.cli.command_groups import ExtensibleCommandGroup
 from warrener_services.cli.formatting.terminal import print_error
 
-_EPILOG = "Get started: run `warrener up`, then `warrener submit FILE --watch`."
+_EPILOG = "Get started: `warrener workflows init`, or `warrener run FILE`."
 
-_COMMON_COMMANDS = ("up", "submit", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy")
-_MORE_COMMANDS = ("tasks", "workflows", "data", "events", "workers", "admin", "config", "serve")
+_COMMON_COMMANDS = ("run", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy", "up")
+_MORE_COMMANDS = ("submit", "tasks", "workflows", "data", "events", "workers", "admin", "config", "serve")
 """The order of the other commands in the help. Commands that are not listed follow in alphabetical order."""
 
 

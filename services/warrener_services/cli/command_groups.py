@@ -8,10 +8,11 @@ listed in a help screen. To keep the help fast, command modules import heavy lib
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
 from typing import Any
 
 import typer
-from typer.core import TyperCommand, TyperGroup
+from typer.core import TyperCommand, TyperGroup, TyperOption
 
 from warrener.plugins import PluginError, PluginGroup
 
@@ -102,9 +103,37 @@ def _load_command(path: str) -> Any:
     except Exception as error:  # noqa: BLE001 - a plug-in's mistake must not break the help or other commands
         message = f"The command {path!r} is invalid ({type(error).__name__}: {error}). Repair or uninstall its package."
         return _create_broken_command(PluginError(message))
+    _name_values(loaded)
     if isinstance(loaded, ExtensibleCommandGroup):
         loaded.add_entry_points(f"{path}.")
     return loaded
+
+
+def _name_values(loaded: Any) -> None:
+    """Make the help show `--tag TAG` and a bare `--force`. Typer would show Python types, such as `<list[str]>`."""
+    list_params = loaded.get_params  # Unlike `params`, this includes --help.
+
+    def get_params(ctx: Any) -> list[Any]:
+        params: list[Any] = list_params(ctx)
+        for param in params:
+            if not isinstance(param, TyperOption):
+                param.display_type_rich = lambda ctx: None  # noqa: ARG005 - an argument's name is shown already
+            elif param.metavar is None:
+                param.metavar = _choose_value_name(param)
+        return params
+
+    loaded.get_params = get_params
+    for inner in loaded.commands.values() if isinstance(loaded, TyperGroup) else ():
+        _name_values(inner)
+
+
+def _choose_value_name(option: TyperOption) -> str:
+    if option.is_flag:
+        return ""
+    if choices := option.type_descriptor.choices:
+        return "|".join(str(getattr(choice, "value", choice)) for choice in choices)
+    by_type = {int: "N", float: "NUMBER", Path: "PATH"}
+    return by_type.get(option.type_descriptor.annotation) or max(option.opts, key=len).rpartition("-")[2].upper()
 
 
 def _create_broken_command(error: PluginError) -> TyperCommand:

@@ -5,11 +5,14 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from warrener.client.endpoints.code_packages import SubmissionCodeAndValues, prepare_attachments
+from warrener.client.workflow_files import LoadedWorkflow, load_workflow_file
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.core.field_types import to_utc
 from warrener.core.json_utils import Json
@@ -37,6 +40,34 @@ def read_definition(
     if path.is_dir():
         raise InvalidWorkflowError([f"{file}: is a directory; specify a workflow file"])
     return load_workflow(path, str(Path(file)), check, attachments.workflow_fields)
+
+
+def read_workflow(
+    file: str, code_dir: Path | None, env: str | None, pairs: Sequence[str], params_file: Path | None
+) -> LoadedWorkflow:
+    """Load the workflow for a run, with its code and parameters. This needs no server.
+
+    Args:
+        file: A YAML or Python file, optionally followed by a colon and the workflow's name, or `-` for stdin.
+        code_dir: A directory to package as the jobs' code.
+        env: The name of the set of `values` to use.
+        pairs: Parameters as `name=value`.
+        params_file: A file with further parameters.
+    """
+    read = partial(read_params, pairs=pairs, file=params_file)
+    with prepare_attachments(code_dir, env) as attachments:
+        if file == "-":
+            definition = read_definition(file, attachments=attachments)
+            return LoadedWorkflow(definition, attachments.package, Path.cwd(), read(definition.params))
+        path, colon, name = file.rpartition(":")
+        has_name = bool(colon and name) and Path(path).is_file() and not Path(file).exists()
+        workflow = load_workflow_file(
+            Path(path if has_name else file),
+            name if has_name else None,
+            read_params=read,
+            overrides=attachments.workflow_fields,
+        )
+    return replace(workflow, package=attachments.package or workflow.package)
 
 
 def read_and_upload(file: str, directory: Path | None, env: str | None) -> WorkflowDefinition:

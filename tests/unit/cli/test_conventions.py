@@ -58,9 +58,9 @@ def test_top_level_help_fits_on_one_screen_with_common_commands_first() -> None:
     assert len(lines) < 30  # One line is left for the shell's prompt.
     assert max(map(len, lines)) <= 80
     listed = [line.split()[0] for line in lines if line.startswith("  ")]
-    assert listed[:10] == ["up", "submit", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy"]
+    assert listed[:10] == ["run", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy", "up"]
     assert sorted(listed) == sorted(cast("TyperGroup", typer.main.get_command(app)).commands)
-    assert len(listed) <= 18
+    assert len(listed) <= 19
 
 
 def test_commands_are_at_most_three_levels_deep() -> None:
@@ -74,6 +74,13 @@ def test_every_command_has_example_in_its_help() -> None:
         for word in name.split():
             command = command.commands[word]
         assert re.search(r"Example|\n  .*warrener ", f"{command.help}{command.epilog}"), name
+
+
+@pytest.mark.parametrize("command", ["run", "submit", "runs list", "workflows backfills create", "admin"])
+def test_help_does_not_show_python_types(command: str) -> None:
+    shown = CliRunner().invoke(app, [*command.split(), "--help"]).stdout
+    assert "--help" in shown
+    assert not re.search(r"<(bool|str|int|list|file|path)", shown)
 
 
 def _list_invalid_command_lines() -> Iterator[str]:

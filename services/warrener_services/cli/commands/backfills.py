@@ -49,9 +49,9 @@ def create_backfill(
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would run, without starting anything.")] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation above 1,000 runs.")] = False,
-    detach: Annotated[
-        bool, typer.Option("--detach", "-d", help="Print the backfill's ID instead of watching it.")
-    ] = False,
+    watch: Annotated[
+        bool, typer.Option("--watch/--detach", "-w/-d", help="Watch the backfill until it ends, or only print its ID.")
+    ] = True,
     project: WorkflowProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -75,10 +75,10 @@ def create_backfill(
         if not yes:
             _confirm_large_backfill(create(dry_run=True))
         view = create(confirmed=True)
-        if detach:
-            print_result(view, view.id, as_json=as_json)
-        else:
+        if watch:
             _watch_backfill(client, view, as_json=as_json)
+        else:
+            print_result(view, view.id, as_json=as_json)
 
 
 @backfills.command()
@@ -154,6 +154,25 @@ def _confirm_large_backfill(plan: BackfillView) -> None:
         confirm(f"{summary} Continue?", without_terminal=f"{summary} Add --yes to confirm.")
 
 
+def _watch_active_run(client: Client, view: BackfillView) -> None:
+    """Show the progress and the result of the backfill's oldest running run, if it has one."""
+    from warrener.client.run_progress import RunFollower
+    from warrener.client.run_summary import summarize_run
+    from warrener.core.timezones import format_timestamp
+    from warrener_services.cli.formatting.live_view import display_progress
+
+    for run in reversed(client.list_runs(workflow=view.workflow, state=["running"], limit=1_000).runs):
+        if run.logical_time is not None and view.begins_at <= run.logical_time < view.ends_at:
+            print_line(f"Watching run {run.id} for {format_timestamp(run.logical_time)}.")
+            with display_progress("Ctrl-C stops watching; the backfill continues") as show:
+                RunFollower(client, show).follow(run.id)
+            summary = summarize_run(client, run.id)
+            print_line(
+                "\n".join([*(summary.failure.format_lines() if summary.failure else ()), summary.format_headline()])
+            )
+            return
+
+
 def _watch_backfill(client: Client, view: BackfillView, *, as_json: bool) -> None:
     from warrener.core.timezones import format_timestamp
     from warrener_services.cli.formatting.schedules import format_backfill_progress
@@ -163,6 +182,8 @@ def _watch_backfill(client: Client, view: BackfillView, *, as_json: bool) -> Non
         while view.state in ("running", "paused"):
             if format_backfill_progress(view) != last_message:
                 print_stderr(last_message := format_backfill_progress(view))
+            if not as_json:
+                _watch_active_run(client, view)
             time.sleep(_POLL_INTERVAL_S * (1 + view.started // 5_000))  # Each poll counts all runs.
             view = client.get_backfill(view.id)
     except KeyboardInterrupt:

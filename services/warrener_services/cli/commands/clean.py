@@ -12,16 +12,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener.core.durations import format_duration
 from warrener.core.errors import InvalidRequestError
 from warrener.core.sizes import format_size, parse_size
 from warrener_services.cli.command_groups import command
-from warrener_services.cli.formatting.terminal import (
-    format_duration,
-    format_one_line,
-    print_line,
-    print_stderr,
-    print_table,
-)
+from warrener_services.cli.formatting.terminal import format_one_line, print_line, print_stderr, print_table
 from warrener_services.cli.options import JsonOption, open_client
 
 if TYPE_CHECKING:

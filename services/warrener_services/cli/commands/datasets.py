@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener.core.durations import format_duration
 from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
     format_age,
-    format_duration,
     format_one_line,
     print_json,
     print_line,

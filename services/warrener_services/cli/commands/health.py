@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener.core.durations import format_duration
 from warrener.core.errors import InvalidRequestError, UnavailableError
 from warrener_services.cli.command_groups import command
-from warrener_services.cli.formatting.terminal import format_duration, now, print_json, print_table, render_state
+from warrener_services.cli.formatting.terminal import now, print_json, print_table, render_state
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:

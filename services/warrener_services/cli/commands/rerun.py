@@ -12,13 +12,14 @@ import typer
 
 from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.command_groups import command
-from warrener_services.cli.formatting.terminal import print_error, print_json, print_line, print_stderr
+from warrener_services.cli.formatting.terminal import now, print_error, print_json, print_line, print_stderr
 from warrener_services.cli.options import (
     CodeDirOption,
     EnvOption,
     JsonOption,
     RunReasonOption,
     RunsArgument,
+    WatchOption,
     open_client,
 )
 
@@ -31,7 +32,7 @@ _MAX_CONCURRENT_COMMANDS = 16
 
 _RERUN_EPILOG = """
 [bold]Examples[/bold]
-  warrener rerun k7f2                    # failed and cancelled tasks
+  warrener rerun k7f2 --watch            # failed and cancelled tasks
   warrener rerun k7f2 --from clean       # clean and all tasks downstream
   warrener rerun k7f2 --only report      # this task only
   warrener rerun k7f2 --with plots.yaml  # failed and changed tasks
@@ -70,6 +71,7 @@ def rerun(
         typer.Option(metavar="FILE", help="Only write a rescue file (- for stdout), to continue in a new run."),
     ] = None,
     reason: RunReasonOption = "",
+    watch: WatchOption = False,
     as_json: JsonOption = False,
 ) -> None:
     """Run failed or selected tasks of a run again.
@@ -84,8 +86,10 @@ def rerun(
         raise InvalidRequestError("use only one of --from and --only")
     if workflow_file is None and (code_dir or env):
         raise InvalidRequestError("--dir and --env require --with FILE; otherwise the run keeps its code and values")
+    if watch and len(set(runs)) > 1:
+        raise InvalidRequestError("--watch follows one run; name only one, or use `warrener runs` to list them")
     if rescue_to is not None:
-        if any((runs[1:], from_, only, cancel, fresh_items, workflow_file is not None, reason)):
+        if any((runs[1:], from_, only, cancel, fresh_items, workflow_file is not None, reason, watch)):
             raise InvalidRequestError("--rescue-to only writes the file of one run, and takes no other options")
         with open_client() as client:
             write_rescue_file(client, runs[0], rescue_to)
@@ -103,6 +107,14 @@ def rerun(
             reason=reason,
         )
 
+    if watch:
+        from warrener_services.cli.formatting.live_view import watch_run
+
+        with open_client() as client:
+            sent_at = now()
+            run = send(client, runs[0])
+            print_stderr(run.pending or f"Rerunning tasks of {run.id}.")
+            raise typer.Exit(watch_run(client, run.id, as_json=as_json, output_since=sent_at))
     accepted, problems = _send_concurrently(send, runs)
     for problem in problems:
         print_error(problem)

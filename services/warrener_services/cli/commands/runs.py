@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener.core.durations import format_elapsed
 from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.formatting.terminal import (
     build_table,
     format_age,
-    format_elapsed,
+    now,
     print_json,
     print_line,
     print_rendered_table,
@@ -76,7 +77,7 @@ _GROUP_EPILOG = """
   warrener runs --state failed
   warrener runs pause last
 
-See also the top-level commands submit, status, why, cancel and rerun.
+See also the top-level commands run, status, why, cancel and rerun.
 """
 
 runs_group = create_group("List runs, and pause, resume or update them.", _GROUP_EPILOG)
@@ -316,7 +317,8 @@ def status(
             else:
                 print_graph(client.get_status(name), needs)
         elif watch:
-            raise typer.Exit(watch_run(client, client.get_status(name, max_tasks=0).id, as_json=as_json))
+            run_id = client.get_status(name, max_tasks=0).id
+            raise typer.Exit(watch_run(client, run_id, as_json=as_json, output_since=now()))
         elif as_json:
             print_json(client.get_status(name))
         else:

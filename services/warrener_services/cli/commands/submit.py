@@ -5,18 +5,17 @@ from __future__ import annotations
 import gc
 import json
 import sys
-from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from warrener.core.durations import format_duration
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.commands.rerun import write_rescue_file
 from warrener_services.cli.formatting.terminal import (
     OverloadRetryPrinter,
-    format_duration,
     print_json,
     print_line,
     print_stderr,
@@ -34,19 +33,12 @@ from warrener_services.cli.options import (
 
 if TYPE_CHECKING:
     from warrener.api.admin import PlannedTaskView, RunPlanView
-    from warrener.core.json_utils import Json
-    from warrener.workflow.planning.definition import WorkflowDefinition
+    from warrener.client.workflow_files import LoadedWorkflow
 
 
-_EPILOG = r"""
-[bold]A first workflow, hello.yaml[/bold]
-  workflow: hello
-  tasks:
-    greet:
-      shell: echo hello
-
+_EPILOG = """
 [bold]Examples[/bold]
-  warrener submit plots.yaml -p day=2026-11-21 --watch
+  warrener submit plots.yaml -p day=2026-11-21
   warrener submit plots.yaml --params july.yaml --key july  # safe to repeat
   warrener submit plots.yaml --tag nightly --note "with the new masks"
   warrener submit plots.yaml --param-file days.csv          # one run per row
@@ -72,15 +64,23 @@ _ExpiresOption = Annotated[
     str | None,
     typer.Option(metavar="WHEN", help="Cancel the run if no task has started by this time, or within this duration."),
 ]
-_LogicalTimeOption = Annotated[
+LogicalTimeOption = Annotated[
     str | None, typer.Option(metavar="TIME", help="The value of `run.logical_time`, e.g. 2026-12-23T06:00Z.")
 ]
 PriorityOption = Annotated[int | None, typer.Option(min=0, max=9, help="The priority of all tasks; 9 is the highest.")]
+TagOption = Annotated[list[str] | None, typer.Option(help="A tag for finding the run later. Repeatable.")]
+NoteOption = Annotated[str, typer.Option(help="A note to show in `warrener status`.")]
+WorkflowFileArgument = Annotated[
+    str,
+    typer.Argument(
+        metavar="FILE", help="A YAML or Python file, FILE:NAME if it has several workflows, or - for stdin."
+    ),
+]
 
 
 @command(_EPILOG)
 def submit(
-    file: Annotated[str, typer.Argument(metavar="FILE", help="A workflow file (YAML), or - for stdin.")],
+    file: WorkflowFileArgument,
     *,
     param: ParamOption = None,
     params: ParamsFileOption = None,
@@ -93,14 +93,14 @@ def submit(
     task_class: ClassOption = None,
     project: RunProjectOption = None,
     strict: Annotated[bool, typer.Option("--strict", help="Fail if no known worker can run one of the tasks.")] = False,
-    logical_time: _LogicalTimeOption = None,
+    logical_time: LogicalTimeOption = None,
     at: Annotated[str | None, typer.Option(metavar="TIME", help="Start at this time, e.g. 2026-12-23T06:00Z.")] = None,
     delay: Annotated[
         str | None, typer.Option("--in", metavar="DURATION", help="Start after this delay, e.g. 2h.")
     ] = None,
     expires: _ExpiresOption = None,
-    tag: Annotated[list[str] | None, typer.Option(help="A tag for finding the run later. Repeatable.")] = None,
-    note: Annotated[str, typer.Option(help="A note to show in `warrener status`.")] = "",
+    tag: TagOption = None,
+    note: NoteOption = "",
     rescue: Annotated[
         str | None,
         typer.Option(metavar="FILE", help="Skip the completed tasks in this file from `warrener rerun --rescue-to`."),
@@ -109,21 +109,19 @@ def submit(
     rescue_to: _RescueToOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Submit a workflow file as a new run.
+    """Submit a new run to a running server.
 
-    The command prints the run's ID as soon as the run is stored in the database.
+    The command prints the run's ID as soon as it is stored. Unlike `warrener run`, it never resumes or stops a run.
     """
     from warrener_services.cli.input_parsing import (
         parse_datetime,
         parse_start_options,
-        read_and_upload,
         read_mapping,
-        read_params,
+        read_workflow,
     )
 
     moment = None if logical_time is None else parse_datetime(logical_time)
-    definition = read_and_upload(file, code_dir, env)
-    values = read_params(definition.params, param or [], params)
+    workflow = read_workflow(file, code_dir, env, param or [], params)
     options: dict[str, Any] = {
         "key": key,
         "priority": priority,
@@ -142,7 +140,7 @@ def submit(
             "--rescue-to requires --watch; for an existing run, use `warrener rerun RUN --rescue-to FILE`"
         )
     if param_file is None:
-        submit_definition(definition, values, watch=watch, rescue_to=rescue_to, as_json=as_json, owner=owner, **options)
+        submit_loaded_workflow(workflow, watch=watch, rescue_to=rescue_to, as_json=as_json, owner=owner, **options)
         return
     if watch:
         raise InvalidRequestError(
@@ -152,14 +150,15 @@ def submit(
     from warrener.client.requests import build_run_request
     from warrener_services.cli.sweep import ParameterSweep
 
-    ParameterSweep(definition, param_file, build_run_request(values, **options), owner or get_default_owner()).submit(
-        as_json=as_json
-    )
+    if workflow.package is not None:
+        with open_client() as client:
+            client.upload_package(workflow.package)
+    request = build_run_request(workflow.params, **options)
+    ParameterSweep(workflow.definition, param_file, request, owner or get_default_owner()).submit(as_json=as_json)
 
 
-def submit_definition(
-    definition: WorkflowDefinition,
-    values: Mapping[str, Json] | None = None,
+def submit_loaded_workflow(
+    workflow: LoadedWorkflow,
     *,
     watch: bool = False,
     rescue_to: Path | None = None,
@@ -171,26 +170,41 @@ def submit_definition(
     If a watched run does not succeed, a rescue file is written to `rescue_to`. The remaining `options` are passed to
     `Client.submit`.
     """
-    from warrener_services.cli.formatting.live_view import EXIT_RUN_FAILED, watch_run
+    from warrener.client.resuming import submit_workflow
 
     with open_client(on_busy=OverloadRetryPrinter()) as client:
-        run = client.submit(definition.definition, values, **options)
+        run = submit_workflow(client, workflow, **options)
         for warning in run.note.splitlines() if run.new else ():
             print_stderr(f"warning: {warning}")
-        if definition.definition.get("schedule"):
-            print_stderr("Submitted a single run. To activate the workflow's schedule, use `warrener deploy`.")
-        if watch:
-            code = watch_run(client, run.id, as_json=as_json)
-            if code == EXIT_RUN_FAILED and rescue_to is not None:
-                write_rescue_file(client, run.id, rescue_to)
-            raise typer.Exit(code)
-        if as_json:
-            print_json({"id": run.id, "key": run.key, "new": run.new, "note": run.note})
-        else:
-            known = run.note or "this key was submitted before: it is the same run"
-            print_line(f"{run.id}" if run.new else f"{run.id} ({known})")
-            if sys.stdout.isatty():
-                print_stderr(f"To follow it: warrener status {run.id} --watch")
+        print_schedule_hint(workflow)
+        if not watch:
+            note = run.note or ("" if run.new else "this key was submitted before: it is the same run")
+            print_submitted_run(run.id, run.key, is_new=run.new, note=note, as_json=as_json)
+            return
+        from warrener_services.cli.formatting.live_view import EXIT_RUN_FAILED, watch_run
+
+        if not as_json:
+            print_line(f"{'Started' if run.new else 'Watching'} run {run.id} of {workflow.definition.name}.")
+        code = watch_run(client, run.id, as_json=as_json)
+        if code == EXIT_RUN_FAILED and rescue_to is not None:
+            write_rescue_file(client, run.id, rescue_to)
+        raise typer.Exit(code)
+
+
+def print_schedule_hint(workflow: LoadedWorkflow) -> None:
+    """Say that running a workflow once does not activate its schedule, if it has one."""
+    if workflow.definition.definition.get("schedule"):
+        print_stderr("This is a single run. To activate the workflow's schedule, use `warrener deploy`.")
+
+
+def print_submitted_run(run: str, key: str, *, is_new: bool, note: str = "", as_json: bool) -> None:
+    """Print the ID of a run that the command does not wait for."""
+    if as_json:
+        print_json({"id": run, "key": key, "new": is_new, "note": note})
+        return
+    print_line(f"{run} ({note})" if note and not is_new else run)
+    if sys.stdout.isatty():
+        print_stderr(f"To follow it: warrener status {run} --watch")
 
 
 _PLAN_EPILOG = """

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener.core.durations import format_elapsed
 from warrener.core.errors import GatewayUnavailableError, InvalidRequestError, NotFoundError
 from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
     build_table,
     create_console,
     format_age,
-    format_elapsed,
     format_one_line,
     print_json,
     print_line,

@@ -18,6 +18,7 @@ from typing import Final
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding, fault, ok, skipped, warning
+from warrener.core.durations import format_duration
 from warrener.core.errors import InvalidSettingsError, TaskFailedError, UnavailableError, WarrenerError
 from warrener.core.ids import AttemptRef, new_run_id
 from warrener.core.task_queues import LOCAL_TARGET
@@ -27,7 +28,7 @@ from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobPostp
 from warrener.targets.provider import HOST_SUBJECT, LOCAL_TYPE, TargetProvider, format_command_error, get_target_type
 from warrener.workflow.spec.task_kinds import TargetSetupSpec
 from warrener.workflow.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig, TargetSpec, parse_targets_config
-from warrener_services.cli.formatting.terminal import format_duration, print_stderr
+from warrener_services.cli.formatting.terminal import print_stderr
 from warrener_services.job_submission.factory import create_provider, open_cross_site_stager
 from warrener_services.job_submission.job_builder import wrap_with_setup
 

@@ -1,10 +1,14 @@
-"""Show a run's progress: as a live table on a terminal, and otherwise as one line per change."""
+"""Show a run's progress, as a live table on a terminal and otherwise as plain lines, and then its summary."""
 
 from __future__ import annotations
 
+import json
+import os
 import sys
-import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from datetime import datetime
+from pathlib import Path
 
 from rich.console import Group, RenderableType
 from rich.live import Live
@@ -14,21 +18,30 @@ from rich.text import Text
 
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import TaskView
-from warrener.client import requests
-from warrener.client.sync_client import Client
-from warrener.core.errors import GatewayUnavailableError
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
-from warrener_services.cli.formatting.runs import (
-    MAX_LISTED_TASKS,
-    format_state_counts,
-    format_task_note,
-    print_run_result,
+from warrener.client.run_progress import (
+    ProgressCallback,
+    ProgressPrinter,
+    RunFollower,
+    RunProgress,
+    count_progress,
+    get_display_state,
+    list_top_level_tasks,
 )
+from warrener.client.run_summary import RunSummary, summarize_run
+from warrener.client.sync_client import Client
+from warrener.config.settings import Settings
+from warrener.core.control_characters import strip_control_characters
+from warrener.core.durations import format_elapsed
+from warrener.core.errors import ConflictError
+from warrener.core.ids import RunId
+from warrener.core.json_utils import Json
+from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.fs.site_layout import SiteLayout
+from warrener_services.cli.formatting.runs import format_task_note
 from warrener_services.cli.formatting.terminal import (
-    STATE_STYLES,
     create_console,
-    format_elapsed,
     format_one_line,
     print_json,
     print_line,
@@ -37,184 +50,234 @@ from warrener_services.cli.formatting.terminal import (
 )
 
 EXIT_RUN_FAILED, EXIT_INTERRUPTED = 1, 130
-"""The exit codes for a run that did not succeed, and for watching that was interrupted with Ctrl-C."""
-_MAX_ROWS = 12
-_BAR_WIDTH = 30
-_STATE_DISPLAY_ORDER = (
-    TaskState.RUNNING,
-    TaskState.DEFERRED,
-    TaskState.UNREACHABLE,
-    TaskState.CANCELLING,
-    TaskState.FAILED,
-    TaskState.DISPATCHED,
-    TaskState.READY,
-    TaskState.EXPIRED,
-    TaskState.WAITING,
-    TaskState.CANCELLED,
-    TaskState.UPSTREAM_FAILED,
-    TaskState.SKIPPED,
-    TaskState.SUCCEEDED,
-)
-_MIN_POLL_INTERVAL_S = 0.1
-_TASKS_PER_S = 5000
+"""The exit codes for a run that did not succeed, and for a command that was interrupted with Ctrl-C."""
+_MAX_ROWS, _BAR_WIDTH, _MAX_NAME_CHARS = 30, 20, 30
+_MAX_REASONS = 2
+_MAX_LISTED = 10
+"""The number of published files, and of task outputs, that a summary lists."""
+_ROW_PRIORITY = ("running", "unreachable", "cancelling", "failed", "expired", "queued", "waiting")
+"""The states of the tasks that are shown first if not all fit on the screen."""
+_EMPTY_OUTPUTS: tuple[Json, ...] = (None, {"exit_code": 0})
 
 
-def watch_run(client: Client, run: str, *, as_json: bool = False) -> int:
+def watch_run(client: Client, run: str, *, as_json: bool = False, output_since: datetime | None = None) -> int:
     """Watch a run until it finishes, and return the exit code. Ctrl-C stops watching but does not cancel the run.
 
-    With `as_json`, only the final result is printed.
+    Args:
+        client: The client for the run's server.
+        run: The full ID of the run.
+        as_json: Whether to print only the final result, as JSON.
+        output_since: The output of tasks that ended before this time is not shown.
     """
     try:
-        follow = _watch_silently if as_json else _watch_as_table if sys.stdout.isatty() else _watch_as_lines
-        last = follow(client, run)
+        with display_progress("Ctrl-C stops watching; the run continues", as_json=as_json) as show:
+            follower = RunFollower(client, show, show_output=not as_json)
+            follower.follow(run, output_since=output_since)
+            summary = follower.retry(lambda: summarize_run(client, run))
     except KeyboardInterrupt:
         print_stderr(
             f"\n{run} is still running. To watch it again: warrener status {run} --watch; to stop it: "
             f"warrener cancel {run}"
         )
         return EXIT_INTERRUPTED
-    outputs = client.get_outputs(run) if last.state == RunState.SUCCEEDED else {}
-    if as_json:
-        print_json(last.model_dump(mode="json") | {"outputs": outputs})
+    return print_summary(client, summary, as_json=as_json)
+
+
+@contextmanager
+def display_progress(hint: str, *, as_json: bool = False, quiet: bool = False) -> Iterator[ProgressCallback]:
+    """Provide the progress callback that suits the standard output.
+
+    Args:
+        hint: The last line of the live table, which says what Ctrl-C does.
+        as_json: Whether the standard output is reserved for JSON.
+        quiet: Whether to report only notices and problems.
+    """
+    if as_json or quiet:
+        yield ProgressPrinter(sys.stderr, show_tasks=False)
+    elif not sys.stdout.isatty() or create_console().is_dumb_terminal:
+        yield ProgressPrinter(sys.stdout)
     else:
-        print_run_result(last, outputs)
-    return 0 if last.state == RunState.SUCCEEDED else EXIT_RUN_FAILED
-
-
-def _poll_run(client: Client, run: str, max_tasks: int | None = None) -> Iterator[RunDetailView | None]:
-    """Yield the run after each change until it finishes. Yield `None` when the gateway becomes unavailable."""
-    etag = ""
-    is_unavailable = False
-    while True:
+        view = _LiveRunView(hint)
         try:
-            detail = client.get_status(run, wait_s=requests.LONG_POLL_S if etag else 0, etag=etag, max_tasks=max_tasks)
-        except GatewayUnavailableError:
-            if not etag:
-                raise
-            if not is_unavailable:
-                yield None
-            is_unavailable = True
-            time.sleep(1)
-            continue
-        is_unavailable = False
-        if detail.etag != etag:
-            yield detail
-            etag = detail.etag
-        if detail.is_finished:
-            return
-        # A large run changes constantly. Limit the update rate, because nobody reads faster than this and each request
-        # costs the gateway work.
-        time.sleep(_MIN_POLL_INTERVAL_S + len(detail.tasks) / _TASKS_PER_S)
+            yield view.update
+        finally:
+            with suppress(OSError):  # The terminal has been closed.
+                view.close()
 
 
-def _watch_silently(client: Client, run: str) -> RunDetailView:
-    last: RunDetailView | None = None
-    for detail in _poll_run(client, run):
-        last = detail or last
-    assert last is not None
-    return last
-
-
-# Output to a pipe or file
-
-
-def _watch_as_lines(client: Client, run: str) -> RunDetailView:
-    before: dict[str, TaskState] = {}
-    state = ""
-    last: RunDetailView | None = None
-    for detail in _poll_run(client, run):
-        if detail is None:
-            print_stderr("the gateway is unavailable; retrying")
-            continue
-        if detail.state != state and detail.state not in FINAL_RUN_STATES:
-            print_line(f"{detail.id} {detail.state}")
-        for task in detail.tasks:
-            if before.get(task.name) != task.state and task.state is not TaskState.WAITING:
-                note = format_task_note(task)
-                print_line(f"{detail.id}/{task.name} {task.state}{f': {note}' if note else ''}")
-        before = {task.name: task.state for task in detail.tasks}
-        state, last = detail.state, detail
-    assert last is not None
-    return last
-
-
-# Output to a terminal
+# Progress in a terminal
 
 
 class _LiveRunView:
-    """The live display of a run. It is redrawn several times per second so that elapsed times keep advancing."""
+    """The live table of a run. It is redrawn between updates too, so that elapsed times keep advancing."""
 
-    def __init__(self) -> None:
-        self.detail: RunDetailView | None = None
-        self.is_unavailable = False
+    def __init__(self, hint: str) -> None:
+        self._hint, self._console = hint, create_console()
+        self._progress, self._problem = RunProgress(), ""
+        self._live: Live | None = None
 
-    def render(self) -> RenderableType:
-        run = self.detail
+    def update(self, progress: RunProgress) -> None:
+        self._problem = progress.problem
+        if progress.run is not None:
+            self._progress = progress
+        elif progress.notices:
+            self.close()  # The run is about to start or to stop, and the table would be out of date.
+        lines = [Text.assemble((f"{format_one_line(line.task)} | ", "dim"), line.text) for line in progress.output]
+        lines += [Text(strip_control_characters(notice), style="dim") for notice in progress.notices]
+        if lines:
+            self._console.print(Text("\n").join(lines), soft_wrap=True)
+        if progress.run is not None and progress.run.is_finished:
+            self.close()
+            self._console.print(render_tasks(progress, _MAX_ROWS))
+        elif self._live is None and (progress.run is not None or progress.problem):
+            self._live = Live(get_renderable=self._render, console=self._console, refresh_per_second=4, transient=True)
+            self._live.start(refresh=True)
+
+    def close(self) -> None:
+        live, self._live = self._live, None
+        if live is not None:
+            live.stop()
+
+    def _render(self) -> RenderableType:
+        progress, run = self._progress, self._progress.run
+        reasons = [f"{name or 'The run'}: {reason}" for name, reason in progress.waits.items()][:_MAX_REASONS]
+        footer = [Text(format_one_line(text, 400), style="yellow") for text in (*reasons, self._problem) if text]
+        footer.append(Text(self._hint, style="dim", no_wrap=True))
         if run is None:
-            return Text("")
-        lines: list[RenderableType] = [_render_headline(run), _render_progress(run)]
-        if run.tasks:
-            lines.append(_render_tasks(run))
-        else:
-            lines.append(Text("waiting for a scheduler to pick it up", style="dim"))
-        if self.is_unavailable:
-            lines.append(Text("the gateway is unavailable; retrying", style="yellow"))
-        lines.append(Text("Ctrl-C stops watching; the run continues", style="dim"))
-        return Group(*lines)
+            return Group(*footer)
+        footer_height = sum(len(text.wrap(self._console, self._console.width)) for text in footer)
+        rows = min(_MAX_ROWS, max(1, self._console.height - footer_height - 3))
+        return Group(_render_headline(run), render_tasks(progress, rows), *footer)
 
 
-def _watch_as_table(client: Client, run: str) -> RunDetailView:
-    view = _LiveRunView()
-    with Live(get_renderable=view.render, console=create_console(), refresh_per_second=5, transient=True):
-        for detail in _poll_run(client, run, MAX_LISTED_TASKS):
-            view.is_unavailable = detail is None
-            view.detail = detail or view.detail
-    assert view.detail is not None
-    return view.detail
-
-
-def _render_headline(run: RunDetailView) -> Text:
-    took = format_elapsed(run.accepted_at, run.finished_at)
-    return Text.assemble((run.id, "bold"), f"  {run.workflow}  ", render_state(run.state), f"  {took}")
-
-
-def _render_progress(run: RunDetailView) -> RenderableType:
-    done, total = sum(run.counts.get(state, 0) for state in FINAL_TASK_STATES), sum(run.counts.values())
-    grid = Table.grid(padding=(0, 1))
-    grid.add_row(
-        ProgressBar(
-            total=max(total, 1),
-            completed=done,
-            width=_BAR_WIDTH,
-            complete_style="blue",
-            finished_style=STATE_STYLES.get(run.state, "green"),
-        ),
-        Text(f"{done}/{total}  {format_state_counts(run)}"),
-    )
-    return grid
-
-
-def _render_tasks(run: RunDetailView) -> RenderableType:
-    rank = {state: n for n, state in enumerate(_STATE_DISPLAY_ORDER)}
-    first = sorted(run.tasks, key=lambda task: rank[task.state])[:_MAX_ROWS]
-    visible = sorted(first, key=lambda task: task.n)
+def _render_headline(run: RunDetailView) -> RenderableType:
+    done, total = count_progress(run)
     grid = Table.grid(padding=(0, 2))
-    for task in visible:
-        grid.add_row(*_render_task_row(task))
-    if more := len(run.tasks) + run.omitted - len(visible):
-        grid.add_row(Text(f"… and {more:,} more", style="dim"))
+    grid.add_row(
+        Text(run.workflow, style="bold", no_wrap=True),
+        ProgressBar(total=max(total, 1), completed=done, width=_BAR_WIDTH, complete_style="blue"),
+        Text(f"{done:,}/{total:,}  {format_elapsed(run.accepted_at, run.finished_at)}", no_wrap=True),
+    )
     return grid
 
 
-def _render_task_row(task: TaskView) -> tuple[Text, ...]:
+def render_tasks(progress: RunProgress, max_rows: int) -> RenderableType:
+    """Render one line for each task or map, or for the most relevant ones if there are more than `max_rows`."""
+    assert progress.run is not None
+    tasks = list_top_level_tasks(progress.run)
+    rank = {state: n for n, state in enumerate(_ROW_PRIORITY)}
+    chosen = sorted(tasks, key=lambda task: rank.get(get_display_state(task), len(rank)))[:max_rows]
+    unfinished = {task.name for task in tasks if task.state not in FINAL_TASK_STATES}
+    rows = [
+        _render_cells(task, [name for name in progress.needs.get(task.name, ()) if name in unfinished])
+        for task in sorted(chosen, key=lambda task: task.n)
+    ]
+    widths = [max(cell.cell_len for cell in column) for column in zip(*rows, strict=True)]
+    for name, state, took, _ in rows:
+        name.align("left", widths[0])
+        state.align("left", widths[1])
+        took.align("right", widths[2])
+    # Long lines are cut at their end. A table would shrink all of its columns instead.
+    lines = [Text("  ", no_wrap=True, overflow="ellipsis").join([Text(), *row]) for row in rows]
+    if more := len(tasks) + progress.run.omitted - len(rows):
+        lines.append(Text(f"  … and {more:,} more", style="dim"))
+    return Group(*lines)
+
+
+def _render_cells(task: TaskView, needs: Sequence[str]) -> tuple[Text, Text, Text, Text]:
+    state = get_display_state(task)
+    note = format_task_note(task) if task.items or state != "cached" else ""
+    if needs and state == TaskState.WAITING and not (task.items and task.items.counts.get(TaskState.SUCCEEDED)):
+        note = f"for {', '.join(needs)}"
     return (
-        Text(f"  {format_one_line(task.name, 40)}"),
-        render_state(task.state, sign=True),
-        Text(format_elapsed(task.started_at, task.finished_at), justify="right"),
-        Text(
-            f"on {task.worker}"
-            if task.worker and task.state is TaskState.RUNNING and task.progress is None
-            else format_task_note(task),
-            style="dim",
-        ),
+        Text(format_one_line(task.name, _MAX_NAME_CHARS)),
+        render_state(state, sign=True),
+        Text("" if state == "cached" else format_elapsed(task.started_at, task.finished_at)),
+        Text(format_one_line(note), style="dim"),
     )
+
+
+# Summary
+
+
+def print_summary(
+    client: Client,
+    summary: RunSummary,
+    *,
+    as_json: bool = False,
+    state_dir: Path | None = None,
+    values: Mapping[str, str] | None = None,
+    retry_hint: str = "",
+) -> int:
+    """Print the result of a finished run, and return the exit code for it.
+
+    Args:
+        client: The client for the run's server.
+        summary: The run's summary.
+        as_json: Whether to print JSON.
+        state_dir: The state directory of a server on this machine. The default is the configured one.
+        values: The values to show, by label. The default is the outputs of the run's last tasks.
+        retry_hint: Says how to continue after a failure. The default suggests `warrener rerun`.
+    """
+    run, failure, directory = summary.run, summary.failure, _find_run_dir(summary.run, state_dir)
+    if as_json:
+        failed = failure and {"run": failure.run, "task": failure.task.name, "log_tail": failure.log_tail}
+        print_json(
+            run.model_dump(mode="json")
+            | {"outputs": _get_outputs(client, run), "summary": summary.counts, "published": summary.published}
+            | {"directory": directory and str(directory), "failure": failed}
+        )
+        return 0 if summary.has_succeeded else EXIT_RUN_FAILED
+    if failure is not None:
+        print_line("\n".join(["", *failure.format_lines(), ""]))
+    style = "bold green" if summary.has_succeeded else "bold red"
+    create_console().print(Text(summary.format_headline(), style=style), soft_wrap=True)
+    for label, value in (_format_outputs(client, run) if values is None else values).items():
+        print_line(f"{label}: {value}")
+    if summary.published:
+        listed = ", ".join(
+            format_one_line(_shorten_path(Path(path)), 1_000) for path in summary.published[:_MAX_LISTED]
+        )
+        more = len(summary.published[_MAX_LISTED:])
+        print_line(f"Results: {listed}{f' and {more:,} more' if more else ''}")
+    if directory is not None:
+        print_line(f"Run directory: {_shorten_path(directory)}")
+    if summary.has_succeeded:
+        return 0
+    print_line(f"To see all tasks: warrener status {run.id}")
+    print_line(retry_hint or f"To retry: warrener rerun {run.id} (add --with FILE if you have edited the workflow)")
+    return EXIT_RUN_FAILED
+
+
+def _get_outputs(client: Client, run: RunDetailView) -> dict[str, Json]:
+    try:
+        return client.get_outputs(run.id) if run.state == RunState.SUCCEEDED else {}
+    except ConflictError as error:  # They are too large for one response.
+        print_stderr(f"warning: {error}")
+        return {}
+
+
+def _format_outputs(client: Client, run: RunDetailView) -> dict[str, str]:
+    """Format the outputs of the last tasks that returned something of their own."""
+    outputs, found = _get_outputs(client, run), {}
+    for task in list_top_level_tasks(run):
+        output = outputs.get(task.name)
+        parts = output if task.items is not None and isinstance(output, list) else [output]
+        if task.kind in (TaskKind.JOB, TaskKind.CALL) and any(part not in _EMPTY_OUTPUTS for part in parts):
+            found[f"Output of {task.name}"] = output
+    last = [*found.items()][-_MAX_LISTED:]
+    return {label: format_one_line(json.dumps(output, ensure_ascii=False), 400) for label, output in last}
+
+
+def _find_run_dir(run: RunDetailView, state_dir: Path | None) -> Path | None:
+    """Return a run's directory, if it has one that is visible from this machine."""
+    settings = Settings.read() if state_dir is None else Settings.read(state=state_dir)
+    path = SiteLayout(settings.site, settings.site_dir).get_run_dir(RunId(run.id), run.project)
+    return path if os.path.isdir(path) else None  # noqa: PTH112 - unlike `Path.is_dir`, it never raises
+
+
+def _shorten_path(path: Path) -> str:
+    """Format a path relative to the working directory, if it is inside that directory."""
+    with suppress(ValueError, OSError):
+        return str(path.relative_to(Path.cwd()))
+    return str(path)

@@ -10,8 +10,10 @@ from shlex import quote
 from rich.text import Text
 
 from warrener.api.runs import AuditEntryView, RunDetailView
-from warrener.api.tasks import DependencyView, MapItemsView, TaskDetailView, TaskGroupView, TaskView
+from warrener.api.tasks import DependencyView, TaskDetailView, TaskGroupView, TaskView
+from warrener.client.run_progress import format_map_progress
 from warrener.core.control_characters import strip_control_characters
+from warrener.core.durations import format_duration, format_elapsed
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.sizes import format_binary_size, format_size
@@ -22,8 +24,6 @@ from warrener_services.cli.formatting.graph import TOO_WIDE, GraphDrawingLine, d
 from warrener_services.cli.formatting.terminal import (
     create_console,
     format_age,
-    format_duration,
-    format_elapsed,
     format_failure_line,
     format_one_line,
     get_max_width,
@@ -229,15 +229,6 @@ def format_task_note(task: TaskView) -> str:
     return "" if is_plain or note == task.state else format_failure_line(note, get_max_width(_MAX_MESSAGE_CHARS))
 
 
-def format_map_progress(items: MapItemsView) -> str:
-    """Format the progress of a map, such as `12/500 done, 4 running, 3 failed`. Only succeeded items count as done."""
-    states = ("running", "failed", "expired", "cancelled", "upstream_failed", "skipped")
-    others = [f"{items.counts[state]} {state.replace('_', ' ')}" for state in states if items.counts.get(state)]
-    done = items.counts.get(TaskState.SUCCEEDED, 0)
-    cached = f" ({items.cached} cached, {done - items.cached} ran)" if items.cached else ""
-    return ", ".join([f"{done}/{items.size} done{cached}", *others])
-
-
 def suggest_next_commands(run: RunDetailView) -> list[str]:
     """Return lines that suggest which commands to run next, if a task has failed or the run has made no progress."""
     failed = [task for task in run.tasks if task.state is TaskState.FAILED]
@@ -271,23 +262,6 @@ def _suggest_log_command(run: RunDetailView, failed: Sequence[TaskView]) -> str:
         if task.worker and not task.name.endswith("[]"):
             return f"Show the log: warrener logs {run.id} {quote(task.name)}"
     return f"Show details: warrener status {quote(f'{run.id}/{failed[0].name}')}"
-
-
-def print_run_result(run: RunDetailView, outputs: dict[str, Json]) -> None:
-    """Print the final result of a watched run."""
-    print_headline(run)
-    for task in run.tasks:
-        if task.state is TaskState.FAILED:
-            print_line(
-                f"  {task.name} failed: {format_failure_line(task.message or str(task.cause), get_max_width(300))}"
-            )
-    present_outputs = {name: output for name, output in outputs.items() if output is not None}
-    if present_outputs and run.state == RunState.SUCCEEDED:
-        print_line("outputs")
-        for name, output in present_outputs.items():
-            print_line(f"  {name}: {format_one_line(json.dumps(output, ensure_ascii=False), 400)}")
-    for line in suggest_next_commands(run):
-        print_line(line)
 
 
 def print_task(task: TaskDetailView) -> None:

@@ -13,11 +13,11 @@ from warrener.api.schedules import (
     ScheduleView,
     UpcomingOccurrenceView,
 )
+from warrener.core.durations import format_duration
 from warrener.core.json_utils import dump_json
 from warrener.core.timezones import format_timestamp, get_timezone, list_timezone_names
 from warrener_services.cli.formatting.terminal import (
     format_age,
-    format_duration,
     format_one_line,
     now,
     print_line,

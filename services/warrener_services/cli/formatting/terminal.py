@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 import typer
 
 from warrener.core.control_characters import strip_control_characters
+from warrener.core.durations import format_duration
 from warrener.core.errors import InvalidRequestError, OverloadedError
 
 if TYPE_CHECKING:
@@ -39,6 +40,8 @@ STATE_STYLES = {
     "unreachable": "yellow",
     "cancelling": "yellow",
     "succeeded": "green",
+    "cached": "green",
+    "queued": "cyan",
     "failed": "bold red",
     "cancelled": "magenta",
     "expired": "red",
@@ -63,7 +66,7 @@ STATE_STYLES = {
 }
 STATE_SYMBOLS = {
     "waiting": "·", "ready": "○", "dispatched": "○", "running": "●", "deferred": "◐", "unreachable": "?",
-    "cancelling": "…",
+    "cancelling": "…", "queued": "○", "cached": "✓",
     "succeeded": "✓", "failed": "✗", "cancelled": "–", "expired": "✗", "skipped": "–", "upstream_failed": "✗",
 }  # fmt: skip
 
@@ -218,29 +221,9 @@ def now() -> datetime:
     return datetime.now(UTC)
 
 
-def format_duration(seconds: float) -> str:
-    """Format a duration, such as `0.4 s`, `12 s`, `3 min 5 s`, `2 h 10 min` or `3 d 4 h`."""
-    if seconds < 10:  # noqa: PLR2004 - show tenths below 10 s
-        return f"{max(seconds, 0):.1f} s"
-    whole_seconds = round(seconds)
-    for large, large_name, small, small_name in _UNITS:
-        if whole_seconds >= large:
-            rest = whole_seconds % large // small
-            return f"{whole_seconds // large} {large_name}{f' {rest} {small_name}' if rest else ''}"
-    return f"{whole_seconds} s"
-
-
-_UNITS = ((86_400, "d", 3600, "h"), (3600, "h", 60, "min"), (60, "min", 1, "s"))
-
-
 def format_age(moment: datetime | None) -> str:
     """Format how long ago a time was, such as `12 s ago`."""
     return "" if moment is None else f"{format_duration((now() - moment).total_seconds())} ago"
-
-
-def format_elapsed(start: datetime | None, end: datetime | None) -> str:
-    """Format the time from `start` to `end`, or to now if `end` is `None`."""
-    return "" if start is None else format_duration(((end or now()) - start).total_seconds())
 
 
 class OverloadRetryPrinter:

@@ -139,7 +139,9 @@ def run_all_in_one(app: Sequence[str], *, slots: int | None, state: Path | None,
 
 def run_embedded(claim: ServerClaim, control: ControlServer, state: Path, project: Path, *, slots: int | None) -> int:
     """Run the embedded server until it is no longer needed, and return the exit code."""
-    settings = _use_socket_dir(_load_local_settings(slots, state, project=project), claim)
+    settings = _use_socket_dir(_load_local_settings(None, state, project=project), claim)
+    if slots is not None and slots > settings.slots:  # A lower `--jobs` limits only its own run.
+        settings = settings.model_copy(update={"slots": slots})
     if "stop_timeout" not in settings.model_fields_set:
         settings = settings.model_copy(update={"stop_timeout": _EMBEDDED_STOP_TIMEOUT})
     if claim.record.mode == "read-only":

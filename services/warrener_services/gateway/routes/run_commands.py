@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from fastapi import APIRouter
 
-from warrener.api.runs import ApprovalRequest, RerunRequest, RunCommandRequest, RunCommandResponse, SkipTaskRequest, ThrottleRunRequest
+from warrener.api.runs import (
+    ApprovalRequest,
+    RerunRequest,
+    RunCommandRequest,
+    RunCommandResponse,
+    SkipTaskRequest,
+    ThrottleRunRequest,
+)
 from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState

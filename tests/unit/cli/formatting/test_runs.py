@@ -9,8 +9,9 @@ import pytest
 
 from warrener.api.runs import AuditEntryView, RunDetailView
 from warrener.api.tasks import DependencyView, MapItemsView, TaskView
+from warrener.client.run_progress import format_map_progress
 from warrener.core.task_states import TaskState
-from warrener_services.cli.formatting.runs import format_map_progress, format_task_note, print_graph, print_run
+from warrener_services.cli.formatting.runs import format_task_note, print_graph, print_run
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)
 TASK = TaskView(

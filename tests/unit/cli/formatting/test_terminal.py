@@ -10,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.core.control_characters import strip_control_characters
-from warrener_services.cli.formatting.terminal import format_duration, format_json, format_one_line, print_table
+from warrener.core.durations import format_duration
+from warrener_services.cli.formatting.terminal import format_json, format_one_line, print_table
 
 
 @given(st.text(alphabet=st.characters(exclude_categories=[])))

@@ -1,7 +1,7 @@
 # Tasks that call your own Python functions, which are defined in prices.py.
 #
 #     warrener up --app prices                       # start it in this directory
-#     warrener submit calls.yaml --watch
+#     warrener run calls.yaml
 
 workflow: calls
 params:

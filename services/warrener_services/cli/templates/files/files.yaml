@@ -1,6 +1,6 @@
 # Count the words in each file listed in files.txt, and collect the results in counts.txt.
 #
-#     warrener submit files.yaml --watch
+#     warrener run files.yaml
 #     ls texts/*.txt > files.txt                     # update the list after adding files
 #
 # Paths are relative to the directory in which `warrener up` was started, so start it here.

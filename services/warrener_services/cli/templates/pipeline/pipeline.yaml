@@ -1,7 +1,7 @@
 # A pipeline: create a table, read it in two parallel jobs, report their outputs, and clean up.
 #
-#     warrener submit pipeline.yaml --watch
-#     warrener submit pipeline.yaml -p rows=50 --watch
+#     warrener run pipeline.yaml
+#     warrener run pipeline.yaml -p rows=50
 #
 # The tasks of a run share a working directory. The clean-up task always deletes table.txt, so after a failure, use
 # `warrener rerun RUN --from table` to start again from the beginning.

@@ -1,0 +1,367 @@
+"""Decides whether a command starts a new run or continues an earlier one, and stops abandoned runs.
+
+The server holds what is needed to find a run again. A run has one tag for the workflow's directory, and one for its
+*work*: the definition, which includes the digest of the code, and the parameters. Its idempotency key adds a digest of
+the source files' metadata and the ID of the previous run of the same work. Identical commands therefore compute the
+same key, even on different hosts, and the server creates one run for them.
+
+The server cannot know whether a command is still alive, so that one fact is local. While a command follows a run, it
+holds a shared lock on an empty file that is named after the run's key. The kernel releases the lock however the command
+ends, and the file is removed once the run's end has been seen. This gives three cases for an unfinished run:
+
+    the file is locked      a live command follows the run
+    the file is not locked  the run is abandoned, because its commands were interrupted or killed
+    there is no file        the run is detached, or was started on another host
+
+Ctrl-C releases the command's lock and then stops the abandoned runs of the directory. Every command does the same
+before it starts a run. Stopping a run is a cancellation with `INTERRUPTED` as its reason, and resuming is a rerun.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import json
+import os
+import secrets
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from enum import Enum, auto
+from pathlib import Path
+from typing import Any, Self
+
+from warrener.api.runs import RunDetailView, RunView
+from warrener.client.gateway_address import get_default_owner
+from warrener.client.run_progress import RunFollower
+from warrener.client.sync_client import Client, Run
+from warrener.client.workflow_files import LoadedWorkflow
+from warrener.core.errors import ConflictError, WarrenerError
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.fs.safe_io import close_on_fork
+from warrener.messages.base import MAX_PARALLEL
+
+INTERRUPTED = "the command that started the run was interrupted"
+_UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STATES]
+_SourceFiles = dict[str, tuple[int, int, int] | None]
+
+
+def submit_workflow(client: Client, workflow: LoadedWorkflow, **options: Any) -> Run:
+    """Upload a workflow's code and submit a run. The `options` are those of `Client.submit`."""
+    if workflow.package is not None:
+        client.upload_package(workflow.package)
+    return client.submit(workflow.definition.definition, workflow.params, **options)
+
+
+def is_interrupted(run: RunDetailView) -> bool:
+    """Return whether a run was cancelled only because no command followed it any longer."""
+    since_rerun: list[str | None] = []
+    for entry in (entry for entry in run.audit_log if not entry.problem):
+        if entry.action == "rerun":
+            since_rerun.clear()
+        elif entry.action == "cancel":
+            since_rerun.append(entry.reason)
+    return run.state == RunState.CANCELLED and set(since_rerun) == {INTERRUPTED}
+
+
+class Follower(Enum):
+    """Who follows a run, according to its lock file."""
+
+    LIVE = auto()
+    GONE = auto()
+    UNKNOWN = auto()
+
+
+class FollowerLocks:
+    """The lock files of the runs of one workflow directory. An instance holds at most one of the locks."""
+
+    def __init__(self, directory: Path, prefix: str) -> None:
+        self._directory, self._prefix = directory, prefix
+        self._held = ExitStack()
+
+    @contextmanager
+    def exclusive(self) -> Iterator[None]:
+        """Keep other commands from testing or taking these locks, and so from starting or stopping runs."""
+        with self._open(f"{self._prefix}.mutex") as descriptor:
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+            yield
+
+    def hold(self, key: str) -> None:
+        """Mark the run with this key as followed by this command."""
+        self.release()
+        fcntl.flock(self._held.enter_context(self._open(key)), fcntl.LOCK_SH)
+
+    def release(self) -> None:
+        self._held.close()
+
+    def remove(self, key: str) -> None:
+        with suppress(OSError):
+            (self._directory / key).unlink()
+
+    def get_follower(self, key: str) -> Follower:
+        try:
+            descriptor = os.open(self._directory / key, os.O_RDWR)
+        except FileNotFoundError:
+            return Follower.UNKNOWN
+        with close_on_fork(descriptor):
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return Follower.LIVE
+        return Follower.GONE
+
+    def list_unlocked(self) -> list[str]:
+        """Return the keys of the runs whose commands have ended without seeing the end of the run."""
+        keys = (path.name for path in self._directory.glob(f"{self._prefix}-*"))
+        return [key for key in keys if self.get_follower(key) is Follower.GONE]
+
+    @contextmanager
+    def _open(self, name: str) -> Iterator[int]:
+        try:
+            self._directory.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            self._directory.mkdir(exist_ok=True)
+            descriptor = os.open(self._directory / name, os.O_RDWR | os.O_CREAT, 0o600)
+        except OSError as error:
+            raise WarrenerError(
+                f"cannot write to {self._directory}: {error.strerror}; correct that, "
+                "or choose another state directory with WARRENER_STATE"
+            ) from error
+        with close_on_fork(descriptor):
+            yield descriptor
+
+
+def _digest(*values: object) -> str:
+    return hashlib.blake2b(json.dumps(values, sort_keys=True, default=str).encode(), digest_size=8).hexdigest()
+
+
+def _list_files(directory: Path) -> Iterator[str]:
+    """Yield the relative paths of the files that a run could read from a workflow's directory."""
+    for parent, directories, files in os.walk(directory):
+        directories[:] = [name for name in directories if name[0] != "." and name not in ("results", "__pycache__")]
+        yield from (os.path.relpath(Path(parent, name), directory) for name in files)
+
+
+def _stat_sources(workflow: LoadedWorkflow) -> _SourceFiles:
+    """Return the size, modification time and change time of each source file, or `None` if it is missing."""
+    found: _SourceFiles = {}
+    for name in _list_files(workflow.directory):
+        try:
+            status = (workflow.directory / name).stat()
+        except OSError:
+            found[str(name)] = None
+        else:
+            # Unlike the modification time, the change time cannot be preserved by a copy.
+            found[str(name)] = (status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+    return found
+
+
+@dataclass(frozen=True)
+class StartedRun:
+    """The run that does a command's work. `is_new` is false if an earlier run is being continued."""
+
+    id: str
+    key: str
+    is_new: bool
+
+
+class RunStarter:
+    """Starts, resumes and stops the run of one command."""
+
+    def __init__(
+        self, follower: RunFollower, workflow: LoadedWorkflow, state_dir: Path, options: Mapping[str, Any]
+    ) -> None:
+        """Create a starter.
+
+        Args:
+            follower: Provides the client, and receives the messages for the user.
+            workflow: The workflow with its parameters.
+            state_dir: The local directory in which the lock files are kept.
+            options: Further arguments for `Client.submit`.
+        """
+        self._follower, self._client, self._workflow, self._options = follower, follower.client, workflow, options
+        self._owner = options.get("owner") or get_default_owner()
+        self._place = _digest(self._owner, workflow.directory.resolve())
+        self._work = _digest(
+            self._place,
+            workflow.definition.digest,
+            workflow.params,
+            options.get("logical_time"),
+            options.get("project"),
+        )
+        self._locks = FollowerLocks(state_dir / "followers", self._place)
+        self._nonce = secrets.token_hex(8)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._locks.release()
+
+    def start(self, *, jobs: int | None = None, force: bool = False, detach: bool = False) -> StartedRun:
+        """Continue the latest run of the same work if that is safe, and otherwise submit a new run.
+
+        The method can be repeated if the server was unavailable.
+
+        Args:
+            jobs: The maximum number of tasks that are active at once.
+            force: Whether to submit a new run that does not use the cache, in any case.
+            detach: Whether the run is to continue without this command.
+        """
+        sources = _stat_sources(self._workflow)
+        prefix = f"{self._place}-{self._work}-{_digest(sources)}-"
+        with self._locks.exclusive():
+            self._locks.release()
+            previous = self._find_latest(f"work:{self._work}")
+            while True:
+                is_own = previous is not None and previous.key.endswith(self._nonce)
+                if previous is not None and (is_own or not force) and self._can_continue(previous):
+                    if not (obstacle := self._find_obstacle(previous, sources, prefix)):
+                        return self._continue(previous, jobs, detach=detach)
+                    self._follower.notify(
+                        f"Run {previous.id} is not resumed, because {obstacle}. Cached results are reused."
+                    )
+                self._retire_abandoned()
+                key = prefix + (self._nonce if force else previous.id if previous else "first")
+                if (run := self._submit(key, jobs, force=force, detach=detach)).new:
+                    return StartedRun(run.id, key, is_new=True)
+                # An identical command on another host was faster. The lock file is not this command's to keep.
+                self._locks.release()
+                self._locks.remove(key)
+                previous, force = self._client.get_status(run.id, max_tasks=0), False
+
+    def stop_abandoned(self) -> None:
+        """Stop the directory's abandoned runs without starting a run. Their own commands can still resume them."""
+        with self._locks.exclusive():
+            for run in self._cancel_abandoned():
+                self._client.get_run(run.id).wait()
+
+    def finish(self, run: StartedRun) -> None:
+        """Record that the end of a run has been seen, so that the same command starts a new run."""
+        self._locks.remove(run.key)
+
+    def stop(self, run: StartedRun | None, notify: Callable[[str], None]) -> None:
+        """Stop following, and stop the run unless it is detached or another command follows it.
+
+        Args:
+            run: The result of `start`, or `None` if that was interrupted.
+            notify: Receives the messages for the user. It must not fail, because the terminal may be gone.
+        """
+        try:
+            with self._locks.exclusive():
+                self._locks.release()
+                follower = Follower.GONE if run is None else self._locks.get_follower(run.key)
+                stopping = self._cancel_abandoned()
+            if stopping:
+                notify("Stopping the running tasks. Press Ctrl-C again to exit at once.")
+            for other in stopping:
+                self._client.get_run(other.id).wait()
+                with self._locks.exclusive():
+                    if self._locks.get_follower(other.key) is Follower.GONE and self._is_interrupted(other):
+                        self._locks.remove(other.key)
+        except WarrenerError:
+            notify("The server is unavailable, so tasks may still be running. Repeat the command to resume the run.")
+            return
+        if run is None or follower is Follower.GONE:
+            notify(f"{f'Run {run.id} was interrupted' if run else 'Interrupted'}. Repeat the command to resume.")
+        else:
+            reason = "another command is following it" if follower is Follower.LIVE else "it was started separately"
+            notify(f"Run {run.id} continues, because {reason}. To stop it: warrener cancel {run.id}")
+
+    def _is_interrupted(self, run: RunView) -> bool:
+        return is_interrupted(self._client.get_status(run.id, max_tasks=0))
+
+    def _list_runs(self, tag: str, states: Sequence[str] = (), limit: int = 1) -> list[RunView]:
+        return self._client.list_runs(tags=[tag], state=states, limit=limit).runs
+
+    def _find_latest(self, tag: str) -> RunDetailView | None:
+        return next((self._client.get_status(run.id, max_tasks=0) for run in self._list_runs(tag)), None)
+
+    def _can_continue(self, run: RunDetailView) -> bool:
+        """Return whether a run of the same work has a result that no command has reported yet."""
+        if run.state == RunState.CANCELLING:
+            self._follower.notify(f"Waiting for run {run.id} to stop.")
+            run = self._client.get_run(run.id).wait()
+        is_unreported = run.state == RunState.SUCCEEDED and self._locks.get_follower(run.key) is not Follower.UNKNOWN
+        return not run.is_finished or is_interrupted(run) or is_unreported
+
+    def _find_obstacle(self, run: RunDetailView, sources: _SourceFiles, key_prefix: str) -> str:
+        """Return why continuing a run could give other results than a new run, or an empty string if it cannot."""
+        if not run.key.startswith(key_prefix):
+            return f"{_describe_change(sources, run)} since it started"
+        if self._workflow.definition.definition.get("publish"):
+            for later in self._client.list_runs(tags=[f"dir:{self._place}"], workflow=run.workflow, limit=1).runs:
+                if later.id != run.id and (run.is_finished or later.is_finished):
+                    return f"run {later.id} may have replaced the results that it had published"
+        return ""
+
+    def _continue(self, run: RunDetailView, jobs: int | None, *, detach: bool) -> StartedRun:
+        run = self._client.get_status(run.id, max_tasks=0)
+        takes_over = run.is_finished or self._locks.get_follower(run.key) is Follower.GONE
+        if takes_over or self._locks.get_follower(run.key) is Follower.LIVE:
+            self._locks.hold(run.key)
+        self._retire_abandoned()
+        if run.state == RunState.SUCCEEDED:
+            self._follower.notify(f"Run {run.id} has finished since its command was interrupted.")
+        elif takes_over:
+            self._follower.notify(f"Resuming run {run.id} of {run.workflow}.")
+        else:
+            self._follower.notify(f"Run {run.id} of {run.workflow} is already doing the same work.")
+        if (takes_over or jobs is not None) and run.max_parallel != (jobs or MAX_PARALLEL):
+            self._client.throttle(run.id, jobs or MAX_PARALLEL)
+        if run.is_finished and run.state == RunState.CANCELLED:
+            try:
+                self._client.rerun(run.id, reason="its command was repeated")
+            except ConflictError:
+                if self._client.get_status(run.id, max_tasks=0).is_finished:
+                    raise  # Otherwise, a command on another host has resumed the run.
+        if detach:
+            self._locks.remove(run.key)
+        return StartedRun(run.id, run.key, is_new=False)
+
+    def _submit(self, key: str, jobs: int | None, *, force: bool, detach: bool) -> Run:
+        others = self._list_runs(f"dir:{self._place}", _UNFINISHED_STATES, limit=100)
+        if not detach:
+            self._locks.hold(key)  # This comes first, because the command may be killed during the submission.
+        tags = [*self._options.get("tags", ()), f"dir:{self._place}", f"work:{self._work}"]
+        # Every run gets a limit, because a run without one cannot be given one when it is resumed.
+        options = {**self._options, "key": key, "tags": tags, "max_parallel": jobs or MAX_PARALLEL, "force": force}
+        run = submit_workflow(self._client, self._workflow, **options)
+        if run.new:
+            name = self._workflow.definition.name
+            self._follower.notify(f"Started run {run.id} of {name}.")
+            for warning in run.note.splitlines():
+                self._follower.notify(f"warning: {warning}")
+            if ids := [other.id for other in others if other.workflow == name]:
+                self._follower.notify(f"warning: {name} is also running in this directory as {', '.join(ids[:3])}")
+        return run
+
+    def _cancel_abandoned(self) -> list[RunView]:
+        """Request the cancellation of the directory's abandoned runs, and return them."""
+        keys = self._locks.list_unlocked()
+        unfinished = self._list_runs(f"dir:{self._place}", _UNFINISHED_STATES, limit=1_000) if keys else []
+        abandoned = [run for run in unfinished if run.key in keys]
+        for run in abandoned:
+            if run.state != RunState.CANCELLING:  # A second cancellation would also stop the cleanup tasks.
+                with suppress(ConflictError):  # The run has just finished.
+                    self._client.cancel(run.id, reason=INTERRUPTED)
+        return abandoned
+
+    def _retire_abandoned(self) -> None:
+        """Stop the directory's abandoned runs, wait until they can no longer write to it, and remove their files."""
+        keys = self._locks.list_unlocked()
+        for run in self._cancel_abandoned():
+            self._follower.notify(
+                f"Stopping run {run.id} of {run.workflow}, which an earlier command left unfinished in this directory."
+            )
+            self._client.get_run(run.id).wait()
+        for key in keys:
+            self._locks.remove(key)
+
+
+def _describe_change(sources: _SourceFiles, run: RunView) -> str:
+    """Name a source file that has changed since a run was accepted, as far as its change time tells."""
+    accepted_ns = run.accepted_at.timestamp() * 1e9
+    changed = sorted(name for name, status in sources.items() if status is None or status[2] > accepted_ns)
+    if not changed:
+        return "its input files have changed"
+    return f"{changed[0]} and {len(changed) - 1:,} more have changed" if changed[1:] else f"{changed[0]} has changed"

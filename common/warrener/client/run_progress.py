@@ -1,0 +1,485 @@
+"""Follows a run until it ends, and reports its progress: the tasks' states, their output, and why they wait.
+
+The work per update is bounded, whatever the size of the run. A map is one entry with counts, only a window of the
+other tasks is fetched, and output and explanations are fetched for a few tasks.
+"""
+
+from __future__ import annotations
+
+import shlex
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import datetime
+from itertools import islice
+from typing import Literal, NamedTuple, TextIO, TypeVar
+
+from warrener.api.runs import RunDetailView
+from warrener.api.tasks import MapItemsView, TaskView
+from warrener.client.sync_client import Client
+from warrener.core.control_characters import strip_control_characters
+from warrener.core.durations import format_elapsed
+from warrener.core.errors import NotFoundError, UnavailableError
+from warrener.core.run_states import RunState
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+
+T = TypeVar("T")
+
+MAX_FOLLOWED_TASKS = 200
+"""The number of tasks in an update. In a larger run, failed and running tasks come first."""
+MAX_OUTPUT_ITEMS, MAX_OUTPUT_TASKS = 10, 100
+"""The number of items of each map, and of tasks and items in total, whose output is shown."""
+MAX_TASK_LINES, MAX_RUN_LINES = 200, 1_000
+"""The number of output lines that are shown for one attempt, and for the whole run."""
+MAX_LINE_CHARS = 1_000
+STREAMS: tuple[Literal["stdout"], Literal["stderr"]] = ("stdout", "stderr")
+
+_POLL_S = 1.0
+"""The longest time between two updates. New output does not end a long poll, so it is fetched this often."""
+_MIN_PAUSE_S = 0.1
+_EXPLAIN_AFTER_S, _EXPLAIN_EVERY_S = 3.0, 5.0
+_MAX_EXPLAINED = 5
+_COUNTS_EVERY_S = 10.0
+"""How often plain output repeats the counts of a map or a large run, if they have changed."""
+_UNSTARTED_STATES = (TaskState.READY, TaskState.DISPATCHED, TaskState.UNREACHABLE)
+
+
+class OutputLine(NamedTuple):
+    """One line that a task printed, without control characters."""
+
+    task: str
+    text: str
+
+
+@dataclass(frozen=True)
+class RunProgress:
+    """An update about a run that is being followed.
+
+    Attributes:
+        run: The latest known state of the run, or `None` if it has not been read yet.
+        notices: New messages for the user, such as that an earlier run is being resumed.
+        output: The lines that tasks have printed since the previous update.
+        waits: Why tasks cannot start or finish, by task name. The name "" stands for the run itself.
+        needs: The names of each task's dependencies. It is empty for a large run.
+        problem: What is currently wrong with the server, if anything.
+    """
+
+    run: RunDetailView | None = None
+    notices: Sequence[str] = ()
+    output: Sequence[OutputLine] = ()
+    waits: Mapping[str, str] = field(default_factory=dict)
+    needs: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    problem: str = ""
+
+
+ProgressCallback = Callable[[RunProgress], None]
+
+
+def is_internal(task: TaskView) -> bool:
+    """Return whether Warrener added a task to the workflow, for example to list the items of a map."""
+    return task.name.endswith("[]")
+
+
+def list_top_level_tasks(run: RunDetailView) -> list[TaskView]:
+    """Return the tasks and maps that the user wrote, in the order of the definition."""
+    return sorted((task for task in run.tasks if "[" not in task.name and not is_internal(task)), key=lambda t: t.n)
+
+
+def count_progress(run: RunDetailView) -> tuple[int, int]:
+    """Return how many of a run's tasks and map items have ended, and how many it is known to have."""
+    if run.omitted:
+        return sum(run.counts.get(state, 0) for state in FINAL_TASK_STATES), sum(run.counts.values())
+    done = total = 0
+    for task in list_top_level_tasks(run):
+        size = task.items.size if task.items else 1
+        ended = sum(task.items.counts.get(state, 0) for state in FINAL_TASK_STATES) if task.items else 0
+        done, total = done + (size if task.state in FINAL_TASK_STATES else ended), total + size
+    return done, total
+
+
+def get_display_state(task: TaskView) -> str:
+    """Return a task's state as a user thinks of it. A map is running while its items are, for example."""
+    if task.state is TaskState.SUCCEEDED:
+        is_cached = task.items.cached == task.items.size if task.items else task.cache_hit
+        return "cached" if is_cached else task.state
+    if task.state is TaskState.DEFERRED:
+        is_running = task.items.counts.get(TaskState.RUNNING) if task.items else task.child_run
+        return TaskState.RUNNING if is_running or task.wait_type == "callback" else TaskState.WAITING
+    is_pending = task.state is TaskState.RUNNING and task.progress is not None and task.progress.is_waiting
+    return "queued" if is_pending or task.state in (TaskState.READY, TaskState.DISPATCHED) else task.state
+
+
+def format_map_progress(items: MapItemsView) -> str:
+    """Format the progress of a map, such as `12/500 done, 4 running, 3 failed`. Only succeeded items count as done."""
+    states = ("running", "failed", "expired", "cancelled", "upstream_failed", "skipped")
+    others = [f"{items.counts[state]} {state.replace('_', ' ')}" for state in states if items.counts.get(state)]
+    done = items.counts.get(TaskState.SUCCEEDED, 0)
+    cached = f" ({items.cached} cached, {done - items.cached} ran)" if items.cached else ""
+    return ", ".join([f"{done}/{items.size} done{cached}", *others])
+
+
+def format_logs_command(run: str, task: str) -> str:
+    """Return the command that shows a task's log."""
+    return f"warrener logs {run} {shlex.quote(task)}"
+
+
+class RunFollower:
+    """Follows runs, and keeps doing so while the server is unavailable."""
+
+    def __init__(
+        self,
+        client: Client,
+        on_progress: ProgressCallback | None = None,
+        *,
+        show_output: bool = True,
+        check_server: Callable[[], str] = str,
+    ) -> None:
+        """Create a follower.
+
+        Args:
+            client: The client for the runs' server.
+            on_progress: Is called with each update, and about once a second if nothing changes.
+            show_output: Whether the updates include what the tasks print.
+            check_server: Is called before each update and each retry. It returns a description of a known problem
+                of the server, or an empty string.
+        """
+        self.client = client
+        self._on_progress = on_progress or (lambda _: None)
+        self._is_observed, self._show_output, self._check_server = on_progress is not None, show_output, check_server
+
+    def notify(self, message: str) -> None:
+        """Pass a message for the user to the progress callback."""
+        self._on_progress(RunProgress(notices=[message]))
+
+    def retry(self, request: Callable[[], T]) -> T:
+        """Call a function until the server is available for it, and return its result."""
+        while True:
+            try:
+                return request()
+            except UnavailableError as error:
+                problem = self._check_server() or f"The server is unavailable: {str(error).partition('; is `')[0]}."
+                self._on_progress(RunProgress(problem=f"{problem} Retrying."))
+                time.sleep(_POLL_S)
+
+    def follow(self, run: str, *, output_since: datetime | None = None) -> RunDetailView:
+        """Report a run's progress until it has finished, and return its final state.
+
+        Args:
+            run: The full ID of the run.
+            output_since: The output of tasks that ended before this time is left out.
+        """
+        output, waits = _OutputReader(self.client, output_since), _WaitExplainer(self.client)
+        etag = ""
+
+        def poll() -> RunDetailView:
+            detail = self.client.get_status(run, wait_s=_POLL_S if etag else 0, etag=etag, max_tasks=MAX_FOLLOWED_TASKS)
+            problem = self._check_server()
+            if self._is_observed:
+                if self._show_output:
+                    output.read(detail)
+                waits.update(detail)
+                lines, notices = output.take()
+                self._on_progress(RunProgress(detail, notices, lines, waits.reasons, waits.needs, problem))
+            return detail
+
+        while not (detail := self.retry(poll)).is_finished:
+            etag = detail.etag
+            # A large run changes constantly, and counting its tasks takes the server longer.
+            time.sleep(_MIN_PAUSE_S + min(detail.task_count / 25_000, 4))
+        return detail
+
+
+# Output of tasks
+
+
+@dataclass
+class _AttemptOutput:
+    """The position in the output of one attempt."""
+
+    run: str
+    task: str
+    label: str
+    attempt: int
+    offsets: dict[str, int] = field(default_factory=lambda: dict.fromkeys(STREAMS, 0))
+    partial_lines: dict[str, str] = field(default_factory=lambda: dict.fromkeys(STREAMS, ""))
+    line_count: int = 0
+    is_open: bool = True
+
+    def read(self, client: Client) -> list[str]:
+        """Return the new complete lines of both streams in the order printed, and all remaining text at the end."""
+        pages = [
+            client.get_log_page(self.run, self.task, stream=name, attempt=self.attempt, start=self.offsets[name])
+            for name in STREAMS
+        ]
+        self.offsets = {page.stream: page.next for page in pages}
+        self.is_open = any(page.open for page in pages)
+        lines: list[str] = []
+        for _, stream, text in sorted((c.at or 0, page.stream, c.text) for page in pages for c in page.chunks):
+            *complete, rest = (self.partial_lines[stream] + text).split("\n")
+            lines += complete
+            self.partial_lines[stream] = rest[-10 * MAX_LINE_CHARS :] if "\r" in rest else rest[: 10 * MAX_LINE_CHARS]
+        return lines if self.is_open else [*lines, *filter(None, self.partial_lines.values())]
+
+
+def clean_output_line(line: str) -> str:
+    """Make a line of a log safe to display. Of a line that redraws itself, only the last version is kept."""
+    text = strip_control_characters(line.rstrip("\r").rpartition("\r")[2]).replace("\n", " ")
+    return text if len(text) <= MAX_LINE_CHARS else f"{text[: MAX_LINE_CHARS - 1]}…"
+
+
+def read_log_tail(client: Client, run: str, task: TaskView, count: int) -> list[str]:
+    """Return the last lines that the latest attempt of a task has printed, without control characters."""
+    reader, lines = _AttemptOutput(run, task.name, task.name, task.attempt), list[str]()
+    while reader.is_open and task.attempt:
+        before = reader.offsets
+        lines = [*lines, *reader.read(client)][-count:]
+        if reader.offsets == before:
+            break
+    return [*map(clean_output_line, lines)]
+
+
+class _OutputReader:
+    """Collects what the tasks of a run and of its child runs print, up to the limits of this module."""
+
+    def __init__(self, client: Client, since: datetime | None) -> None:
+        self._client, self._since = client, since
+        self._attempts: dict[tuple[str, str, int], _AttemptOutput] = {}
+        self._finished: set[tuple[str, str]] = set()
+        """The maps and child runs that have nothing more to read, as pairs of a run ID and a map's name or ""."""
+        self._line_count = 0
+        self._lines: list[OutputLine] = []
+        self._notices: list[str] = []
+        self._reported: set[str] = set()
+
+    def take(self) -> tuple[list[OutputLine], list[str]]:
+        """Return the lines and the notices that were collected since the previous call."""
+        taken, self._lines, self._notices = (self._lines, self._notices), [], []
+        return taken
+
+    def read(self, run: RunDetailView) -> None:
+        if self._line_count <= MAX_RUN_LINES:
+            self._find_attempts(run, "")
+        for attempt in self._attempts.values():
+            while attempt.is_open and self._line_count <= MAX_RUN_LINES:
+                before = attempt.offsets
+                self._read_attempt(attempt)
+                if not run.is_finished or attempt.offsets == before:
+                    break
+
+    def _find_attempts(self, run: RunDetailView, prefix: str) -> None:
+        for task in list_top_level_tasks(run):
+            if task.items is None:
+                self._add_task(run.id, task, prefix)
+            elif (run.id, task.name) not in self._finished and self._has_room(run.id):
+                items = self._client.list_tasks(run.id, group=task.name, limit=MAX_OUTPUT_ITEMS).tasks
+                for item in items:
+                    self._add_task(run.id, item, prefix)
+                is_complete = len(items) >= min(task.items.size, MAX_OUTPUT_ITEMS)
+                if is_complete and all(item.state in FINAL_TASK_STATES for item in items):
+                    self._finished.add((run.id, task.name))
+            if task.items is not None and task.items.size > MAX_OUTPUT_ITEMS:
+                self._report_hidden_items(run.id, task, prefix)
+
+    def _report_hidden_items(self, run: str, task: TaskView, prefix: str) -> None:
+        if any(
+            entry.line_count and entry.label.startswith(f"{prefix}{task.name}[") for entry in self._attempts.values()
+        ):
+            self._report(
+                f"Only the output of the first {MAX_OUTPUT_ITEMS} items of {prefix}{task.name} is shown. "
+                f"For another item: {format_logs_command(run, f'{task.name}[ITEM]')}"
+            )
+
+    def _add_task(self, run: str, task: TaskView, prefix: str) -> None:
+        is_old = self._since is not None and task.finished_at is not None and task.finished_at < self._since
+        if is_old or task.cache_hit or not task.attempt:
+            return
+        if task.child_run is not None:
+            if (task.child_run, "") not in self._finished and self._has_room(run):
+                child = self._client.get_status(task.child_run, max_tasks=MAX_FOLLOWED_TASKS)
+                self._find_attempts(child, f"{prefix}{task.name}/")
+                if child.is_finished:
+                    self._finished.add((child.id, ""))
+            return
+        # A task that waits for a retry has printed something, too.
+        has_run = task.started_at is not None or task.tries > 0
+        key = (run, task.name, task.attempt)
+        if has_run and key not in self._attempts and self._has_room(run):
+            self._attempts[key] = _AttemptOutput(run, task.name, prefix + task.name, task.attempt)
+
+    def _has_room(self, run: str) -> bool:
+        has_room = len(self._attempts) < MAX_OUTPUT_TASKS
+        if not has_room and self._line_count:
+            self._report_limit(run)
+        return has_room
+
+    def _read_attempt(self, attempt: _AttemptOutput) -> None:
+        try:
+            lines = attempt.read(self._client)
+        except NotFoundError:  # A rerun has replaced the items of the task's map.
+            attempt.is_open = False
+            return
+        for line in lines:
+            attempt.line_count += 1
+            self._line_count += 1
+            if self._line_count > MAX_RUN_LINES:
+                self._report_limit(attempt.run)
+                return
+            if attempt.line_count > MAX_TASK_LINES:
+                command = format_logs_command(attempt.run, attempt.task)
+                self._report(f"The rest of the output of {attempt.label} is not shown. To see it: {command}")
+                attempt.is_open = False
+                return
+            self._lines.append(OutputLine(attempt.label, clean_output_line(line)))
+
+    def _report_limit(self, run: str) -> None:
+        if "" not in self._reported:
+            self._reported.add("")
+            self._report(f"The output of further tasks is not shown. To see it: warrener logs {run} TASK")
+
+    def _report(self, notice: str) -> None:
+        if notice not in self._reported:
+            self._reported.add(notice)
+            self._notices.append(notice)
+
+
+# Reasons for waiting
+
+
+def _is_blocked(task: TaskView) -> bool:
+    """Return whether a task waits for something other than its dependencies."""
+    if task.state is TaskState.WAITING:
+        return task.due_at is not None  # It waits for a retry or a delay.
+    if task.state is TaskState.DEFERRED and task.items is not None:
+        return not task.items.counts.get(TaskState.RUNNING)
+    return task.state in (*_UNSTARTED_STATES, TaskState.DEFERRED)
+
+
+class _WaitExplainer:
+    """Asks the server why the tasks that have been blocked for a few seconds are waiting."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._due_s: dict[str, float] = {}
+        self._has_needs = False
+        self.reasons: dict[str, str] = {}
+        self.needs: dict[str, list[str]] = defaultdict(list)
+
+    def update(self, run: RunDetailView) -> None:
+        if not self._has_needs and run.state == RunState.RUNNING and not run.omitted:
+            for edge in self._client.list_dependencies(run.id):
+                self.needs[edge.task].append(edge.needs)
+            self._has_needs = True
+        blocked: dict[str, TaskView | None] = {task.name: task for task in run.tasks if _is_blocked(task)}
+        if run.state == RunState.ACCEPTED or run.paused_at is not None or run.resume_pending:
+            blocked = {"": None}
+        now_s = time.monotonic()
+        self._due_s = {name: self._due_s.get(name, now_s + _EXPLAIN_AFTER_S) for name in blocked}
+        reasons = {name: reason for name, reason in self.reasons.items() if name in blocked}
+        # A map that follows another map is blocked too, but has nothing to explain, so it must not take the turn.
+        due = sorted((name for name in blocked if self._due_s[name] <= now_s), key=self._due_s.__getitem__)
+        for name in islice(due, _MAX_EXPLAINED):
+            self._due_s[name] = now_s + _EXPLAIN_EVERY_S * (1 + len(blocked) // _MAX_EXPLAINED)
+            with suppress(NotFoundError):
+                reasons[name] = self._explain(run.id, blocked[name])
+        self.reasons = {name: reason for name, reason in reasons.items() if reason}
+
+    def _explain(self, run: str, task: TaskView | None) -> str:
+        if task is None:
+            return self._client.explain_run(run).explanation
+        if task.child_run is not None and task.state is TaskState.DEFERRED:
+            child = self._client.get_status(task.child_run, max_tasks=MAX_FOLLOWED_TASKS)
+            return next((self._explain_part(child.id, part) for part in filter(_is_blocked, child.tasks)), "")
+        if task.items is not None and task.state is TaskState.DEFERRED:
+            states = [*_UNSTARTED_STATES, TaskState.DEFERRED, TaskState.WAITING]
+            items = self._client.list_tasks(run, group=task.name, state=states, limit=MAX_OUTPUT_ITEMS).tasks
+            return next((self._explain_part(run, item) for item in filter(_is_blocked, items)), "")
+        return self._client.explain_task(run, task.name).explanation
+
+    def _explain_part(self, run: str, task: TaskView) -> str:
+        reason = self._explain(run, task)
+        return reason and f"{task.name}: {reason}"
+
+
+# Plain lines
+
+
+class ProgressPrinter:
+    """A progress callback that prints plain lines, for logs, pipes and notebooks."""
+
+    def __init__(self, stream: TextIO | None = None, *, show_tasks: bool = True) -> None:
+        """Create a printer.
+
+        Args:
+            stream: Where the lines go. The default is standard error.
+            show_tasks: Whether to print a line when a task starts or ends. Notices and problems are always printed.
+        """
+        self._stream, self._show_tasks = stream, show_tasks
+        self._states: dict[str, str] = {}
+        self._counts: dict[str, tuple[str, float]] = {}
+        self._explained: set[tuple[str, int]] = set()
+        self._problem = ""
+
+    def __call__(self, progress: RunProgress) -> None:
+        stream = self._stream or sys.stderr
+        for line in self._list_lines(progress):
+            stream.write(strip_control_characters(line) + "\n")
+        stream.flush()
+
+    def _list_lines(self, progress: RunProgress) -> Iterator[str]:
+        run = progress.run
+        tasks = list_top_level_tasks(run) if run is not None and self._show_tasks else []
+        output: dict[str, list[str]] = defaultdict(list)
+        for line in progress.output:
+            output[line.task.partition("/")[0].partition("[")[0]].append(f"{line.task} | {line.text}")
+        # Several tasks may have run since the previous update, so each task's output goes between its own lines.
+        for task in sorted(tasks, key=lambda task: (task.finished_at is None, task.finished_at or task.n, task.n)):
+            has_ended = task.state in FINAL_TASK_STATES
+            yield from output.pop(task.name, ()) if has_ended else ()
+            yield from self._describe_task(task)
+        for lines in output.values():
+            yield from lines
+        yield from progress.notices
+        if run is not None:
+            if run.omitted and self._show_tasks:
+                yield from self._repeat_counts("", "{:,} of {:,} tasks have ended".format(*count_progress(run)))
+            yield from self._describe_waits(run, progress.waits)
+        if progress.problem and not self._problem:
+            yield progress.problem
+        if run is not None or progress.problem:
+            self._problem = progress.problem
+
+    def _describe_task(self, task: TaskView) -> Iterator[str]:
+        state, has_ended = get_display_state(task), task.state in FINAL_TASK_STATES
+        counts = format_map_progress(task.items) if task.items else ""
+        line = f"{task.name} {state.replace('_', ' ')}"
+        if (has_ended or state == TaskState.RUNNING) and self._states.get(task.name) != state:
+            self._states[task.name] = state
+            self._counts[task.name] = (f"{line}: {counts}", time.monotonic())
+            took = format_elapsed(task.started_at, task.finished_at) if has_ended and state != "cached" else ""
+            is_unsuccessful = has_ended and task.state not in (TaskState.SUCCEEDED, TaskState.CANCELLED)
+            message = (task.message or "") if is_unsuccessful or task.has_note else ""
+            note = counts or message.partition("\n")[0]
+            yield line + (f" after {took}" if took else "") + (f": {note}" if note else "")
+        elif counts and state == TaskState.RUNNING:
+            yield from self._repeat_counts(task.name, f"{line}: {counts}")
+
+    def _repeat_counts(self, name: str, line: str) -> Iterator[str]:
+        previous, printed_s = self._counts.setdefault(name, ("", time.monotonic()))
+        if line != previous and time.monotonic() >= printed_s + _COUNTS_EVERY_S:
+            self._counts[name] = (line, time.monotonic())
+            yield line
+
+    def _describe_waits(self, run: RunDetailView, waits: Mapping[str, str]) -> Iterator[str]:
+        """Say once per attempt why a task waits. A task that is only queued behind running ones needs no line."""
+        is_busy = bool(run.counts.get(TaskState.RUNNING))
+        tasks = {task.name: task for task in run.tasks}
+        for name, reason in waits.items():
+            task = tasks.get(name)
+            is_queued = task is not None and (task.state in _UNSTARTED_STATES[:2] or task.items is not None)
+            key = (name, task.attempt if task else 0)
+            if key not in self._explained and not (is_busy and is_queued):
+                self._explained.add(key)
+                yield f"{name or f'Run {run.id}'} is waiting: {reason}"

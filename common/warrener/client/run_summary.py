@@ -1,0 +1,155 @@
+"""Summarizes a finished run: what ran, what was cached, where the results are, and what failed first."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from warrener.api.runs import RunDetailView
+from warrener.api.tasks import TaskView
+from warrener.client.run_progress import clean_output_line, format_logs_command, list_top_level_tasks, read_log_tail
+from warrener.client.sync_client import Client
+from warrener.core.durations import format_elapsed
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.run_states import RunState
+from warrener.core.task_states import TaskState
+
+LOG_TAIL_LINES = 20
+_FAILED_STATES = (TaskState.FAILED, TaskState.EXPIRED)
+_COUNT_LABELS = {
+    TaskState.SUCCEEDED: "ran",
+    TaskState.FAILED: "failed",
+    TaskState.EXPIRED: "failed",
+    TaskState.CANCELLED: "cancelled",
+    TaskState.SKIPPED: "skipped",
+}
+_COUNT_ORDER = ("ran", "cached", "failed", "cancelled", "skipped", "not started")
+
+
+@dataclass(frozen=True)
+class TaskFailure:
+    """The first task of a run that failed.
+
+    Attributes:
+        run: The ID of the task's run, which may be a child run.
+        task: The task or map item.
+        label: The task's name, after the names of the tasks that started its child run, as in `outer/inner`.
+        reason: The first line of its error message.
+        log_tail: The last lines of its log, or the rest of its error message if it printed nothing.
+        has_log: Whether the task printed anything.
+    """
+
+    run: str
+    task: TaskView
+    label: str
+    reason: str
+    log_tail: Sequence[str]
+    has_log: bool
+
+    def format_lines(self) -> list[str]:
+        """Return the lines that describe the failure."""
+        lines = [f"Task {self.label} failed: {self.reason}", *(f"  | {line}" for line in self.log_tail)]
+        return [*lines, f"Full log: {format_logs_command(self.run, self.task.name)}"] if self.has_log else lines
+
+
+@dataclass(frozen=True)
+class RunSummary:
+    """The result of a finished run.
+
+    Attributes:
+        run: The run with all of its tasks. Of a map's items, only the failed ones are included.
+        counts: The number of tasks and map items that `ran`, were `cached`, `failed`, were `cancelled` or `skipped`,
+            or were `not started`. The tasks of child runs are included, and those that Warrener added are not.
+        published: The absolute paths of the files that the run published.
+        failure: The first failure, if the run failed because of a task.
+    """
+
+    run: RunDetailView
+    counts: dict[str, int]
+    published: Sequence[str]
+    failure: TaskFailure | None
+
+    @property
+    def has_succeeded(self) -> bool:
+        return self.run.state == RunState.SUCCEEDED
+
+    def format_headline(self) -> str:
+        """Return a line such as `Run k7f2… succeeded in 4 min: 5 ran, 6 cached.`."""
+        run = self.run
+        verb = {"succeeded": "succeeded in", "failed": "failed after"}.get(run.state, "was cancelled after")
+        counts = ", ".join(
+            f"{number:,} {label}" for label, number in self.counts.items() if number or label in ("ran", "cached")
+        )
+        return f"Run {run.id} {verb} {format_elapsed(run.accepted_at, run.finished_at)}: {counts}."
+
+    def build_error(self) -> TaskFailedError:
+        """Return the exception for a run that did not succeed, with the failed task and the end of its log."""
+        failure = self.failure
+        message = "\n".join([self.format_headline(), *(failure.format_lines() if failure else ())])
+        if failure is None:
+            is_cancelled = self.run.state == RunState.CANCELLED
+            return TaskFailedError(FailureCause.CANCELLED if is_cancelled else FailureCause.ERROR, message)
+        cause = FailureCause(failure.task.cause) if failure.task.cause in set(FailureCause) else FailureCause.ERROR
+        return TaskFailedError(cause, message, exit_code=failure.task.exit_code)
+
+
+def summarize_run(client: Client, run: str) -> RunSummary:
+    """Read the summary of a finished run, given its ID."""
+    detail = client.get_status(run)
+    counts = _count_tasks(client, detail)
+    failure = _find_failure(client, detail, "") if detail.state == RunState.FAILED else None
+    return RunSummary(detail, {label: counts[label] for label in _COUNT_ORDER}, [], failure)
+
+
+def _count_tasks(client: Client, run: RunDetailView) -> Counter[str]:
+    counts = Counter[str]()
+    for task in list_top_level_tasks(run):
+        if task.items is None:
+            counts += _count_task(client, task)
+            continue
+        counts["not started"] += task.items.size - sum(task.items.counts.values())
+        if task.kind == "workflow":
+            for item in _list_items(client, run.id, task.name):
+                counts += _count_task(client, item)
+            continue
+        for state, number in task.items.counts.items():
+            counts[_COUNT_LABELS.get(TaskState(state), "not started")] += number
+        counts["ran"] -= task.items.cached
+        counts["cached"] += task.items.cached
+    return counts
+
+
+def _count_task(client: Client, task: TaskView) -> Counter[str]:
+    if task.child_run is not None and not task.cache_hit:
+        return _count_tasks(client, client.get_status(task.child_run))
+    if task.state is TaskState.SUCCEEDED and not (task.attempt or task.cache_hit):
+        return Counter()  # There was nothing to run, as for a switch or a map without items.
+    return Counter(["cached" if task.cache_hit else _COUNT_LABELS.get(task.state, "not started")])
+
+
+def _list_items(client: Client, run: str, name: str) -> list[TaskView]:
+    page = client.list_tasks(run, group=name, limit=1_000)
+    items = [*page.tasks]
+    while page.next is not None:
+        page = client.list_tasks(run, group=name, after=page.next, limit=1_000)
+        items += page.tasks
+    return items
+
+
+def _find_failure(client: Client, run: RunDetailView, prefix: str) -> TaskFailure | None:
+    """Return the earliest failure that made a run fail, looking inside maps and child runs."""
+    failed = [task for task in run.tasks if task.state in _FAILED_STATES and not task.excused]
+    names = {task.name for task in failed}
+    maps = {task.name.partition("[")[0] for task in failed if "[" in task.name}
+    # A map fails because of its items, which have the logs. The failed items of other maps were tolerated.
+    causes = [task for task in failed if task.name not in maps and task.name.partition("[")[0] in names]
+    if not causes:
+        return None
+    task = min(causes, key=lambda task: (task.finished_at or datetime.max.replace(tzinfo=UTC), task.n))
+    if task.child_run and (inner := _find_failure(client, client.get_status(task.child_run), f"{prefix}{task.name}/")):
+        return inner
+    reason, *details = map(clean_output_line, (task.message or task.cause or task.state).strip().split("\n"))
+    tail = read_log_tail(client, run.id, task, LOG_TAIL_LINES)
+    return TaskFailure(run.id, task, prefix + task.name, reason, tail or details[-LOG_TAIL_LINES:], has_log=bool(tail))

@@ -1,0 +1,184 @@
+"""Runs a workflow to its end, as `warrener run` and `my_workflow.run()` do."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from warrener.api.runs import DryRunView
+from warrener.client.embedded import Connection, connect
+from warrener.client.resuming import RunStarter, StartedRun, is_interrupted
+from warrener.client.run_progress import ProgressCallback, RunFollower
+from warrener.client.run_summary import RunSummary, summarize_run
+from warrener.client.sync_client import Client
+from warrener.client.workflow_files import LoadedWorkflow
+from warrener.config.settings import Settings
+from warrener.core.ids import RunId
+from warrener.workflow.planning.plan import RunAttributes
+
+_MIN_FREE_BYTES = 256 * 1024
+"""With less free space than this, a disk counts as full."""
+
+
+@dataclass(frozen=True)
+class FinishedRun:
+    """A run that has ended, and the connection to its server, which is still open."""
+
+    connection: Connection
+    summary: RunSummary
+
+    @property
+    def client(self) -> Client:
+        return self.connection.client
+
+    @property
+    def id(self) -> str:
+        return self.summary.run.id
+
+
+@contextmanager
+def run_to_end(
+    workflow: LoadedWorkflow,
+    *,
+    jobs: int | None = None,
+    force: bool = False,
+    profile: str | None = None,
+    on_progress: ProgressCallback | None = None,
+    show_output: bool = True,
+    check: bool = True,
+    **options: Any,
+) -> Iterator[FinishedRun]:
+    """Run a workflow until it has ended, on the configured, running or embedded server.
+
+    An unfinished run of the same definition, parameters and source files is continued instead of starting a new one.
+    Ctrl-C, SIGTERM and SIGHUP stop the run's tasks, unless it is detached or another command is following it.
+
+    Args:
+        workflow: The workflow with its code and parameters.
+        jobs: The maximum number of tasks that run at once. By default, only the workers' slots limit it.
+        force: Whether to start a new run in any case, and to run the tasks whose results are cached.
+        profile: The name of a profile in `warrener.toml`.
+        on_progress: Receives updates while the run is active. `ProgressPrinter()` prints them to standard error.
+        show_output: Whether the updates include what the tasks print.
+        check: Whether to raise an error if the run does not succeed.
+        **options: Further arguments for `Client.submit`, such as `priority` and `tags`. They apply only to a new run.
+
+    Yields:
+        The finished run. An embedded server stays up until the context ends, so that results can be fetched.
+
+    Raises:
+        InvalidWorkflowError: If the parameters are invalid, or the server rejects the workflow.
+        UnavailableError: If the server cannot be reached at first. Later outages are waited out.
+        TaskFailedError: With `check`, if the run failed or was cancelled. It shows the end of the failed task's log.
+        KeyboardInterrupt: After one of the signals, once the tasks have stopped.
+    """
+    check_run(workflow, **options)
+    with connect(workflow.directory, profile=profile, slots=jobs) as connection:
+        follower = _create_follower(connection, on_progress, show_output=show_output)
+        with RunStarter(follower, workflow, _get_local_dir(connection), options) as starter, _interrupt_on_signals():
+            start = partial(starter.start, jobs=jobs, force=force)
+            connection.client.list_runs(limit=1)  # A server that is down from the start is an error, not an outage.
+            run: StartedRun | None = None
+            try:
+                while True:
+                    started_at = datetime.now(UTC)
+                    run = follower.retry(start)
+                    # An earlier command may have requested the run's cancellation just before this one took it over.
+                    if not is_interrupted(follower.follow(run.id, output_since=None if run.is_new else started_at)):
+                        break
+                summary = follower.retry(partial(summarize_run, connection.client, run.id))
+            except BaseException as error:
+                if run is not None or isinstance(error, KeyboardInterrupt):
+                    starter.stop(run, partial(_notify_if_possible, follower))
+                raise
+            starter.finish(run)
+        if check and not summary.has_succeeded:
+            raise summary.build_error()
+        yield FinishedRun(connection, summary)
+
+
+def start_detached(
+    workflow: LoadedWorkflow,
+    *,
+    jobs: int | None = None,
+    force: bool = False,
+    profile: str | None = None,
+    on_progress: ProgressCallback | None = None,
+    **options: Any,
+) -> StartedRun:
+    """Start or resume a run like `run_to_end`, but return at once. An embedded server stays up for the run."""
+    check_run(workflow, **options)
+    with connect(workflow.directory, profile=profile, slots=jobs) as connection:
+        follower = _create_follower(connection, on_progress)
+        with RunStarter(follower, workflow, _get_local_dir(connection), options) as starter:
+            run = starter.start(jobs=jobs, force=force, detach=True)
+        connection.keep_running()
+        return run
+
+
+def preview_run(workflow: LoadedWorkflow, *, profile: str | None = None, **options: Any) -> DryRunView:
+    """Return which tasks a new run would execute, and why. The `options` are those of `Client.dry_run`."""
+    check_run(workflow, **options)
+    with connect(workflow.directory, profile=profile) as connection:
+        if connection.is_embedded:  # Starting the server must not set an abandoned run going again.
+            RunStarter(RunFollower(connection.client), workflow, _get_local_dir(connection), options).stop_abandoned()
+        if workflow.package is not None:
+            connection.client.upload_package(workflow.package)
+        return connection.client.dry_run(workflow.definition.definition, workflow.params, **options)
+
+
+def check_run(workflow: LoadedWorkflow, *, logical_time: datetime | None = None, **_: Any) -> None:
+    """Raise `InvalidWorkflowError` if a workflow cannot be planned with its parameters. This needs no server."""
+    workflow.definition.plan(workflow.params, run=RunAttributes(RunId("0" * 16), "local", logical_time))
+
+
+def _get_local_dir(connection: Connection) -> Path:
+    return connection.state_dir or Settings.read().state
+
+
+def _create_follower(
+    connection: Connection, on_progress: ProgressCallback | None, *, show_output: bool = True
+) -> RunFollower:
+    return RunFollower(
+        connection.client, on_progress, show_output=show_output, check_server=partial(_check_disk, connection)
+    )
+
+
+def _check_disk(connection: Connection) -> str:
+    """Return a message if a local server cannot work because its disk is full, and otherwise an empty string."""
+    with suppress(OSError):
+        if connection.state_dir is not None and shutil.disk_usage(connection.state_dir).free < _MIN_FREE_BYTES:
+            return f"The disk that holds {connection.state_dir} is full. The run continues once there is space."
+    return ""
+
+
+def _notify_if_possible(follower: RunFollower, message: str) -> None:
+    with suppress(OSError, SystemExit):  # The terminal or pipe is closed. Rich exits in that case.
+        follower.notify(message)
+
+
+@contextmanager
+def _interrupt_on_signals() -> Iterator[None]:
+    """Treat the first SIGTERM or SIGHUP like Ctrl-C, unless the program handles or ignores that signal itself."""
+    has_interrupted = False
+
+    def interrupt(number: int, _: object) -> None:
+        nonlocal has_interrupted
+        # Closing a terminal can send SIGHUP twice, which must not count as a second Ctrl-C.
+        if not (has_interrupted and number == signal.SIGHUP):
+            has_interrupted = True
+            raise KeyboardInterrupt
+
+    with ExitStack() as handlers:
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if threading.current_thread() is threading.main_thread() and signal.getsignal(number) == signal.SIG_DFL:
+                handlers.callback(signal.signal, number, signal.signal(number, interrupt))
+        yield

@@ -1,0 +1,133 @@
+"""`warrener run`: run a workflow file to its end."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.command_groups import command
+from warrener_services.cli.commands.submit import (
+    ClassOption,
+    LogicalTimeOption,
+    NoteOption,
+    ParamsFileOption,
+    PriorityOption,
+    RunProjectOption,
+    TagOption,
+    WorkflowFileArgument,
+    print_schedule_hint,
+    print_submitted_run,
+)
+from warrener_services.cli.formatting.terminal import print_json
+from warrener_services.cli.options import CodeDirOption, EnvOption, JsonOption, ParamOption
+
+if TYPE_CHECKING:
+    from warrener.client.workflow_files import LoadedWorkflow
+
+_EPILOG = """
+[bold]A first workflow, hello.yaml[/bold]
+  workflow: hello
+  tasks:
+    greet:
+      shell: echo hello
+
+[bold]Examples[/bold]
+  warrener run hello.yaml
+  warrener run variants.yaml --dry-run      # what would run, and why
+  warrener run variants.yaml --jobs 4       # at most four tasks at once
+  warrener run etl.py:daily_sales -p day=2026-11-21
+  warrener run variants.yaml --detach       # continue in the background
+
+The exit code is 0 if the run succeeds, 1 if it fails, 2 if the workflow or an option is invalid, and 130 after Ctrl-C.
+"""
+
+
+@command(_EPILOG)
+def run(
+    file: WorkflowFileArgument,
+    *,
+    param: ParamOption = None,
+    params: ParamsFileOption = None,
+    jobs: Annotated[
+        int | None, typer.Option("--jobs", "-j", min=1, max=1_000_000, help="Run at most this many tasks at once.")
+    ] = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", "-n", help="Only show which tasks would run, and why.")] = False,
+    force: Annotated[bool, typer.Option("--force", help="Start a new run, and ignore cached results.")] = False,
+    detach: Annotated[bool, typer.Option("--detach", "-d", help="Print the run's ID, and do not wait.")] = False,
+    profile: Annotated[str | None, typer.Option(help="Use this profile of warrener.toml.")] = None,
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Show neither progress nor the tasks' output.")] = False,
+    as_json: JsonOption = False,
+    env: EnvOption = None,
+    code_dir: CodeDirOption = None,
+    logical_time: LogicalTimeOption = None,
+    priority: PriorityOption = None,
+    task_class: ClassOption = None,
+    project: RunProjectOption = None,
+    tag: TagOption = None,
+    note: NoteOption = "",
+) -> None:
+    """Run a YAML or Python workflow to its end.
+
+    No server has to be started. Unless one is configured or running, the state is kept in .warrener/ beside the file.
+
+    A task whose outputs are up to date does not run again. Ctrl-C stops the tasks; the same command resumes the run.
+    """
+    from warrener.client.requests import build_run_request
+    from warrener_services.cli.input_parsing import parse_datetime, read_workflow
+
+    if dry_run and detach:
+        raise InvalidRequestError("--dry-run and --detach cannot be combined")
+    options: dict[str, Any] = {
+        "force": force,
+        "logical_time": None if logical_time is None else parse_datetime(logical_time),
+        "priority": priority,
+        "task_class": task_class,
+        "project": project,
+        "tags": tag or (),
+        "note": note,
+    }
+    workflow = read_workflow(file, code_dir, env, param or [], params)
+    build_run_request(workflow.params, **options)  # This reports invalid options before a server is started.
+    if dry_run:
+        _show_dry_run(workflow, profile, options, as_json=as_json)
+        return
+    print_schedule_hint(workflow)
+    options |= {"jobs": jobs, "profile": profile}
+    if detach:
+        from warrener.client.run_progress import ProgressPrinter
+        from warrener.client.runner import start_detached
+
+        started = start_detached(workflow, on_progress=None if quiet else ProgressPrinter(), **options)
+        print_submitted_run(started.id, started.key, is_new=started.is_new, as_json=as_json)
+        return
+    raise typer.Exit(_run_to_end(workflow, options, as_json=as_json, quiet=quiet))
+
+
+def _show_dry_run(workflow: LoadedWorkflow, profile: str | None, options: dict[str, Any], *, as_json: bool) -> None:
+    from warrener.client.runner import preview_run
+    from warrener_services.cli.formatting.dry_runs import print_dry_run
+
+    view = preview_run(workflow, profile=profile, **options)
+    print_json(view) if as_json else print_dry_run(view)
+
+
+def _run_to_end(workflow: LoadedWorkflow, options: dict[str, Any], *, as_json: bool, quiet: bool) -> int:
+    from warrener.client.runner import run_to_end
+    from warrener_services.cli.formatting.live_view import EXIT_INTERRUPTED, display_progress, print_summary
+
+    try:
+        with (
+            display_progress("Ctrl-C stops the run; the same command resumes it", as_json=as_json, quiet=quiet) as show,
+            run_to_end(workflow, on_progress=show, show_output=not (quiet or as_json), check=False, **options) as done,
+        ):
+            return print_summary(
+                done.client,
+                done.summary,
+                as_json=as_json,
+                state_dir=done.connection.state_dir,
+                retry_hint="To try again, repeat the command. Cached results are reused.",
+            )
+    except KeyboardInterrupt:
+        return EXIT_INTERRUPTED

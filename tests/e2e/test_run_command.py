@@ -1,0 +1,318 @@
+"""Tests of `warrener run` and of resuming, with real servers and jobs."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.terminal import Terminal
+from warrener.client.resuming import RunStarter, StartedRun
+from warrener.client.run_progress import MAX_OUTPUT_ITEMS, MAX_TASK_LINES, RunFollower, RunProgress
+from warrener.client.run_summary import summarize_run
+from warrener.client.runner import run_to_end
+from warrener.client.state_directory import read_record
+from warrener.client.sync_client import Client
+from warrener.client.workflow_files import LoadedWorkflow, load_workflow_file
+from warrener.core.errors import TaskFailedError
+
+GATED = """\
+workflow: gated
+params:
+  control: {type: string}
+  label: {type: string, default: a}
+tasks:
+  first:
+    env: {CONTROL: "{{ params.control }}"}
+    shell: echo x >> "$CONTROL/count"
+  second:
+    needs: [first]
+    env: {CONTROL: "{{ params.control }}"}
+    shell: echo $$ > "$CONTROL/pid"; echo begun; until [ -e "$CONTROL/gate" ]; do sleep 0.05; done
+"""
+
+
+@dataclass
+class Project:
+    """A workflow whose second task runs until the gate is opened. Its control files are not in its directory."""
+
+    root: Path
+
+    def __post_init__(self) -> None:
+        self.directory = self.root / "project"
+        self.directory.mkdir()
+        (self.directory / "gated.yaml").write_text(GATED)
+        (self.directory / "source.txt").write_text("one")
+
+    @property
+    def first_task_runs(self) -> int:
+        return len((self.root / "count").read_text().split())
+
+    def open_gate(self) -> None:
+        (self.root / "gate").touch()
+
+    def load(self, **params: Any) -> LoadedWorkflow:
+        return replace(load_workflow_file(self.directory / "gated.yaml"), params={"control": str(self.root), **params})
+
+    def load_text(self, tasks: str) -> LoadedWorkflow:
+        (self.directory / "other.yaml").write_text(f"workflow: other\n{tasks}")
+        return load_workflow_file(self.directory / "other.yaml")
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Iterator[Project]:
+    created = Project(tmp_path)
+    yield created
+    created.open_gate()
+
+
+# ── the decisions, against one shared server ────────────────────────────────────────────────────────────────────
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Path]:
+    """Run `warrener up`, and provide its state directory."""
+    with (
+        tempfile.TemporaryDirectory(prefix="warrener-") as directory,
+        Terminal.create(Path(directory)).run_up("--slots", "4"),
+    ):
+        yield Path(directory) / "state"
+
+
+@pytest.fixture
+def client(server: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    monkeypatch.setenv("WARRENER_STATE", str(server))
+    with Client() as opened:
+        yield opened
+
+
+@dataclass
+class Command:
+    """The part of one `warrener run` that starts and stops its run. Closing `alive` is like `kill -9`."""
+
+    starter: RunStarter
+    run: StartedRun
+    notices: list[str]
+    alive: ExitStack = field(default_factory=ExitStack)
+
+    def interrupt(self) -> None:
+        self.starter.stop(self.run, self.notices.append)
+
+
+@pytest.fixture
+def start(client: Client, server: Path, project: Project) -> Iterator[Any]:
+    """Provide a function that starts a command, and returns once the second task of its run is running."""
+
+    def start_command(workflow: LoadedWorkflow | None = None, **options: Any) -> Command:
+        notices: list[str] = []
+        follower = RunFollower(client, lambda progress: notices.extend(progress.notices))
+        starter = RunStarter(follower, workflow or project.load(), server, {})
+        command = Command(starter, starter.start(**options), notices)
+        commands.enter_context(command.alive).push(starter)
+        for run in client.get_run(command.run.id).watch():
+            if [task.state for task in run.tasks] == ["succeeded", "running"]:
+                break
+        return command
+
+    with ExitStack() as commands:
+        yield start_command
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_same_command_resumes_with_its_own_limit(client: Client, project: Project, start: Any, is_killed: bool) -> None:
+    first = start(jobs=1)
+    first.alive.close() if is_killed else first.interrupt()
+    assert client.get_status(first.run.id).state == ("running" if is_killed else "cancelled")
+    second = start(jobs=3)
+    assert second.notices == [f"Resuming run {first.run.id} of gated."]
+    project.open_gate()
+    run = client.get_run(first.run.id).wait()
+    assert (run.state, run.max_parallel, project.first_task_runs) == ("succeeded", 3, 1)
+
+
+def test_changed_source_starts_new_run_and_stops_abandoned_one(client: Client, project: Project, start: Any) -> None:
+    first = start()
+    first.alive.close()
+    (project.directory / "source.txt").write_text("two")
+    second = start()
+    assert second.run.id != first.run.id
+    assert "is not resumed, because source.txt has changed" in second.notices[0]
+    assert client.get_status(first.run.id).state == "cancelled"
+
+
+def test_other_work_stops_only_abandoned_runs(client: Client, project: Project, start: Any) -> None:
+    live, detached, killed = start(), start(project.load(label="b"), detach=True), start(project.load(label="c"))
+    detached.alive.close()
+    killed.alive.close()
+    start(project.load(label="d")).interrupt()
+    states = [client.get_status(command.run.id).state for command in (live, detached, killed)]
+    assert states == ["running", "running", "cancelled"]
+    assert start(project.load(label="c")).run.id == killed.run.id
+
+
+def test_identical_commands_share_run_until_last_is_interrupted(client: Client, start: Any) -> None:
+    first, second = start(), start()
+    assert first.run.id == second.run.id
+    first.interrupt()
+    assert "another command is following it" in first.notices[-1]
+    assert client.get_status(first.run.id).state == "running"
+    second.interrupt()
+    assert client.get_status(first.run.id).state == "cancelled"
+
+
+def test_force_and_explicit_cancellation_start_new_runs(client: Client, start: Any) -> None:
+    first = start()
+    first.interrupt()
+    forced = start(force=True)
+    client.cancel(forced.run.id)
+    client.get_run(forced.run.id).wait()
+    assert len({first.run.id, forced.run.id, start().run.id}) == 3
+
+
+def test_success_of_killed_command_is_reported_once(client: Client, project: Project, start: Any) -> None:
+    killed = start()
+    killed.alive.close()
+    project.open_gate()
+    client.get_run(killed.run.id).wait()
+    with run_to_end(project.load()) as reported, run_to_end(project.load()) as fresh:
+        assert reported.id == killed.run.id != fresh.id
+
+
+@pytest.mark.usefixtures("client")
+def test_error_shows_first_failed_item_of_sub_workflow_with_its_log(project: Project) -> None:
+    workflow = project.load_text("""
+workflows:
+  inner:
+    tasks:
+      allowed: {allow_failure: true, shell: exit 9}
+      each:
+        needs: [{task: allowed, on: done}]
+        for_each: [ok, bad]
+        shell: seq 50; printf '\\033[2Jthe reason'; test {{ item }} = ok
+tasks:
+  outer: {workflow: inner}
+  later: {needs: [outer], shell: "true"}
+""")
+    with pytest.raises(TaskFailedError) as raised, run_to_end(workflow):
+        pass
+    headline, cause, *tail, command = str(raised.value).splitlines()
+    assert headline.endswith("1 ran, 0 cached, 2 failed, 1 not started.")
+    assert cause == "Task outer/each[bad] failed: the command ended with exit code 1"
+    assert tail == [f"  | {line}" for line in (*range(32, 51), "the reason")]
+    assert re.fullmatch(r"Full log: warrener logs \w+ 'each\[bad\]'", command)
+
+
+def test_output_is_capped_with_pointers_to_logs(client: Client, project: Project) -> None:
+    tasks = f"tasks:\n  long: {{shell: seq 500}}\n  many: {{for_each: {[*range(12)]}, shell: echo hi}}\n"
+    updates: list[RunProgress] = []
+    with run_to_end(project.load_text(tasks), on_progress=updates.append) as finished:
+        assert summarize_run(client, finished.id).counts["ran"] == 13
+    lines = [line for update in updates for line in update.output]
+    assert [line.text for line in lines if line.task == "long"] == [str(n + 1) for n in range(MAX_TASK_LINES)]
+    assert sum(line.task.startswith("many[") for line in lines) == MAX_OUTPUT_ITEMS
+    assert sum("warrener logs" in notice for update in updates for notice in update.notices) == 2
+
+
+# ── the command, with an embedded server ────────────────────────────────────────────────────────────────────────
+
+
+def _create_terminal(project: Project) -> Terminal:
+    terminal = Terminal.create(project.directory, XDG_STATE_HOME=str(project.root / "home"))
+    del terminal.environment["WARRENER_STATE"]
+    return terminal
+
+
+@contextmanager
+def _run_until(terminal: Terminal, text: str, *args: str) -> Iterator[subprocess.Popen[str]]:
+    """Start `warrener run`, and yield its process once it has printed a text."""
+    with terminal.start("run", *args) as process:
+        try:
+            assert process.stdout is not None
+            seen = ""
+            while text not in seen:
+                line = process.stdout.readline()
+                assert line, seen
+                seen += line
+            yield process
+        finally:
+            process.kill()
+
+
+def _kill_server(project: Project) -> None:
+    record = read_record(project.directory / ".warrener")
+    assert record is not None
+    os.kill(record.pid, signal.SIGKILL)
+
+
+@pytest.mark.parametrize(
+    "number",
+    [signal.SIGINT, *(pytest.param(number, marks=pytest.mark.slow) for number in (signal.SIGTERM, signal.SIGHUP))],
+)
+def test_signal_stops_job_and_same_command_resumes(project: Project, number: int) -> None:
+    terminal, args = _create_terminal(project), ("gated.yaml", "-p", f"control={project.root}")
+    with _run_until(terminal, "second | begun", *args) as process:
+        process.send_signal(number)
+        rest, _ = process.communicate()
+    assert process.returncode == 130
+    assert "Repeat the command to resume" in rest
+    with pytest.raises(ProcessLookupError):
+        os.kill(int((project.root / "pid").read_text()), 0)
+    project.open_gate()
+    resumed = terminal.check_output("run", *args)
+    assert resumed.startswith("Resuming run ")
+    assert ": 2 ran, 0 cached.\nRun directory: .warrener/" in resumed
+    assert "exit_code" not in resumed
+    assert project.first_task_runs == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("victims", ["command", "server", "command and server"])
+def test_run_continues_after_kill(project: Project, victims: str) -> None:
+    terminal, args = _create_terminal(project), ("gated.yaml", "-p", f"control={project.root}")
+    with _run_until(terminal, "second | begun", *args) as process:
+        if "command" in victims:
+            process.send_signal(signal.SIGSTOP)  # Otherwise it could restart the server before it is killed.
+        if "server" in victims:
+            _kill_server(project)
+        if victims == "server":
+            project.open_gate()
+            rest, _ = process.communicate()
+            assert process.returncode == 0, rest
+    if victims != "server":
+        with _run_until(terminal, "Resuming run", *args) as process:
+            project.open_gate()
+            rest, _ = process.communicate()
+            assert process.returncode == 0, rest
+    assert project.first_task_runs == 1
+
+
+@pytest.mark.slow
+def test_task_that_cannot_start_says_why(project: Project) -> None:
+    project.load_text("tasks:\n  big: {slots: 64, shell: 'true'}\n")
+    with _run_until(_create_terminal(project), "it needs 64 slots", "other.yaml", "-j", "1") as process:
+        process.terminate()
+        assert process.wait() == 130
+
+
+@pytest.mark.slow
+def test_failed_run_exits_with_1_and_json_names_task(project: Project) -> None:
+    project.load_text("tasks:\n  boom: {shell: echo why >&2; exit 3}\n")
+    done = _create_terminal(project).run("run", "other.yaml:other", "--json")
+    result = json.loads(done.stdout)
+    assert (done.returncode, result["failure"]) == (1, {"run": result["id"], "task": "boom", "log_tail": ["why"]})
+
+
+def test_invalid_parameter_is_reported_before_server_starts(project: Project) -> None:
+    done = _create_terminal(project).run("run", "gated.yaml", "-p", "contol=x")
+    assert (done.returncode, "did you mean 'control'?" in done.stderr) == (2, True)
+    assert not (project.directory / ".warrener").exists()

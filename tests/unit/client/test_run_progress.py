@@ -1,0 +1,89 @@
+"""Tests for the plain lines and the live table that show a run's progress."""
+
+from __future__ import annotations
+
+import io
+from datetime import UTC, datetime
+from typing import Any
+
+from hypothesis import given
+from hypothesis import strategies as st
+from rich.console import Console
+
+from warrener.api.runs import RunDetailView
+from warrener.api.tasks import MapItemsView, TaskView
+from warrener.client.run_progress import (
+    MAX_LINE_CHARS,
+    OutputLine,
+    ProgressPrinter,
+    RunProgress,
+    clean_output_line,
+    count_progress,
+)
+from warrener_services.cli.formatting.live_view import render_tasks
+
+NOW = datetime(2026, 11, 21, tzinfo=UTC)
+
+
+def make_task(name: str, state: str, n: int = 0, **fields: Any) -> TaskView:
+    return TaskView(n=n, name=name, kind="job", task_queue="job", state=state, priority=5, **fields)
+
+
+def make_run(*tasks: TaskView, **fields: Any) -> RunDetailView:
+    return RunDetailView(
+        id="r", workflow="w", owner="me", key="k", state="running", accepted_at=NOW, tasks=[*tasks], **fields
+    )
+
+
+def print_updates(*updates: RunProgress) -> list[str]:
+    stream = io.StringIO()
+    printer = ProgressPrinter(stream)
+    for update in updates:
+        printer(update)
+    return stream.getvalue().splitlines()
+
+
+@given(st.text(st.sampled_from("\x1b[]0;2Ja\x07\x9b\r\u2028\u202e\x08"), max_size=30) | st.text())
+def test_output_line_cannot_control_terminal_or_forge_another_line(text: str) -> None:
+    line = clean_output_line(text)
+    assert len(line) <= MAX_LINE_CHARS
+    assert not set(line) & set("\x1b\x07\x9b\r\n\u2028\u202e\x08")
+
+
+def test_line_that_redraws_itself_is_shown_in_its_last_version() -> None:
+    assert clean_output_line("10 %\r50 %\r100 %\r") == "100 %"
+
+
+def test_each_change_is_printed_once_and_output_precedes_end_of_its_task() -> None:
+    running = RunProgress(make_run(make_task("a", "running"), make_task("b", "waiting", 1)))
+    ended = make_run(make_task("a", "succeeded", finished_at=NOW), make_task("b", "succeeded", 1, cache_hit=True))
+    assert print_updates(running, running, RunProgress(ended, output=[OutputLine("a", "hello")])) == [
+        "a running", "a | hello", "a succeeded", "b cached",
+    ]  # fmt: skip
+
+
+def test_wait_is_explained_once_and_only_if_nothing_else_is_running() -> None:
+    ready = make_task("a", "ready")
+    busy, idle = (RunProgress(make_run(ready, counts={"running": n}), waits={"a": "No worker."}) for n in (1, 0))
+    assert print_updates(busy) == []
+    assert print_updates(busy, idle, idle) == ["a is waiting: No worker."]
+
+
+def test_each_outage_is_reported_once() -> None:
+    down, up = RunProgress(problem="Down."), RunProgress(make_run())
+    assert print_updates(down, down, up, down) == ["Down.", "Down."]
+
+
+def test_map_counts_as_its_items_and_its_reader_does_not_count() -> None:
+    items = MapItemsView(size=100_000, counts={"succeeded": 7, "failed": 1, "running": 2})
+    run = make_run(make_task("m", "deferred", items=items), make_task("m[3]", "failed"), make_task("x[]", "failed"))
+    assert count_progress(run) == (8, 100_000)
+
+
+@given(st.integers(1, 40), st.integers(1, 12), st.integers(20, 120))
+def test_table_fits_screen_and_keeps_running_task(count: int, max_rows: int, width: int) -> None:
+    others = [make_task(f"{'long' * 20}{n}", "skipped", n, message="why " * 50) for n in range(count)]
+    console = Console(width=width, file=(stream := io.StringIO()))
+    console.print(render_tasks(RunProgress(make_run(*others, make_task("active", "running", count))), max_rows))
+    assert len(stream.getvalue().splitlines()) <= max_rows + 1
+    assert "active" in stream.getvalue()
