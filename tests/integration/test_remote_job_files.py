@@ -22,6 +22,7 @@ from tests.support.waiting import wait_until
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import WorkerName
 from warrener.fs.site_layout import SiteLayout
+from warrener.workflow.spec.task_kinds import JobSpec
 from warrener_plugins.hpc.remote.rpc_channel import RemoteHelperRpcChannel
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.file_stager import JobFileStager
@@ -40,7 +41,7 @@ def make_worker(directory: Path, root: Path, **params: Any) -> JobExecutorHarnes
         worker.secrets,
         site=worker.site,
         worker=WorkerName("job-here"),
-        stager=JobFileStager(target, worker.site, there),
+        stager=JobFileStager(target, worker.site, there, access=worker.access),
     )
     return worker
 
@@ -182,7 +183,7 @@ async def test_restarted_worker_resumes_partial_upload(
     first = worker.make_assignment(inputs=["data"])
     with pytest.raises(TaskFailedError):
         await JobFileStager(worker.target, worker.site, SiteLayout("there", there)).stage_inputs(
-            first.dispatch, ["data"], die
+            first.dispatch, first.parse_spec(JobSpec), die
         )
     if is_damaged:
         next(there.glob("inputs/.*.part")).write_bytes(bytes(3 * MIB))
@@ -248,9 +249,11 @@ async def test_all_inputs_are_staged_even_if_work_directory_is_removed_meanwhile
     )
     for name in ("cached", "new"):
         (worker.run_dir / name).write_text(name)
-    await stager.stage_inputs(first.dispatch, ["cached"])
+    await stager.stage_inputs(first.dispatch, JobSpec(argv=["true"], inputs=["cached"]))
     directory = stager.get_work_dir(second.ref)
-    await stager.stage_inputs(second.dispatch, ["cached", "new"], lambda _: shutil.rmtree(directory.parent))
+    await stager.stage_inputs(
+        second.dispatch, JobSpec(argv=["true"], inputs=["cached", "new"]), lambda _: shutil.rmtree(directory.parent)
+    )
     assert sorted(path.name for path in directory.iterdir()) == ["cached", "new"]
 
 
@@ -267,3 +270,15 @@ async def test_fresh_start_sees_no_checkpoint_and_old_one_is_removed(worker: Job
     worker.output["stdout"] = ""
     await worker.executor.execute(worker.make_assignment(script, checkpoint={"exit": 85}, attempt=2, first_attempt=2))
     assert worker.output["stdout"] == "resume= .: ..: 2\n"
+
+
+async def test_remote_jobs_get_source_files(worker: JobExecutorHarness, tmp_path: Path) -> None:
+    (project := tmp_path / "project").mkdir()
+    (project / "words").write_text("words ")
+    jobs = [("declared", {"inputs": ["words"]}), ("undeclared", {}), ("edited", {})]
+    for attempt, (text, files) in enumerate(jobs, 1):
+        (project / "show.sh").write_text(f"cat words; echo {text}")
+        await worker.executor.execute(
+            worker.make_assignment("sh show.sh", attempt=attempt, directory=str(project), **files)
+        )
+    assert worker.output["stdout"] == "words declared\nwords undeclared\nwords edited\n"

@@ -17,8 +17,10 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import Target
 from warrener.targets.local import LocalTarget
+from warrener.transfers.local_access import LocalAccess
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.executor import JobExecutor
+from warrener_services.job_submission.file_stager import JobFileStager
 
 
 class JobExecutorHarness:
@@ -31,7 +33,9 @@ class JobExecutorHarness:
         self.secrets = directory / "secrets"
         self.secrets.mkdir(exist_ok=True)
         self.target = target or LocalTarget(self.site.attempts_dir)
-        self.executor = JobExecutor(self.target, self.secrets, site=self.site, worker=WorkerName(name))
+        self.access = LocalAccess(forbidden=(self.site.root, self.secrets), trusts_workflows=True)
+        stager = JobFileStager(self.target, self.site, access=self.access)
+        self.executor = JobExecutor(self.target, self.secrets, site=self.site, worker=WorkerName(name), stager=stager)
         self.output = {"stdout": "", "stderr": ""}
 
     def restart(self, name: str | None = None) -> JobExecutorHarness:

@@ -3,6 +3,7 @@
 site_layout.py      the directory layout of a site
 safe_io.py          reading and writing files whose path may lead to a FIFO, a symlink or a device
 confined_reader.py  reading workflow files that refer to each other, without leaving one directory
+source_copies.py    copies of source files in a run directory, and inputs that a job has damaged
 job_files.py        finding, hashing and copying the input and output files of jobs
 work_directory.py   the private directory of an attempt, and committing its outputs to the run directory
 tree_removal.py     measuring and removing directory trees whose content is controlled by jobs

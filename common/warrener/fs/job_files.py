@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import fnmatch
 import hashlib
 import os
@@ -36,6 +37,7 @@ _MAX_DISPLAYED_LENGTH = 200
 _MIN_STABLE_AGE_S = 2.0
 """A file modified more recently than this may change again with the same timestamp, so its digest is not cached."""
 _COPY_RANGE_UNSUPPORTED_ERRNOS = frozenset({errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM})
+_FICLONE = 0x40049409
 _MAX_CACHED_DIGESTS = 100_000
 
 StatSignature = tuple[int, int, int, int, int]
@@ -192,7 +194,7 @@ def hash_file(
     """
     if file.kind != "file":
         return file
-    with _open_file(directory, file.name) as opened:
+    with open_file(directory, file.name) as opened:
         stats = os.fstat(opened.fileno())
         signature = (stats.st_dev, stats.st_ino, stats.st_size, stats.st_mtime_ns, stats.st_ctime_ns)
         digest = None if digest_cache is None else digest_cache.get(signature)
@@ -220,8 +222,8 @@ def copy_files(source: Path, files: Iterable[JobFile], destination: Path) -> Ite
     """
     for file in files:
         if file.kind == "file":
-            with _open_file(source, file.name) as opened:
-                yield from _copy_file(opened.fileno(), destination, file.name)
+            with open_file(source, file.name) as opened:
+                yield from copy_file(opened.fileno(), destination, file.name)
         else:
             create_entry(destination, file)
             yield
@@ -238,9 +240,9 @@ def copy_if_identical(source: Path, name: str, directory: Path, file: JobFile) -
     try:
         with open_parent(directory, file.name, create=True) as parent_fd, contextlib.suppress(FileNotFoundError):
             os.unlink(_get_basename(file.name), dir_fd=parent_fd)
-        with _open_file(source, name) as opened:
+        with open_file(source, name) as opened:
             if os.fstat(opened.fileno()).st_size == file.size_bytes:
-                deque(_copy_file(opened.fileno(), directory, file.name), maxlen=0)
+                deque(copy_file(opened.fileno(), directory, file.name), maxlen=0)
         set_mode(directory, file)
         return hash_file(directory, file) == file
     except (OSError, TaskFailedError) as error:
@@ -324,7 +326,8 @@ def _compute_digest(file: BufferedReader) -> str:
     return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def _open_file(directory: Path, name: str) -> BufferedReader:
+def open_file(directory: Path, name: str) -> BufferedReader:
+    """Open a regular file below a directory for reading, without following symlinks."""
     with open_parent(directory, name) as parent_fd:
         return open_regular_file(_get_basename(name), dir_fd=parent_fd)
 
@@ -409,14 +412,42 @@ def _is_internal_link(link: JobFile, files: Mapping[str, JobFile]) -> bool:
     return target in files and os.path.relpath(target, link_dir) == link.link.removeprefix("./").removesuffix("/")
 
 
-def _copy_file(source: int, destination: Path, name: str) -> Iterator[None]:
-    stats = os.fstat(source)
-    with open_parent(destination, name, create=True) as parent_fd:
-        target = os.open(
+def try_reflink(source: int, target: int) -> bool:
+    """Make an open file share the blocks of another until either is modified, and return whether that is supported."""
+    try:
+        fcntl.ioctl(target, _FICLONE, source)
+    except OSError:
+        return False
+    return True
+
+
+def clone_file(source: int, destination: Path, name: str) -> bool:
+    """Create `name` in a directory as a reflink of an open file. Return false and create nothing if that fails."""
+    target = _create_file(destination, name)
+    try:
+        if try_reflink(source, target):
+            os.fchmod(target, normalize_mode(os.fstat(source)))
+            return True
+    finally:
+        os.close(target)
+    with open_parent(destination, name) as parent_fd:
+        os.unlink(_get_basename(name), dir_fd=parent_fd)
+    return False
+
+
+def _create_file(directory: Path, name: str) -> int:
+    with open_parent(directory, name, create=True) as parent_fd:
+        return os.open(
             _get_basename(name), os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600, dir_fd=parent_fd
         )
+
+
+def copy_file(source: int, destination: Path, name: str) -> Iterator[None]:
+    """Clone or copy an open file to the new file `name` in a directory. See `copy_files`."""
+    stats = os.fstat(source)
+    target = _create_file(destination, name)
     try:
-        for start, end in _iter_data_ranges(source, stats.st_size):
+        for start, end in () if try_reflink(source, target) else _iter_data_ranges(source, stats.st_size):
             for offset in range(start, end, _COPY_CHUNK_BYTES):
                 _copy_range(source, target, offset, min(end, offset + _COPY_CHUNK_BYTES))
                 yield

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+import time
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from typing import ParamSpec, TypeVar
 
 P = ParamSpec("P")
 T = TypeVar("T")
+_STEP_BATCH_S = 0.02
+"""Short steps are run together for this long, because switching threads costs more than they do."""
 
 
 async def run_in_thread(func: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -18,6 +21,17 @@ async def run_in_thread(func: Callable[P, T], *args: P.args, **kwargs: P.kwargs)
     work short. Use `acquire_in_thread` for resources that must be released.
     """
     return await await_uninterruptibly(asyncio.ensure_future(asyncio.to_thread(func, *args, **kwargs)))
+
+
+async def run_in_steps(steps: Iterator[None]) -> None:
+    """Run a generator of blocking work in a thread. A cancellation waits only for the current step."""
+
+    def advance() -> bool:
+        until_s = time.monotonic() + _STEP_BATCH_S
+        return any(time.monotonic() >= until_s for _ in steps)
+
+    while await run_in_thread(advance):
+        pass
 
 
 @asynccontextmanager

@@ -38,6 +38,7 @@ from warrener.fs.safe_io import (
     sync_filesystem,
     write_atomically,
 )
+from warrener.fs.source_copies import install_source_copies
 from warrener.fs.tree_removal import empty_trash, move_to_trash
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobResourceUsage, JobStepResult
@@ -192,6 +193,8 @@ def create_attempt_dir(
             output.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             _write_file(directory, "spec", spec_bytes, sync=True)
         return False  # Do not rewrite the inline files, because the job may have modified them.
+    if job.source_dir:
+        install_source_copies(Path(job.source_dir), Path(job.directory))
     write_job_files(Path(job.directory), job.files)
     create_directories(Path(job.directory), job.subdirectories)
     new = directory.with_name(f".new-{secrets.token_hex(8)}")

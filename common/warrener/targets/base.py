@@ -111,6 +111,8 @@ class Job:
     """Inline files, keyed by their path in the working directory. They are written before the command runs."""
     subdirectories: Sequence[str] = ()
     """Directories to create below the working directory before the command runs."""
+    source_dir: str = ""
+    """A directory on a remote target whose files must first be moved here with `install_source_copies`."""
     env: Mapping[str, str] = field(default_factory=dict)
     secrets: Mapping[str, str] = field(default_factory=dict)
     timeout_s: float | None = None

@@ -57,7 +57,7 @@ class CrossSiteStager(AsyncCloseable, Protocol):
     async def stage_inputs(
         self, dispatch: Dispatch, names: Sequence[str], directory: Path, report_wait: WaitReporter
     ) -> None:
-        """Download a job's inputs from the run's site into a directory."""
+        """Download those of a job's inputs that exist at the run's site into a directory."""
         ...
 
     async def deliver_outputs(

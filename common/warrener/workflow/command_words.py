@@ -43,9 +43,17 @@ def list_command_words(argv: Sequence[str], env: Mapping[str, str]) -> list[Comm
         argv: The program and its arguments.
         env: The job's variables, which are substituted into a script.
     """
-    if argv[-2:-1] in (["-c"], ("-c",)) and any(map(_SHELL_PATTERN.fullmatch, argv[:2])):
-        return list_script_words(argv[-1], env)
-    return list(_split_command(argv))
+    return list_script_words(argv[-1], env) if _is_script(argv) else list(_split_command(argv))
+
+
+def list_redirect_targets(argv: Sequence[str], env: Mapping[str, str]) -> list[str]:
+    """Return the files that a command redirects output to, if it is a shell script."""
+    tokens = _TOKEN_PATTERN.finditer(argv[-1] if _is_script(argv) else "")
+    return [_unquote(token[0], env) for before, token in pairwise(tokens) if before.lastgroup == "write"]
+
+
+def _is_script(argv: Sequence[str]) -> bool:
+    return tuple(argv[-2:-1]) == ("-c",) and any(map(_SHELL_PATTERN.fullmatch, argv[:2]))
 
 
 def list_script_words(script: str, env: Mapping[str, str]) -> list[CommandWord]:

@@ -10,8 +10,8 @@ the run directory are never followed.
 
 from __future__ import annotations
 
-import hashlib
 import os
+import re
 import stat
 import time
 from collections.abc import Collection, Iterator, MutableMapping, Sequence
@@ -34,12 +34,19 @@ from warrener.fs.job_files import (
     normalize_mode,
 )
 from warrener.fs.safe_io import read_regular_file
+from warrener.fs.source_copies import has_markers, is_damaged, is_source_copy
 from warrener.transfers.local_access import LocalAccess
-from warrener.workflow.command_words import CommandWord, list_argument_words, list_command_words, list_script_words
+from warrener.workflow.command_words import (
+    CommandWord,
+    list_argument_words,
+    list_command_words,
+    list_redirect_targets,
+    list_script_words,
+)
 from warrener.workflow.spec.task_kinds import JobSpec
 
-SOURCE_MARKERS_DIR = ".warrener-sources"
-"""The subdirectory of a run directory that marks which of its files are only copies from the workflow's directory."""
+_MISSING_MODULE_PATTERN = re.compile(r"No module named '([\w.]+)'")
+_QUOTED_PATTERN = re.compile(r"""['"‘]([^'"‘’\n]+)['"’]""")
 _IGNORED_NAMES = frozenset({".warrener", ".git", "__pycache__"})
 """Directories that change by themselves. They are left out when a directory that contains them is an input."""
 _MAX_SUGGESTIONS = 2_000
@@ -78,8 +85,8 @@ def resolve_inputs(
         spec: The rendered job.
         run_dir: The run directory, or None to list only the files that exist before the run.
         access: The paths that this host may read.
-        code_files: The files of the job's code package, which must already be installed in `run_dir`. Only those that
-            the job declares, names or imports are returned.
+        code_files: The files of the job's code package, which must already be installed in `run_dir`. A command with
+            declared files gets only those that it declares, names or imports. Other jobs get all of them.
         missing_ok: Whether to ignore declared inputs that do not exist.
 
     Raises:
@@ -92,6 +99,8 @@ def resolve_inputs(
         if not resolver.add_declared(name) and not missing_ok:
             raise resolver.build_missing_error(name)
     resolver.add_named(list_job_words(spec))
+    if not spec.declares_files or getattr(spec, "function", None):
+        resolver.add_code(code_files)
     return [resolver.found[name] for name in sorted(resolver.found)]
 
 
@@ -105,25 +114,40 @@ def hash_input(job_input: JobInput, digest_cache: MutableMapping[StatSignature, 
 
 
 def list_job_words(spec: JobSpec) -> list[CommandWord]:
-    """Return the possible paths in a job's commands and variables."""
+    """Return the possible paths in a job's commands and variables, except those that it redirects output to."""
     commands = [command.argv for command in (spec, spec.before, spec.after) if command is not None]
     words = [word for argv in commands for word in list_command_words(argv, spec.env)]
-    return [*words, *list_argument_words((*spec.args, *spec.env.values()))]
+    written = {name for argv in commands for name in list_redirect_targets(argv, spec.env)}
+    return [
+        word for word in (*words, *list_argument_words((*spec.args, *spec.env.values()))) if word.text not in written
+    ]
 
 
-def get_source_marker(run_dir: Path, name: str, stats: os.stat_result) -> Path:
-    """Return the file whose existence shows that a file in the run directory is a copy of a source file.
-
-    Jobs that declare no files work in the run directory, so the source files that they name are placed there. Such a
-    copy must not hide a later version of its original. It stops being a copy as soon as a job modifies it.
+def explain_missing_files(
+    error_text: str, spec: JobSpec, run_dir: Path, access: LocalAccess, code_files: Collection[str] = ()
+) -> str:
+    """Return a hint if the error of a failed job names a file that exists but was not given to the job, or else "".
 
     Args:
+        error_text: The end of the job's error output, with paths relative to its working directory.
+        spec: The rendered job.
         run_dir: The run directory.
-        name: The path of the copy, relative to `run_dir`.
-        stats: The status of the copy.
+        access: The paths that this host may read.
+        code_files: The files of the job's code package.
     """
-    identity = ascii((name, stats.st_ino, stats.st_size, stats.st_mtime_ns))
-    return run_dir / SOURCE_MARKERS_DIR / hashlib.sha256(identity.encode()).hexdigest()
+    with suppress(TaskFailedError, OSError):
+        resolver = _InputResolver(spec, run_dir, access, code_files)
+        given = {
+            job_input.file.name for job_input in resolve_inputs(spec, run_dir, access, code_files, missing_ok=True)
+        }
+        text = _MISSING_MODULE_PATTERN.sub(lambda found: found[1].replace(".", "/") + ".py", error_text)
+        words = list_argument_words([*text.splitlines(), *_QUOTED_PATTERN.findall(text)])
+        for name in dict.fromkeys(normalize_path(word.text.rstrip(".")) for word in words):
+            if name not in given and (place := resolver.locate(name)):
+                return f"{name} exists in {place}, but is not an input of this job; add it to inputs"
+        if spec.directory is not None and resolver.directory_error and "No such file" in error_text:
+            return f"the job got no files from the workflow's directory: {resolver.directory_error}"
+    return ""
 
 
 def match_source_paths(directory: Path, pattern: str) -> list[str]:
@@ -165,13 +189,13 @@ class _InputResolver:
         self._code_paths = {str(path) for name in code_files for path in (name, *PurePosixPath(name).parents)}
         self.found: dict[str, JobInput] = {}
         self._directory: Path | None = None
-        self._directory_error = ""
+        self.directory_error = ""
         try:
             self._directory = access.resolve_workflow_directory(spec.directory, spec.directory_inode)
         except TaskFailedError as error:
             if spec.needs_directory:
                 raise
-            self._directory_error = str(error)
+            self.directory_error = str(error)
 
     def add_declared(self, name: str) -> bool:
         """Add the files that an entry of `inputs` matches, and return whether there are any."""
@@ -189,10 +213,29 @@ class _InputResolver:
         elif name in self._spec.produced:
             reason = "is not in the run directory"
         elif self._directory is None:
-            reason = f"is not in the run directory, and {self._directory_error}"
+            reason = f"is not in the run directory, and {self.directory_error}"
         else:
             reason = f"is not in the run directory or in {self._spec.directory}{suggest_path(self._directory, name)}"
         return TaskFailedError(FailureCause.ERROR, f"the job's input {name} {reason}")
+
+    def locate(self, name: str) -> str:
+        """Return where the job could have got a relative path from, as text for a message, or an empty string."""
+        if not name or name.startswith("/") or "\0" in name or name in self._spec.files:
+            return ""
+        if not name.startswith("../") and has_overlap([name], self._spec.outputs):
+            return ""
+        if name in self._code_paths:
+            return "" if self._is_directory(name) else "the code package"
+        if self._directory is None or not os.path.isfile(self._directory / name):  # noqa: PTH113 - never raises
+            return ""
+        self._access.resolve(self._directory / name)
+        return "the workflow's directory"
+
+    def add_code(self, names: Collection[str]) -> None:
+        """Add files of the code package."""
+        if self._run_dir is not None:
+            files = collect_files(self._run_dir, [name for name in names if name not in self.found]).values()
+            self.found |= {file.name: JobInput(file, self._run_dir / file.name, "run") for file in files}
 
     def add_named(self, words: Sequence[CommandWord]) -> None:
         """Add the files that words name, and those that the scripts among them use in turn."""
@@ -281,14 +324,18 @@ class _InputResolver:
         run_dir = self._run_dir
         if run_dir is None or not expand_glob(run_dir, name):
             return []
-        has_copies = (run_dir / SOURCE_MARKERS_DIR).exists()
+        is_marked = has_markers(run_dir)
 
         def is_copy(file: JobFile) -> bool:
-            return has_copies and get_source_marker(run_dir, file.name, os.lstat(run_dir / file.name)).exists()
+            return is_marked and is_source_copy(run_dir, file.name)
 
         # A symlink may point to a file that another entry declares.
         declared = [entry for entry in self._spec.inputs if not is_external_path(entry)]
         files = collect_files(run_dir, [name], exclude=is_copy, link_targets=declared).values()
+        for file in files if is_marked else ():
+            if is_damaged(run_dir, file.name):
+                message = f"a job has modified the input {file.name} in place; rerun the task that produced it"
+                raise TaskFailedError(FailureCause.REJECTED, message)
         return [JobInput(file, run_dir / file.name, "run") for file in files]
 
     def _collect_sources(self, name: str) -> list[JobInput]:

@@ -185,6 +185,11 @@ def _open_manifest(directory: Path) -> int:
         return open_for_append(PACKAGE_MARKER_FILE, dir_fd=parent_fd)
 
 
+def list_installed_code(directory: Path) -> frozenset[str]:
+    """Return the names of the files of the code package that was extracted into a directory, if any."""
+    return frozenset(_read_manifest(directory)[1])
+
+
 def _read_manifest(directory: Path) -> tuple[str, list[str]]:
     """Return the digest and the file names of the package that was extracted into a directory."""
     try:

@@ -134,20 +134,17 @@ class JobExecutor:
         redactor = SecretRedactor(job.secrets.values()) if job.secrets else _NO_SECRETS
         assignment.redact = redactor.redact_message
         spec = assignment.parse_spec(JobSpec)
-        if spec.declares_files and assignment.ref not in self._handles:
-            await self._stager.stage_inputs(
-                assignment.dispatch, spec.inputs, partial(report_wait, assignment), spec.code
-            )
-            crash_point("worker.inputs-staged")
-        elif assignment.ref not in self._handles:
-            await self._stager.stage_code(assignment.dispatch, spec, partial(report_wait, assignment))
+        if assignment.ref not in self._handles:
+            await self._stager.stage_inputs(assignment.dispatch, spec, partial(report_wait, assignment))
+            if spec.declares_files:
+                crash_point("worker.inputs-staged")
         self._redactors[assignment.ref] = redactor
         del spec  # Free the memory, because thousands of jobs may be queued at the target for days.
         handle = await self._start(assignment, job)
         crash_point("worker.started")
         assignment.timeout_start_s = asyncio.get_running_loop().time()
         # Only these fields are needed from here on.
-        job = replace(_NO_JOB, timeout_s=job.timeout_s, resources=job.resources)
+        job = replace(_NO_JOB, directory=job.directory, timeout_s=job.timeout_s, resources=job.resources)
         reader = self._target.open_output(handle)
         log_follower = JobLogFollower(reader, assignment, redactor)
         progress = JobProgressTracker(reader, assignment, redactor, self._reader_pool)
@@ -171,9 +168,26 @@ class JobExecutor:
             await _await_uninterrupted(self._kill_and_wait(handle, "revoked"))
             raise
         reading = partial(_resolve_output, assignment, job, ended, reader, log_follower.stderr_tail, redactor=redactor)
-        output = await _shield_from_stop(assignment, progress.read_with_retry(reading))
+        errors = log_follower.stderr_tail.replace(f"{job.directory}/", "")
+        return await self._collect_result(assignment, progress.read_with_retry(reading), errors)
+
+    async def _collect_result(
+        self, assignment: AssignedAttempt, reading: Coroutine[Any, Any, Json], errors: str
+    ) -> Json:
+        """Return the output of an ended job, after checking its inputs and committing its output files."""
+        spec = assignment.parse_spec(JobSpec)
+        try:
+            output = await _shield_from_stop(assignment, reading)
+        except TaskFailedError as error:
+            if error.cause is FailureCause.EXIT and not assignment.failure_note:
+                hint = self._stager.explain_failure(assignment.dispatch, spec, errors)
+                assignment.failure_note = await _shield_from_stop(assignment, hint)
+            await _shield_from_stop(assignment, self._stager.check_inputs(assignment.ref))
+            raise
         assignment.timeout_start_s = float("inf")
-        if (spec := assignment.parse_spec(JobSpec)).declares_files:
+        await _shield_from_stop(assignment, self._stager.check_inputs(assignment.ref))
+        if spec.declares_files:
+            await _shield_from_stop(assignment, self._stager.detach_outputs(assignment.dispatch, spec))
             await self._publish_outputs(assignment, spec.outputs)
         return output
 
@@ -254,7 +268,7 @@ class JobExecutor:
                 await asyncio.to_thread(_require_environment, spec.environment.path)
             building = self._build_job(dispatch, spec, directory)
             job = await (building if existing is None else _shield_from_stop(assignment, building))
-            return replace(job, directory=self._stager.get_work_dir(dispatch.ref)) if spec.declares_files else job
+            return self._stager.locate_job(job, dispatch.ref, spec)
         except TaskFailedError:
             if existing is not None:
                 await _await_uninterrupted(self._kill_and_wait(existing, assignment.stop_reason or "revoked"))

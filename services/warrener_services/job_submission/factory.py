@@ -12,6 +12,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import LOCAL_TARGET, qualify_with_account
 from warrener.targets.base import Target
 from warrener.targets.provider import TARGET_PROVIDERS, CrossSiteStager, TargetProvider, get_target_type
+from warrener.transfers.local_access import LocalAccess
 from warrener.worker.startup import get_site, get_worker_name
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.file_stager import JobFileStager
@@ -55,7 +56,9 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
             settings.secrets_dir,
             site=site,
             worker=provider.worker,
-            stager=JobFileStager(target, site, remote_site, cross_site, settings.gateway_url),
+            stager=JobFileStager(
+                target, site, remote_site, cross_site, settings.gateway_url, access=LocalAccess.from_settings(settings)
+            ),
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
             inherit_env=settings.inherit_env,
         )

@@ -1,6 +1,6 @@
 """Stages a job's declared inputs before it starts, and commits its declared outputs after it has succeeded.
 
-A job that declares files runs in a private directory with copies of its inputs, so it cannot damage the originals. Its
+A job that declares files runs in a private directory with its inputs, as described in `input_links.py`. Its
 outputs are moved into the run directory together, as described in `warrener.fs.work_directory`.
 
 A remote target receives only the files that it does not have yet, and only new outputs are downloaded from it. Every
@@ -11,45 +11,57 @@ transfers to and from that site.
 from __future__ import annotations
 
 import asyncio
-import os
-from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
+from io import BufferedReader
 from pathlib import Path
 
 from warrener.core.backoff import Backoff
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
+from warrener.core.shell_and_paths import is_external_path
 from warrener.fs.job_files import (
     JobFile,
     StatSignature,
     TransferProgress,
     WaitReporter,
-    collect_files,
-    collect_inputs,
     copy_files,
     copy_if_identical,
     create_entry,
     hash_file,
+    open_file,
     set_mode,
     validate_remote_files,
 )
 from warrener.fs.site_layout import SiteLayout
-from warrener.fs.threads import acquire_in_thread, run_in_thread
+from warrener.fs.threads import acquire_in_thread, run_in_steps, run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
 from warrener.runtime.crash_points import crash_point
-from warrener.targets.base import DiskFullError, Target, TargetFileStore
+from warrener.targets.base import DiskFullError, Job, Target, TargetFileStore
 from warrener.targets.provider import CrossSiteStager
 from warrener.transfers.base import TransferSourceFile
-from warrener.transfers.confined_paths import confine_to_run_dir, open_source
+from warrener.transfers.confined_paths import confine_to_run_dir
+from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.receiver import receive_file
+from warrener.workflow.job_inputs import JobInput, explain_missing_files, hash_input, resolve_inputs
 from warrener.workflow.spec.task_kinds import JobSpec
-from warrener_services.job_submission.code_fetcher import CodePackageFetcher
+from warrener_services.job_submission.code_fetcher import CodePackageFetcher, list_installed_code
+from warrener_services.job_submission.input_links import (
+    check_originals,
+    detach_outputs,
+    get_job_dir,
+    place_inputs,
+    place_shared_inputs,
+    record_originals,
+)
 
 _MAX_UPLOAD_ROUNDS = 4
 """The maximum number of upload rounds, in case files vanish from the remote cache before the job has its copies."""
+_MAX_CHECKED_ATTEMPTS = 10
 _MAX_DISK_FULL_BACKOFF_S = 60.0
 """The maximum delay before retrying on a full disk."""
 
@@ -57,7 +69,8 @@ _MAX_DISK_FULL_BACKOFF_S = 60.0
 class JobFileStager:
     """Copies the input files of jobs to where they run, and moves their output files into the run directory.
 
-    `remote_site` is the directory layout on the target, if the target has its own file system.
+    `remote_site` is the directory layout on the target, if the target has its own file system. `access` says which
+    files outside the site the jobs may use as inputs.
     """
 
     def __init__(
@@ -67,10 +80,12 @@ class JobFileStager:
         remote_site: SiteLayout | None = None,
         cross_site: CrossSiteStager | None = None,
         gateway: str = "",
+        *,
+        access: LocalAccess = LocalAccess(),  # noqa: B008 - it is immutable
     ) -> None:
         self._site, self.remote_site = site, remote_site
         self._code_fetcher = CodePackageFetcher(site.packages_dir, gateway)
-        self._cross_site = cross_site
+        self._cross_site, self.access = cross_site, access
         self._remote_store = target if isinstance(target, TargetFileStore) else None
         self._digests: dict[StatSignature, str] = {}
         self._removal_pool = ThreadPoolExecutor(1, "work-dir-removal")
@@ -80,61 +95,99 @@ class JobFileStager:
         """Return the working directory for an attempt whose job declares its files."""
         return AttemptWorkDirectory((self.remote_site or self._site).work_dir, ref).files_dir
 
-    async def stage_code(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> None:
-        """Install the code package of a job without declared files into its run directory.
+    def locate_job(self, job: Job, ref: AttemptRef, spec: JobSpec) -> Job:
+        """Return a job, which was built for the run directory, with the directories that staging uses for it."""
+        if spec.declares_files:
+            return replace(job, directory=get_job_dir(self.get_work_dir(ref), spec))
+        if self._remote_store is not None and spec.directory is not None:
+            return replace(job, source_dir=str(self.get_work_dir(ref)))
+        return job
 
-        Raises:
-            TaskFailedError: If the package cannot be installed, or if the target is remote.
-        """
-        if spec.code is None:
-            return
-        if self.remote_site is not None:
-            message = (
-                "code is only sent to a remote target together with a job's files; "
-                "declare the job's `inputs` or `outputs`"
-            )
-            raise TaskFailedError(FailureCause.REJECTED, message)
-        await self._code_fetcher.install(
-            spec.code, dispatch.code_address, report_wait, self._site.get_run_dir(dispatch.run, dispatch.project)
-        )
-
-    async def stage_inputs(
-        self,
-        dispatch: Dispatch,
-        names: Sequence[str],
-        report_wait: WaitReporter = lambda _: None,
-        code: str | None = None,
-    ) -> None:
-        """Create the attempt's working directory, and fill it with the job's inputs and code.
+    async def stage_inputs(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter = lambda _: None) -> None:
+        """Give a job its inputs and code: in a private directory if it declares files, or else in the run directory.
 
         On a remote target, this waits while the disk is full.
 
         Raises:
             TaskFailedError: If an input is missing or cannot be copied.
         """
-        work_dir, run = self._get_local_work_dir(dispatch.ref), self._get_run_dir(dispatch)
         with _translate_os_errors("cannot stage the job's inputs"):
-            await run_in_thread(work_dir.prepare, run, dispatch.iteration)
-            destination = work_dir.files_dir if dispatch.run_site is not None and self._remote_store is None else run
-            code_files = (
-                {*await self._code_fetcher.install(code, dispatch.code_address, report_wait, destination)}
-                if code
-                else set()
+            if spec.declares_files:
+                await self._stage_private_inputs(dispatch, spec, report_wait)
+            elif spec.code is not None or spec.directory is not None:
+                await self._stage_shared_inputs(dispatch, spec, report_wait)
+
+    async def _stage_private_inputs(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> None:
+        work_dir, run = self._get_local_work_dir(dispatch.ref), self._get_run_dir(dispatch)
+        job_dir = get_job_dir(work_dir.files_dir, spec)
+        if self._remote_store is not None and job_dir != work_dir.files_dir:
+            message = (
+                "an input that starts with ../ cannot be sent to a remote target; "
+                "link to it from inside the workflow's directory"
             )
-            if dispatch.run_site is not None:
-                await self._get_cross_site_stager(dispatch).stage_inputs(
-                    dispatch, [name for name in names if name not in code_files], destination, report_wait
-                )
-                if self._remote_store is None:
-                    return
-            files = await run_in_thread(collect_inputs, run, names)
-            if extra_files := code_files - {file.name for file in files}:
-                files = [*files, *(await run_in_thread(collect_files, run, extra_files)).values()]
-            if self._remote_store is not None:
-                files = [await run_in_thread(hash_file, run, file, self._digests) for file in files]
-                await self._upload_when_space(self._remote_store, dispatch, files, report_wait)
-                return
-            await copy_in_thread(run, files, work_dir.files_dir)
+            raise TaskFailedError(FailureCause.REJECTED, message)
+        await run_in_thread(_mark_damage_of_earlier_attempts, self._site.work_dir, dispatch.ref)
+        await run_in_thread(work_dir.prepare, run, dispatch.iteration)
+        code_files = await self._install_code(dispatch, spec, report_wait)
+        if dispatch.run_site is not None:
+            names = [name for name in spec.inputs if name not in code_files and not is_external_path(name)]
+            await self._get_cross_site_stager(dispatch).stage_inputs(dispatch, names, run, report_wait)
+        inputs = await run_in_thread(resolve_inputs, spec, run, self.access, code_files)
+        if self._remote_store is None:
+            await run_in_steps(
+                place_inputs(inputs, spec, work_dir.directory, job_dir, may_move=dispatch.run_site is not None)
+            )
+        else:
+            await run_in_thread(record_originals, inputs, spec, work_dir.directory)
+            await self._upload_when_space(self._remote_store, dispatch, inputs, report_wait)
+
+    async def _stage_shared_inputs(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> None:
+        if spec.code is not None and self.remote_site is not None:
+            message = (
+                "code is only sent to a remote target together with a job's files; "
+                "declare the job's `inputs` or `outputs`"
+            )
+            raise TaskFailedError(FailureCause.REJECTED, message)
+        code_files, run = await self._install_code(dispatch, spec, report_wait), self._get_run_dir(dispatch)
+        if spec.directory is None:
+            return
+        # A remote job has its own run directory, where the same rule is applied when it starts.
+        inputs = await run_in_thread(resolve_inputs, spec, None if self.remote_site else run, self.access, code_files)
+        if not (sources := [job_input for job_input in inputs if job_input.origin == "workflow"]):
+            return
+        if self._remote_store is None:
+            await run_in_steps(place_shared_inputs(sources, self._get_local_work_dir(dispatch.ref).directory, run))
+        else:
+            await self._upload_when_space(self._remote_store, dispatch, sources, report_wait)
+
+    async def _install_code(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> frozenset[str]:
+        if spec.code is None:
+            return frozenset()
+        run = self._get_run_dir(dispatch)
+        return frozenset(await self._code_fetcher.install(spec.code, dispatch.code_address, report_wait, run))
+
+    async def check_inputs(self, ref: AttemptRef) -> None:
+        """Raise `TaskFailedError` if the original of an input has changed since `stage_inputs`."""
+        work_dir = self._get_local_work_dir(ref)
+        with _translate_os_errors("cannot check the job's inputs"):
+            await run_in_thread(lambda: None if work_dir.is_committing else check_originals(work_dir.directory))
+
+    async def explain_failure(self, dispatch: Dispatch, spec: JobSpec, error_text: str) -> str:
+        """Return a hint if a job's error output names a file that exists but is not its input, or an empty string."""
+        if not error_text or (spec.directory is None and spec.code is None):
+            return ""
+        run = self._get_run_dir(dispatch)
+        return await run_in_thread(
+            lambda: explain_missing_files(error_text, spec, run, self.access, list_installed_code(run))
+        )
+
+    async def detach_outputs(self, dispatch: Dispatch, spec: JobSpec) -> None:
+        """Replace the outputs of a local job that are links to its inputs with real files."""
+        work_dir = self._get_local_work_dir(dispatch.ref)
+        if self._remote_store is None and not await run_in_thread(lambda: work_dir.is_committing):
+            job_dir = get_job_dir(work_dir.files_dir, spec)
+            with _translate_os_errors("cannot copy an output that is a link to an input"):
+                await run_in_thread(detach_outputs, work_dir.directory, job_dir, work_dir.files_dir, spec.outputs)
 
     async def download_outputs(self, dispatch: Dispatch, names: Sequence[str]) -> None:
         """Download a remote job's outputs into the attempt's private directory at this site."""
@@ -193,6 +246,8 @@ class JobFileStager:
 
     async def clean_up(self, ref: AttemptRef) -> None:
         """Remove the attempt's private directory at this site. A remote target removes its own copy."""
+        with suppress(TaskFailedError):  # A job that was stopped or lost may also have damaged an input.
+            await self.check_inputs(ref)
         with suppress(OSError):  # The periodic site cleanup removes anything that is left.
             await asyncio.get_running_loop().run_in_executor(self._removal_pool, self._get_local_work_dir(ref).remove)
         if self._cross_site is not None:
@@ -217,8 +272,14 @@ class JobFileStager:
         return self._cross_site
 
     async def _upload_when_space(
-        self, remote_store: TargetFileStore, dispatch: Dispatch, files: Sequence[JobFile], report_wait: WaitReporter
+        self, remote_store: TargetFileStore, dispatch: Dispatch, inputs: Sequence[JobInput], report_wait: WaitReporter
     ) -> None:
+        # An absolute path is used in place, so the target must have it too.
+        files = {
+            await run_in_thread(hash_input, job_input, self._digests): job_input
+            for job_input in inputs
+            if job_input.origin != "external"
+        }
         backoff = Backoff(initial_s=1.0, max_s=_MAX_DISK_FULL_BACKOFF_S)
         while True:
             try:
@@ -228,29 +289,36 @@ class JobFileStager:
                 await backoff.wait()
 
     async def _upload_inputs(
-        self, remote_store: TargetFileStore, dispatch: Dispatch, files: Sequence[JobFile], report_wait: WaitReporter
+        self,
+        remote_store: TargetFileStore,
+        dispatch: Dispatch,
+        files: Mapping[JobFile, JobInput],
+        report_wait: WaitReporter,
     ) -> None:
         # Each round requests all files, because the remote directory may have been removed unnoticed during a
         # disconnect.
         for _ in range(_MAX_UPLOAD_ROUNDS):
-            digests = await remote_store.fill_from_cache(self.get_work_dir(dispatch.ref), files)
+            digests = await remote_store.fill_from_cache(self.get_work_dir(dispatch.ref), list(files))
             missing = {file.sha256: file for file in files if file.kind == "file" and file.sha256 in digests}
             if not missing:
                 return
-            await self._upload_files(remote_store, dispatch, missing.values(), report_wait)
+            await self._upload_files(
+                remote_store, dispatch, {file: files[file] for file in missing.values()}, report_wait
+            )
         raise OSError("the uploaded files keep being modified on the remote host")
 
     async def _upload_files(
-        self, remote_store: TargetFileStore, dispatch: Dispatch, files: Collection[JobFile], report_wait: WaitReporter
+        self,
+        remote_store: TargetFileStore,
+        dispatch: Dispatch,
+        files: Mapping[JobFile, JobInput],
+        report_wait: WaitReporter,
     ) -> None:
-        run, directory = self._get_run_dir(dispatch), self.get_work_dir(dispatch.ref)
-        root = self._site.runs_dir if dispatch.run_site is None else self._site.work_dir
+        directory = self.get_work_dir(dispatch.ref)
         progress = TransferProgress("uploading inputs", files, report_wait)
-        for file in files:
-            async with acquire_in_thread(
-                partial(open_source, confine_to_run_dir(root, run / file.name)), os.close
-            ) as opened:
-                await remote_store.upload(directory, file, opened, partial(progress.update, file))
+        for file, job_input in files.items():
+            async with acquire_in_thread(partial(open_file, *job_input.location), BufferedReader.close) as opened:
+                await remote_store.upload(directory, file, opened.fileno(), partial(progress.update, file))
 
     def _get_local_work_dir(self, ref: AttemptRef) -> AttemptWorkDirectory:
         return AttemptWorkDirectory(self._site.work_dir, ref)
@@ -276,9 +344,16 @@ def _translate_os_errors(operation: str) -> Iterator[None]:
 
 async def copy_in_thread(source: Path, files: Sequence[JobFile], destination: Path) -> None:
     """Copy files one chunk at a time, so that a cancellation does not have to wait for the whole copy."""
-    steps = copy_files(source, files, destination)
-    while not await run_in_thread(lambda: next(steps, True)):
-        pass
+    await run_in_steps(copy_files(source, files, destination))
+
+
+def _mark_damage_of_earlier_attempts(work_dir: Path, ref: AttemptRef) -> None:
+    """Check the inputs of a task's earlier attempts whose workers are gone, before their directories are removed."""
+    for attempt in range(max(1, ref.attempt - _MAX_CHECKED_ATTEMPTS), ref.attempt):
+        earlier = AttemptWorkDirectory(work_dir, ref._replace(attempt=attempt))
+        with suppress(TaskFailedError, OSError):
+            if not earlier.is_committing:
+                check_originals(earlier.directory)
 
 
 def _reuse_local_copy(run: Path, directory: Path, file: JobFile) -> bool:

@@ -14,6 +14,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.fs.job_files import JobFile
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.workflow.spec.task_kinds import JobSpec
 from warrener_services.job_submission.file_stager import JobFileStager
 
 DATA = b"data"
@@ -55,7 +56,7 @@ def site(tmp_path: Path) -> SiteLayout:
 
 async def stage_and_download(site: SiteLayout, host: HostileHost, names: list[str]) -> None:
     stager = JobFileStager(host, site, SiteLayout("there", Path("/there")))  # type: ignore[arg-type]
-    await stager.stage_inputs(DISPATCH, [])
+    await stager.stage_inputs(DISPATCH, JobSpec(argv=["true"], outputs=["out"]))
     await stager.download_outputs(DISPATCH, names)
     await stager.commit_outputs(DISPATCH, names)
 
@@ -103,9 +104,11 @@ async def test_output_that_already_exists_locally_is_not_downloaded(site: SiteLa
 
 async def test_request_for_unknown_digest_uploads_nothing(site: SiteLayout) -> None:
     (site.get_run_dir(DISPATCH.run) / "x").write_bytes(DATA)
-    await JobFileStager(HostileHost(), site, SiteLayout("there", Path("/there"))).stage_inputs(DISPATCH, ["x"])  # type: ignore[arg-type]
+    await JobFileStager(HostileHost(), site, SiteLayout("there", Path("/there"))).stage_inputs(
+        DISPATCH, JobSpec(argv=["true"], inputs=["x"])
+    )  # type: ignore[arg-type]
 
 
 async def test_error_names_missing_input(site: SiteLayout) -> None:
     with pytest.raises(TaskFailedError, match="the job's input words is not in the run directory"):
-        await JobFileStager(None, site).stage_inputs(DISPATCH, ["words"])  # type: ignore[arg-type]
+        await JobFileStager(None, site).stage_inputs(DISPATCH, JobSpec(argv=["true"], inputs=["words"]))  # type: ignore[arg-type]

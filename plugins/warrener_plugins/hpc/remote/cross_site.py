@@ -31,7 +31,6 @@ from warrener.fs.job_files import (
     TransferProgress,
     WaitReporter,
     collect_files,
-    collect_inputs,
     validate_remote_files,
 )
 from warrener.fs.site_layout import SiteLayout
@@ -97,8 +96,8 @@ class SshCrossSiteStager(CrossSiteStager):
             partial(self._download_inputs, job, names, directory, report_wait, dispatch.iteration),
             report_wait,
         )
-        # Check the result, because the other site could omit an input or send a symlink to anywhere.
-        await self._run_in_pool(collect_inputs, directory, names)
+        # Check the result, because the other site could send a symlink to anywhere.
+        await self._run_in_pool(collect_files, directory, names)
 
     async def deliver_outputs(
         self, dispatch: Dispatch, names: Sequence[str], directory: Path, report_wait: WaitReporter

@@ -28,7 +28,7 @@ from warrener.core.sizes import format_binary_size
 from warrener.fs.job_files import (
     JobFile,
     StatSignature,
-    collect_inputs,
+    collect_files,
     copy_if_identical,
     create_entry,
     hash_file,
@@ -38,6 +38,7 @@ from warrener.fs.job_files import (
 )
 from warrener.fs.safe_io import open_directory, open_regular_file, read_regular_file
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
+from warrener.fs.source_copies import is_source_copy
 from warrener.fs.work_directory import AttemptWorkDirectory, build_superseded_error
 from warrener.targets.base import DiskFullError
 from warrener_plugins.hpc.remote import codec
@@ -113,7 +114,8 @@ class _CrossSiteAttemptFiles:
         if not os.path.lexists(self._work_dir.directory / "lock"):
             self._work_dir.prepare(self._run_dir, iteration)
             (self._work_dir.directory / "lock").touch(0o600)
-        return [hash_file(self._run_dir, file, self._digests) for file in collect_inputs(self._run_dir, names)]
+        files = collect_files(self._run_dir, names, exclude=lambda file: is_source_copy(self._run_dir, file.name))
+        return [hash_file(self._run_dir, file, self._digests) for file in files.values()]
 
     def read(self, name: str, at: int, max_bytes: int) -> str:
         return b64encode(read_file_chunk(self._run_dir, name, at, max_bytes)).decode()

@@ -1,0 +1,274 @@
+"""Puts a job's inputs into its directory without copying large files, and keeps their originals safe.
+
+A small input is copied. A large one is cloned if the file system supports that, and is otherwise a symlink. It is never
+a hard link, which would share its permissions with the original. An input that is also an output is always a real file.
+
+A job can write through a symlink, and a user can edit a file while a job reads it. Before the job starts, the state of
+each original is therefore saved in the attempt's directory, where a restarted worker also finds it. If an original
+differs afterwards, the task fails.
+
+A job reaches its `../` inputs through symlinks in the parents of its working directory, which is nested accordingly:
+
+    <attempt>/up/ref -> /home/ada/ref        for the input ../ref/genome.fa of a workflow in /home/ada/project
+    <attempt>/up/.job/                       the working directory, which becomes <attempt>/files when the job has ended
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import secrets
+from collections import deque
+from collections.abc import Container, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+from typing import NamedTuple
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.shell_and_paths import is_external_path
+from warrener.fs.job_files import (
+    MAX_JOB_FILES,
+    JobFile,
+    clone_file,
+    copy_file,
+    create_entry,
+    expand_glob,
+    filter_by_names,
+    has_overlap,
+    open_file,
+    open_parent,
+)
+from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
+from warrener.fs.source_copies import get_source_version, install_source_copy, mark_damaged
+from warrener.workflow.job_inputs import JobInput
+from warrener.workflow.spec.task_kinds import JobSpec
+
+MIN_LINKED_BYTES = 16 * 1024 * 1024
+"""The size from which an input is not copied."""
+_RECORD_NAME = "inputs"
+_MAX_RECORD_BYTES = 128 * 1024 * 1024
+
+
+class _Original(NamedTuple):
+    """An input as it was before the job started. `version` is empty if the original is allowed to change."""
+
+    name: str
+    path: str
+    version: str
+    is_in_run: bool
+
+
+def get_job_dir(files_dir: Path, spec: JobSpec) -> Path:
+    """Return the working directory of a job that declares files, given the `files` directory of its attempt."""
+    depth = max((name.split("/").count("..") for name in spec.inputs), default=0)
+    return files_dir.with_name("up").joinpath(*[".job"] * depth) if depth else files_dir
+
+
+def place_inputs(
+    inputs: Sequence[JobInput], spec: JobSpec, attempt_dir: Path, job_dir: Path, *, may_move: bool
+) -> Iterator[None]:
+    """Put a job's inputs into its private directory and record their originals, yielding after each chunk.
+
+    With `may_move`, the run directory is only this attempt's stand-in for one at another site, so its files are moved.
+
+    Raises:
+        TaskFailedError: If a file changes while it is copied.
+        OSError: If reading or writing fails.
+    """
+    job_dir.mkdir(parents=True, exist_ok=True)
+    outputs = {file.name for file in filter_by_names((i.file for i in inputs if i.origin != "external"), spec.outputs)}
+    originals = _list_originals(inputs, spec)
+    for n, job_input in enumerate(inputs):
+        file = job_input.file
+        if job_input.origin == "external":
+            _link_parent_entry(file.name, spec, job_dir)
+        elif file.kind != "file":
+            create_entry(job_dir, file)
+        elif may_move and job_input.origin == "run":
+            with open_parent(job_dir, file.name, create=True) as parent_fd:
+                os.rename(job_input.path, job_input.path.name, dst_dir_fd=parent_fd)
+        elif file.name not in outputs and file.size_bytes >= MIN_LINKED_BYTES:
+            version = _get_version(job_input.path)
+            if _clone_or_link(job_input, job_dir, file.name):
+                originals[n] = originals[n]._replace(version=version)
+        else:
+            with open_file(*job_input.location) as opened:
+                yield from copy_file(opened.fileno(), job_dir, file.name)
+        yield
+    _write_record(attempt_dir, originals)
+
+
+def place_shared_inputs(inputs: Sequence[JobInput], attempt_dir: Path, run_dir: Path) -> Iterator[None]:
+    """Put the source files that a job without declared files names into the run directory. See `place_inputs`."""
+    originals = []
+    for job_input in inputs:
+        file, version = job_input.file, _get_version(job_input.path)
+        if file.kind == "directory":
+            with open_parent(run_dir, f"{file.name}/*", create=True):
+                continue
+        is_large = file.size_bytes >= MIN_LINKED_BYTES
+        if get_source_version(run_dir, file.name) != version:
+            temp_name = secrets.token_hex(8)
+            if is_large:
+                _clone_or_link(job_input, attempt_dir, temp_name)
+            else:
+                with open_file(*job_input.location) as opened:
+                    yield from copy_file(opened.fileno(), attempt_dir, temp_name)
+            install_source_copy(attempt_dir / temp_name, run_dir, file.name, version)
+        if is_large:
+            originals.append(_Original(file.name, str(job_input.path), version, is_in_run=False))
+    if originals:
+        _write_record(attempt_dir, originals)
+
+
+def record_originals(inputs: Sequence[JobInput], spec: JobSpec, attempt_dir: Path) -> None:
+    """Record the originals of a remote job's inputs, which are uploaded instead of being placed."""
+    _write_record(attempt_dir, _list_originals(inputs, spec))
+
+
+def check_originals(attempt_dir: Path) -> None:
+    """Raise `TaskFailedError` if the original of an input has changed since the job's inputs were placed.
+
+    The failure is not retried, because the next attempt would read a different file than the first.
+    """
+    changed = [
+        original
+        for original in _read_record(attempt_dir)
+        if original.version and _get_version(Path(original.path)) != original.version
+    ]
+    for original in changed:
+        # A file with another inode was replaced by a task, which is not damage.
+        if original.is_in_run and _get_version(Path(original.path)).split()[0] == original.version.split()[0]:
+            mark_damaged(Path(original.path).parents[original.name.count("/")], original.name)
+    if changed:
+        first = changed[0]
+        others = f" and {len(changed) - 1} more" if changed[1:] else ""
+        advice = "rerun the task that produced it" if first.is_in_run else f"check {first.path} and run the task again"
+        raise TaskFailedError(
+            FailureCause.REJECTED,
+            f"the input {first.name}{others} changed while the job ran; {advice}. "
+            "If the job has to modify an input, list it in outputs as well, which gives the job its own copy",
+        )
+
+
+def detach_outputs(attempt_dir: Path, job_dir: Path, files_dir: Path, outputs: Sequence[str]) -> None:
+    """Replace the outputs that are links to inputs with real files, and move the job's directory to `files_dir`.
+
+    Other links are left for `commit_outputs` to accept or reject. This can be repeated after a crash.
+    """
+    if job_dir != files_dir and (not job_dir.exists() or any(files_dir.iterdir())):
+        return
+    originals = _read_record(attempt_dir)
+    if originals:
+        _OutputDetacher(originals, job_dir, outputs).run()
+    if job_dir != files_dir:
+        job_dir.rename(files_dir)
+
+
+class _OutputDetacher:
+    """Finds the outputs of a job that share their content with an input, and gives them their own."""
+
+    def __init__(self, originals: Sequence[_Original], job_dir: Path, outputs: Sequence[str]) -> None:
+        self._job_dir, self._outputs = job_dir.resolve(), outputs
+        placed = {self._job_dir / original.name for original in originals if not is_external_path(original.name)}
+        self._inputs: Container[Path] = placed | {Path(os.path.realpath(original.path)) for original in originals}
+        self._versions = {original.version for original in originals}
+        self._entry_count = 0
+
+    def run(self) -> None:
+        pending = [match for name in self._outputs for match in expand_glob(self._job_dir, name)]
+        while pending and self._count_entry():
+            path = self._job_dir / (name := pending.pop())
+            if path.is_symlink():
+                if not self._points_to_output(name) and Path(os.path.realpath(path)) in self._inputs:
+                    self._replace_with_copy(path)
+            elif path.is_dir():
+                pending += [f"{name}/{child.name}" for child in path.iterdir()]
+            elif path.stat().st_nlink > 1 and _get_version(path) in self._versions:
+                self._replace_with_copy(path)
+
+    def _count_entry(self) -> bool:
+        """Return whether to go on. If there are too many entries, committing the outputs reports that."""
+        self._entry_count += 1
+        return self._entry_count <= 3 * MAX_JOB_FILES
+
+    def _points_to_output(self, name: str) -> bool:
+        target = os.path.normpath(PurePosixPath(name).parent / (self._job_dir / name).readlink())
+        return not is_external_path(target) and bool(filter_by_names([JobFile(target, "file")], self._outputs))
+
+    def _replace_with_copy(self, path: Path) -> None:
+        temp = self._job_dir.with_name(secrets.token_hex(8))
+        self._copy(Path(os.path.realpath(path)), temp)
+        if temp.is_dir():
+            path.unlink()
+        temp.rename(path)
+
+    def _copy(self, source: Path, to: Path) -> None:
+        if not source.is_dir():
+            with open_file(source.parent, source.name) as opened:
+                deque(copy_file(opened.fileno(), to.parent, to.name), maxlen=0)
+            return
+        to.mkdir()
+        for child in source.iterdir():
+            real_path = Path(os.path.realpath(child))
+            is_own = real_path == child and child.is_relative_to(self._job_dir)
+            if (is_own or real_path in self._inputs) and not source.is_relative_to(real_path) and self._count_entry():
+                self._copy(real_path, to / child.name)
+
+
+def _list_originals(inputs: Sequence[JobInput], spec: JobSpec) -> list[_Original]:
+    """Describe the inputs, with the versions of the user's files.
+
+    A file that a command names by its absolute path without declaring it has no version, because it may be a log.
+    """
+    originals = []
+    for file, path, origin in inputs:
+        is_watched = origin == "workflow" or (origin == "external" and has_overlap([file.name], spec.inputs))
+        version = _get_version(path) if is_watched and file.kind == "file" else ""
+        originals.append(_Original(file.name, str(path), version, is_in_run=origin == "run"))
+    return originals
+
+
+def _clone_or_link(job_input: JobInput, directory: Path, name: str) -> bool:
+    """Create a clone of an input or else a symlink to it, and return whether it is a symlink."""
+    with open_file(*job_input.location) as opened:
+        if clone_file(opened.fileno(), directory, name):
+            return False
+    create_entry(directory, JobFile(name, "link", link=str(job_input.path.absolute())))
+    return True
+
+
+def _link_parent_entry(name: str, spec: JobSpec, job_dir: Path) -> None:
+    """If an input starts with `../`, make its first real component reachable from the job's directory."""
+    parts = name.split("/")
+    if depth := parts.count(".."):
+        assert spec.directory is not None
+        with suppress(FileExistsError):
+            (job_dir.parents[depth - 1] / parts[depth]).symlink_to(Path(spec.directory, *parts[: depth + 1]))
+
+
+def _get_version(path: Path) -> str:
+    """Return text that changes when a file is modified or replaced, but not when it gets a new link or mode."""
+    try:
+        stats = path.stat()
+    except OSError:
+        return "missing"
+    return f"{stats.st_ino} {stats.st_size} {stats.st_mtime_ns}"
+
+
+def _write_record(attempt_dir: Path, originals: Sequence[_Original]) -> None:
+    if originals:
+        attempt_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with open_directory(attempt_dir) as dir_fd:
+            write_atomically(dir_fd, _RECORD_NAME, json.dumps(originals).encode())
+
+
+def _read_record(attempt_dir: Path) -> list[_Original]:
+    try:
+        return [
+            _Original(*item) for item in json.loads(read_regular_file(attempt_dir / _RECORD_NAME, _MAX_RECORD_BYTES))
+        ]
+    except FileNotFoundError:
+        return []
+    except (ValueError, TypeError, RecursionError) as error:
+        raise OSError("the record of the job's inputs is damaged") from error
