@@ -90,6 +90,7 @@ def _split_command(argv: Sequence[str]) -> Iterator[CommandWord]:
         if option == "-m" and "python" in argv[0]:
             path = module.replace(".", "/")
             yield from (CommandWord(f"{path}.py"), CommandWord(f"{path}/__main__.py"))
+            yield CommandWord(module.partition(".")[0])  # The whole package, which covers its relative imports.
 
 
 def _unquote(word: str, env: Mapping[str, str]) -> str:

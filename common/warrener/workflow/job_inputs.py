@@ -33,7 +33,8 @@ from warrener.fs.job_files import (
     matches_glob,
     normalize_mode,
 )
-from warrener.fs.safe_io import read_regular_file
+from warrener.fs.python_imports import find_local_imports
+from warrener.fs.safe_io import open_regular_file, read_regular_file
 from warrener.fs.source_copies import has_markers, is_damaged, is_source_copy
 from warrener.transfers.local_access import LocalAccess
 from warrener.workflow.command_words import (
@@ -43,6 +44,7 @@ from warrener.workflow.command_words import (
     list_redirect_targets,
     list_script_words,
 )
+from warrener.workflow.spec.data_fields import CACHED_ENV_VAR
 from warrener.workflow.spec.task_kinds import JobSpec
 
 _MISSING_MODULE_PATTERN = re.compile(r"No module named '([\w.]+)'")
@@ -85,8 +87,8 @@ def resolve_inputs(
         spec: The rendered job.
         run_dir: The run directory, or None to list only the files that exist before the run.
         access: The paths that this host may read.
-        code_files: The files of the job's code package, which must already be installed in `run_dir`. A command with
-            declared files gets only those that it declares, names or imports. Other jobs get all of them.
+        code_files: The files of the job's code package, which must already be installed in `run_dir`. A cached command
+            with declared files gets only those that it declares, names or imports. Other jobs get all of them.
         missing_ok: Whether to ignore declared inputs that do not exist.
 
     Raises:
@@ -99,7 +101,7 @@ def resolve_inputs(
         if not resolver.add_declared(name) and not missing_ok:
             raise resolver.build_missing_error(name)
     resolver.add_named(list_job_words(spec))
-    if not spec.declares_files or getattr(spec, "function", None):
+    if not spec.declares_files or spec.function is not None or CACHED_ENV_VAR not in spec.env:
         resolver.add_code(code_files)
     return [resolver.found[name] for name in sorted(resolver.found)]
 
@@ -301,15 +303,22 @@ class _InputResolver:
         return has_overlap([name], self._spec.inputs)
 
     def _scan_script(self, script: JobInput) -> Iterator[CommandWord]:
-        """Yield the possible paths in a shell script, or the paths of the modules that a Python script may import."""
+        """Yield the possible paths in a shell script, or the local modules that a Python script imports."""
         name = script.file.name
         if script.file.size_bytes > _MAX_SCRIPT_BYTES:
             return
         with suppress(OSError):
-            text = read_regular_file(script.path, _MAX_SCRIPT_BYTES).decode(errors="replace")
-            first_line = text.partition("\n")[0].strip() if text.startswith("#!") else ""
+            with open_regular_file(script.path) as file:
+                first_line = file.readline(200).decode(errors="replace").strip()
+            first_line = first_line if first_line.startswith("#!") else ""
             if name.endswith(".sh") or first_line.endswith("sh"):
+                text = read_regular_file(script.path, _MAX_SCRIPT_BYTES).decode(errors="replace")
                 yield from list_script_words(text, self._spec.env)
+            elif name.endswith(".py") or "python" in first_line:
+                base = self._run_dir if script.origin == "run" else self._directory
+                assert base is not None
+                for path in find_local_imports(base / name, [base]):
+                    yield CommandWord(str(path if name.startswith("/") else path.relative_to(base)))
 
     def _add(self, inputs: Sequence[JobInput]) -> None:
         for job_input in inputs:
