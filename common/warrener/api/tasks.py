@@ -21,6 +21,7 @@ class MapItemsView(ResponseModel):
     size: Int64
     counts: ResponseDict[Int64] = Field(default={})
     cached: Int64 = Field(default=0, description="How many of the succeeded items got a cached result.")
+    started_at: UtcDatetime | None = Field(default=None, description="When the first item in the list started.")
 
 
 class TaskView(ResponseModel):

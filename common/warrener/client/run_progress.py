@@ -121,6 +121,27 @@ def format_map_progress(items: MapItemsView) -> str:
     return ", ".join([f"{done}/{items.size} done{cached}", *others])
 
 
+def _get_start_time(run: RunDetailView) -> datetime:
+    """Return when a run was accepted, or when it was last resumed or rerun."""
+    reruns = (entry.at for entry in run.audit_log if entry.action == "rerun" and not entry.problem)
+    return max(reruns, default=run.accepted_at)
+
+
+def format_run_time(run: RunDetailView) -> str:
+    """Format how long a run has taken, without the time before it was last resumed."""
+    return format_elapsed(_get_start_time(run), run.finished_at)
+
+
+def format_task_time(run: RunDetailView, task: TaskView) -> str:
+    """Format how long a task or map has taken. The text is empty if it has not run."""
+    started_at = task.items.started_at if task.items else task.started_at
+    if started_at is None or get_display_state(task) == "cached":
+        return ""
+    if task.items and (task.finished_at is None or task.finished_at > _get_start_time(run)):
+        started_at = max(started_at, _get_start_time(run))
+    return format_elapsed(started_at, task.finished_at)
+
+
 def format_logs_command(run: str, task: str) -> str:
     """Return the command that shows a task's log."""
     return f"warrener logs {run} {shlex.quote(task)}"
@@ -438,7 +459,7 @@ class ProgressPrinter:
         for task in sorted(tasks, key=lambda task: (task.finished_at is None, task.finished_at or task.n, task.n)):
             has_ended = task.state in FINAL_TASK_STATES
             yield from output.pop(task.name, ()) if has_ended else ()
-            yield from self._describe_task(task)
+            yield from self._describe_task(run, task) if run is not None else ()
         for lines in output.values():
             yield from lines
         yield from progress.notices
@@ -451,14 +472,14 @@ class ProgressPrinter:
         if run is not None or progress.problem:
             self._problem = progress.problem
 
-    def _describe_task(self, task: TaskView) -> Iterator[str]:
+    def _describe_task(self, run: RunDetailView, task: TaskView) -> Iterator[str]:
         state, has_ended = get_display_state(task), task.state in FINAL_TASK_STATES
         counts = format_map_progress(task.items) if task.items else ""
         line = f"{task.name} {state.replace('_', ' ')}"
         if (has_ended or state == TaskState.RUNNING) and self._states.get(task.name) != state:
             self._states[task.name] = state
             self._counts[task.name] = (f"{line}: {counts}", time.monotonic())
-            took = format_elapsed(task.started_at, task.finished_at) if has_ended and state != "cached" else ""
+            took = format_task_time(run, task) if has_ended else ""
             is_unsuccessful = has_ended and task.state not in (TaskState.SUCCEEDED, TaskState.CANCELLED)
             message = (task.message or "") if is_unsuccessful or task.has_note else ""
             note = counts or message.partition("\n")[0]

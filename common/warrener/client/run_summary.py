@@ -9,9 +9,14 @@ from datetime import UTC, datetime
 
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import TaskView
-from warrener.client.run_progress import clean_output_line, format_logs_command, list_top_level_tasks, read_log_tail
+from warrener.client.run_progress import (
+    clean_output_line,
+    format_logs_command,
+    format_run_time,
+    list_top_level_tasks,
+    read_log_tail,
+)
 from warrener.client.sync_client import Client
-from warrener.core.durations import format_elapsed
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
@@ -82,7 +87,7 @@ class RunSummary:
         counts = ", ".join(
             f"{number:,} {label}" for label, number in self.counts.items() if number or label in ("ran", "cached")
         )
-        return f"Run {run.id} {verb} {format_elapsed(run.accepted_at, run.finished_at)}: {counts}."
+        return f"Run {run.id} {verb} {format_run_time(run)}: {counts}."
 
     def build_error(self) -> TaskFailedError:
         """Return the exception for a run that did not succeed, with the failed task and the end of its log."""
@@ -140,7 +145,7 @@ def _list_items(client: Client, run: str, name: str) -> list[TaskView]:
 
 def _find_failure(client: Client, run: RunDetailView, prefix: str) -> TaskFailure | None:
     """Return the earliest failure that made a run fail, looking inside maps and child runs."""
-    failed = [task for task in run.tasks if task.state in _FAILED_STATES and not task.excused]
+    failed = [task for task in run.tasks if task.state in _FAILED_STATES and ("[" in task.name or not task.excused)]
     names = {task.name for task in failed}
     maps = {task.name.partition("[")[0] for task in failed if "[" in task.name}
     # A map fails because of its items, which have the logs. The failed items of other maps were tolerated.

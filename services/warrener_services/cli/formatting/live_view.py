@@ -24,6 +24,8 @@ from warrener.client.run_progress import (
     RunFollower,
     RunProgress,
     count_progress,
+    format_run_time,
+    format_task_time,
     get_display_state,
     list_top_level_tasks,
 )
@@ -31,7 +33,6 @@ from warrener.client.run_summary import RunSummary, summarize_run
 from warrener.client.sync_client import Client
 from warrener.config.settings import Settings
 from warrener.core.control_characters import strip_control_characters
-from warrener.core.durations import format_elapsed
 from warrener.core.errors import ConflictError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
@@ -156,7 +157,7 @@ def _render_headline(run: RunDetailView) -> RenderableType:
     grid.add_row(
         Text(run.workflow, style="bold", no_wrap=True),
         ProgressBar(total=max(total, 1), completed=done, width=_BAR_WIDTH, complete_style="blue"),
-        Text(f"{done:,}/{total:,}  {format_elapsed(run.accepted_at, run.finished_at)}", no_wrap=True),
+        Text(f"{done:,}/{total:,}  {format_run_time(run)}", no_wrap=True),
     )
     return grid
 
@@ -169,7 +170,7 @@ def render_tasks(progress: RunProgress, max_rows: int) -> RenderableType:
     chosen = sorted(tasks, key=lambda task: rank.get(get_display_state(task), len(rank)))[:max_rows]
     unfinished = {task.name for task in tasks if task.state not in FINAL_TASK_STATES}
     rows = [
-        _render_cells(task, [name for name in progress.needs.get(task.name, ()) if name in unfinished])
+        _render_cells(progress.run, task, [name for name in progress.needs.get(task.name, ()) if name in unfinished])
         for task in sorted(chosen, key=lambda task: task.n)
     ]
     widths = [max(cell.cell_len for cell in column) for column in zip(*rows, strict=True)]
@@ -184,7 +185,7 @@ def render_tasks(progress: RunProgress, max_rows: int) -> RenderableType:
     return Group(*lines)
 
 
-def _render_cells(task: TaskView, needs: Sequence[str]) -> tuple[Text, Text, Text, Text]:
+def _render_cells(run: RunDetailView, task: TaskView, needs: Sequence[str]) -> tuple[Text, Text, Text, Text]:
     state = get_display_state(task)
     note = format_task_note(task) if task.items or state != "cached" else ""
     if needs and state == TaskState.WAITING and not (task.items and task.items.counts.get(TaskState.SUCCEEDED)):
@@ -192,7 +193,7 @@ def _render_cells(task: TaskView, needs: Sequence[str]) -> tuple[Text, Text, Tex
     return (
         Text(format_one_line(task.name, _MAX_NAME_CHARS)),
         render_state(state, sign=True),
-        Text("" if state == "cached" else format_elapsed(task.started_at, task.finished_at)),
+        Text(format_task_time(run, task)),
         Text(format_one_line(note), style="dim"),
     )
 

@@ -208,8 +208,15 @@ def _build_audit_entry_view(entry: RunAuditEntry) -> AuditEntryView:
 def build_map_views(tx: Transaction, run: RunId, only: int | None = None) -> dict[int, MapItemsView]:
     """Count the items of a run's maps, or only of the map with the task number `only`. The keys are task numbers."""
     progress = tx.maps.get_progress(run, only)
-    hits = tx.tasks.count_cache_hits(run) if progress else {}
-    return {n: MapItemsView(size=size, counts=counts, cached=hits.get(n, 0)) for n, (size, counts) in progress.items()}
+    if not progress:
+        return {}
+    hits, maps = tx.tasks.count_cache_hits(run), tx.maps.load([TaskRef(run, n) for n in progress])
+    first_items = tx.tasks.load([TaskRef(run, row.first) for row in maps.values()]).values()
+    starts = {item.parent: item.started_at or item.finished_at for item in first_items}
+    return {
+        n: MapItemsView(size=size, counts=counts, cached=hits.get(n, 0), started_at=starts.get(n))
+        for n, (size, counts) in progress.items()
+    }
 
 
 def build_task_views(tx: Transaction, rows: Sequence[TaskRow], maps: Mapping[int, MapItemsView]) -> list[TaskView]:
