@@ -3081,6 +3081,18 @@ components:
           - type: 'null'
           default: null
           title: Task Class
+        force:
+          default: false
+          title: Force
+          type: boolean
+        max_parallel:
+          anyOf:
+          - maximum: 1000000
+            minimum: 1
+            type: integer
+          - type: 'null'
+          default: null
+          title: Max Parallel
         not_before:
           anyOf:
           - format: date-time
