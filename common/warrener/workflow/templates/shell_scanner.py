@@ -56,6 +56,8 @@ _IN_EVALUATED_VARIABLE = "is assigned to a variable whose value the shell may ev
 _IN_DECLARATION = "is an argument of a builtin that can evaluate it; assign it in a separate command: NAME={{ … }}"
 
 _MAX_NESTING = 30
+_MAX_INTERPRETERS = 10
+"""The maximum number of interpreters in one command. The rest of the command is searched for each of them."""
 _METACHARACTERS = " \t\n;&|<>()"
 _BLANKS_PATTERN = re.compile(r"(?:[ \t]|\\\n)*")
 _REDIRECTION_PATTERN = re.compile(r"(?:[0-9]+|\{\w+\})?(<<<|<<-|<<|>>|>\||<>|>&|<&|[<>](?!\())|&>>?")
@@ -482,6 +484,8 @@ class _ScriptScanner:
             return
         if command.program in _EVALUATING_COMMANDS:
             self._reject_words(arguments, _format_code_reason(command.program))
+        if sum(_is_interpreter(word.program) for word in words) > _MAX_INTERPRETERS:
+            self._give_up(f"a command that names more than {_MAX_INTERPRETERS} interpreters")
         for program, code in _find_code_arguments(words):
             self._reject_words([code], _format_code_reason(program))
         if command.program in _SHELLS or command.text in ("source", "."):
@@ -588,6 +592,10 @@ def _split_shell_arguments(arguments: Sequence[_Word]) -> tuple[Sequence[_Word],
 
 def _has_option(options: Sequence[_Word], letter: str) -> bool:
     return any(re.match(rf"-[A-Za-z]*{letter}", option.text) for option in options)
+
+
+def _is_interpreter(program: str) -> bool:
+    return program in _SHELLS or program in _AWKS or any(name.fullmatch(program) for name, _ in _CODE_OPTION_PATTERNS)
 
 
 def _find_code_arguments(words: Sequence[_Word]) -> Iterator[tuple[str, _Word]]:

@@ -187,6 +187,7 @@ UNSAFE = {
         "cat <<E\na\\\nE\necho @",
         "echo $((echo) ) @",
         "echo " + "$(" * 40 + "@",
+        "echo " + "perl " * 3000 + "@",
     ],
 }
 
