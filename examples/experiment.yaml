@@ -22,20 +22,19 @@ tasks:
 
   summarise:
     needs: [samples]
-    job:
-      # Environment: each attempt gets its own working directory on the target, which contains its inputs. `before`
-      # prepares that directory. With `application:` instead of `shell:`, the modules from the targets file are also loaded.
-      inputs: [samples.txt]
-      before: {argv: [mkdir, report]}
-      # Submit: on a cluster, these become the options of the batch job.
-      resources: {cpus: 1, memory: 200MiB, time: 10m}
-      # Monitor: `warrener status` shows why the job is waiting, and later the text that it writes to $WARRENER_PROGRESS.
-      # `warrener logs` shows its output.
-      shell: |
-        echo "summing up" > "$WARRENER_PROGRESS"
-        awk '{ sum += $1 } END { print NR " samples, mean " sum / NR }' samples.txt > report/summary.txt
-        cat report/summary.txt
-      outputs: [report]
+    # Environment: each attempt gets its own working directory on the target, which contains its inputs. `before`
+    # prepares that directory. With `application:` instead of `shell:`, the modules from the targets file are also loaded.
+    inputs: [samples.txt]
+    before: {argv: [mkdir, report]}
+    # Submit: on a cluster, these become the options of the batch job.
+    resources: {cpus: 1, memory: 200MiB, time: 10m}
+    # Monitor: `warrener status` shows why the job is waiting, and later the text that it writes to $WARRENER_PROGRESS.
+    # `warrener logs` shows its output.
+    shell: |
+      echo "summing up" > "$WARRENER_PROGRESS"
+      awk '{ sum += $1 } END { print NR " samples, mean " sum / NR }' samples.txt > report/summary.txt
+      cat report/summary.txt
+    outputs: [report]
 
   # Stage out.
   deliver:

@@ -11,7 +11,7 @@ from pathlib import Path
 import aio_pika
 
 WORKFLOW = {"workflow": "hello", "params": {"name": "world"},
-            "tasks": {"greet": {"job": {"argv": ["echo", "Hello, {{ params.name }}!"]}}}}  # fmt: skip
+            "tasks": {"greet": {"argv": ["echo", "Hello, {{ params.name }}!"]}}}  # fmt: skip
 
 
 async def main(secret: bytes) -> None:

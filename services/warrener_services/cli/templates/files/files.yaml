@@ -17,14 +17,10 @@ tasks:
     needs: [bring]
     for_each: {lines: files.txt, key: item | basename}
     retry: 2
-    job:
-      shell: wc -w < "texts/$NAME" > "$WARRENER_OUTPUT"
-      env: {NAME: "{{ item | basename }}"}
+    shell: wc -w < texts/{{ item | basename }} > "$WARRENER_OUTPUT"
 
   table:                        # depends on `count`, because it uses that output
-    job:
-      shell: printf '%s\n' $COUNTS > counts.txt
-      env: {COUNTS: "{{ tasks.count.output | join(' ') }}"}
+    shell: printf '%s\n' {{ tasks.count.output }} > counts.txt
 
   keep:
     needs: [table]

@@ -16,27 +16,22 @@ defaults:
 
 tasks:
   table:
-    job:
-      shell: seq "$ROWS" > table.txt
-      env: {ROWS: "{{ params.rows }}"}
+    shell: seq {{ params.rows }} > table.txt
 
   total:
     needs: [table]
-    job:
-      shell: |
-        awk '{ sum += $1 } END { printf "{\"sum\": %d}", sum }' table.txt > "$WARRENER_OUTPUT"
+    shell: |
+      awk '{ sum += $1 } END { printf "{\"sum\": %d}", sum }' table.txt > "$WARRENER_OUTPUT"
 
   largest:
     needs: [table]
-    job:
-      shell: |
-        printf '{"value": %d}' "$(sort -n table.txt | tail -n 1)" > "$WARRENER_OUTPUT"
+    shell: |
+      printf '{"value": %d}' "$(sort -n table.txt | tail -n 1)" > "$WARRENER_OUTPUT"
 
   report:                       # depends on `total` and `largest`, because it uses their outputs
-    job:
-      argv: [echo, "The sum is {{ tasks.total.output.sum }}, the largest is {{ tasks.largest.output.value }}."]
+    argv: [echo, "The sum is {{ tasks.total.output.sum }}, the largest is {{ tasks.largest.output.value }}."]
 
   clean-up:
-    job: {argv: [rm, -f, table.txt]}
+    argv: [rm, -f, table.txt]
 
 finally: [clean-up]             # runs after all other tasks have finished

@@ -14,11 +14,9 @@ params:
 tasks:
   simulate:
     timeout: 5m
-    job:
-      shell: |
-        awk -v rate="$RATE" -v steps="$STEPS" 'BEGIN {
-          x = 1
-          for (i = 0; i < steps; i++) x -= rate * x / 10
-          printf "{\"left\": %.6f}", x
-        }' > "$WARRENER_OUTPUT"
-      env: {RATE: "{{ params.rate }}", STEPS: "{{ params.steps }}"}
+    shell: |
+      awk -v rate={{ params.rate }} -v steps={{ params.steps }} 'BEGIN {
+        x = 1
+        for (i = 0; i < steps; i++) x -= rate * x / 10
+        printf "{\"left\": %.6f}", x
+      }' > "$WARRENER_OUTPUT"
