@@ -190,6 +190,8 @@ class BuilderTask:
     shell: str | None = None
     argv: Iterable[Any] | TemplateReference | str | None = None
     application: str | None = None
+    function: str | None = None
+    kwargs: Mapping[str, Any] | None = None
     args: Iterable[Any] | TemplateReference | str | None = None
     environment: BuilderTask | str | None = None
     files: Mapping[str, str] | None = None

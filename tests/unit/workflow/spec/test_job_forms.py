@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from jsonschema import Draft202012Validator
 
+from warrener import WorkflowBuilder
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.workflow.loader import load_workflow
 from warrener.workflow.planning.definition import WorkflowDefinition
@@ -85,6 +86,11 @@ def test_error_points_to_what_was_written(fields: str, expected: str) -> None:
     with pytest.raises(InvalidWorkflowError) as caught:
         load_workflow(f"workflow: w\ntasks:\n  t:\n    {fields}\nparams: {{key: {{type: secret}}}}\n")
     assert any(expected in problem for problem in caught.value.problems), caught.value.problems
+
+
+def test_builder_accepts_every_field_of_the_short_form() -> None:
+    fields = {name: name for name in build_json_schema()["$defs"]["JobSpec"]["properties"]}
+    assert WorkflowBuilder("w").task("t", **fields).to_dict() == fields
 
 
 def test_numbers_keep_their_spelling_in_the_short_form() -> None:
