@@ -32,7 +32,7 @@ if TYPE_CHECKING:
         UnavailableError,
         WarrenerError,
     )
-    from warrener.worker.functions.progress import last_progress, progress
+    from warrener.sdk.progress import last_progress, progress
     from warrener.worker.functions.worker import Worker
 
 __all__ = [
@@ -63,7 +63,7 @@ _EXPORT_MODULES = {
     "RunRequest": "warrener.api.runs",
     "Worker": "warrener.worker.functions.worker",
     "WorkflowBuilder": "warrener.client.workflow_builder",
-    **dict.fromkeys(("last_progress", "progress"), "warrener.worker.functions.progress"),
+    **dict.fromkeys(("last_progress", "progress"), "warrener.sdk.progress"),
     **dict.fromkeys(
         (
             "ClientClosedError", "ConflictError", "GatewayUnavailableError", "InvalidRequestError",

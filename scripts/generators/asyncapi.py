@@ -27,6 +27,7 @@ from warrener.messages.dispatches import DispatchBatch, DuplicateWorkerNotice, S
 from warrener.messages.events import AlertMessage, StateChangeEventBatch
 from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
 from warrener.messages.reports import ClaimBatch, FullLogPage, FullLogRequest, LogBatch, ReportBatch
+from warrener.messages.run_files import RunFilePage, RunFileRequest
 from warrener.messages.sensors import SensorCheckRequest, SensorCheckResponse
 from warrener.messages.submissions import CancelRunsMessage, SubmitMessage
 
@@ -141,6 +142,24 @@ _ROUTES = (
         "worker",
         (FullLogPage,),
         "One page of a job's full log, in response to a request.",
+    ),
+    _Route(
+        "run-file-requests",
+        messages_topology.CONTROL_EXCHANGE,
+        "run-file",
+        messages_topology.get_control_queue("{who}", "run-file"),
+        "gateway",
+        (RunFileRequest,),
+        "A gateway requests a page of a file in a run directory from a worker.",
+    ),
+    _Route(
+        "run-file-pages",
+        messages_topology.CONTROL_EXCHANGE,
+        "run-file.{token}",
+        messages_topology.get_control_queue("{who}", "run-file.{token}"),
+        "worker",
+        (RunFilePage,),
+        "One page of a file or directory, in response to a request.",
     ),
     _Route(
         "run-completion-requests",

@@ -11,6 +11,7 @@ warrener.events        topic   runs, tasks                                any qu
 warrener.control       topic   heartbeat, heartbeat-request, wake,        the control queue of each scheduler, worker,
                                demand, member, autoscaler,                gossip service, gateway and autoscaler
                                full-log, full-log.<token>,
+                               run-file, run-file.<token>,
                                run-completions, run-completions.<token>,
                                sensor-results.<worker>.<token>
 warrener.dead-letters  fanout                                             dead-letters
@@ -94,7 +95,7 @@ def get_control_queue(consumer: str, *topics: str) -> QueueDeclaration:
 
 def get_worker_control_queue(worker: str, instance_id: str) -> QueueDeclaration:
     """Return the control queue of one worker instance."""
-    return get_control_queue(f"{worker}.{instance_id}", "heartbeat-request", "full-log")
+    return get_control_queue(f"{worker}.{instance_id}", "heartbeat-request", "full-log", "run-file")
 
 
 def get_event_queue(consumer: str, *topics: str) -> QueueDeclaration:

@@ -18,6 +18,7 @@ from warrener.client.connection import AsyncGatewayConnection, BusyCallback
 from warrener.client.endpoints.admin import AdminApi
 from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
+from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
 from warrener.client.function_calls import FunctionCallManager, RemoteFunction
@@ -28,7 +29,7 @@ from warrener.client.submission_batcher import RunSubmissionBatcher
 from warrener.core.json_utils import Json
 
 
-class AsyncClient(RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi):
+class AsyncClient(RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi):
     """An asyncio client for the gateway, with the same methods as `Client`.
 
     Concurrent `submit` calls for the same workflow are combined into shared requests.

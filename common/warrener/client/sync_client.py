@@ -30,6 +30,7 @@ from warrener.client.connection import BlockingGatewayConnection, BusyCallback
 from warrener.client.endpoints.admin import AdminApi
 from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
+from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
 from warrener.client.gateway_address import GatewayAddress, resolve_gateway_address
@@ -114,7 +115,7 @@ class Run(_BlockingWrapper[AsyncRun]):
                 yield _get_result(anext(updates))
 
 
-class _CombinedClientApi(RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi):
+class _CombinedClientApi(RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi):
     """The coroutines that `Client` wraps."""
 
     def _create_handle(self, run: SubmittedRun) -> Run:
@@ -187,6 +188,9 @@ class Client(_BlockingWrapper[_CombinedClientApi]):
     list_runs = blocking(_CombinedClientApi.list_runs)
     get_status = blocking(_CombinedClientApi.get_status)
     get_outputs = blocking(_CombinedClientApi.get_outputs)
+    get_output = blocking(_CombinedClientApi.get_output)
+    locate_file = blocking(_CombinedClientApi.locate_file)
+    download_file = blocking(_CombinedClientApi.download_file)
     get_rescue_file = blocking(_CombinedClientApi.get_rescue_file)
     cancel = blocking(_CombinedClientApi.cancel)
     cancel_many = blocking(_CombinedClientApi.cancel_many)

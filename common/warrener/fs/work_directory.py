@@ -248,7 +248,8 @@ class AttemptWorkDirectory:
         manifest = _OutputManifest(
             top_level,
             sorted(name for name in ancestors if not os.path.lexists(run_dir / name)),
-            [compute_fingerprint(self.files_dir, name) for name in top_level],
+            # Tasks can share a stored value, so it gets no fingerprint, and is therefore never removed or rolled back.
+            ["" if name.startswith(".values/") else compute_fingerprint(self.files_dir, name) for name in top_level],
             has_overlap(top_level, inputs),
             self._ref.attempt,
             iteration,

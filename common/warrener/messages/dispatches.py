@@ -49,6 +49,8 @@ class CodePackageDownloadLink(MessageModel):
     chunks: int = Field(ge=1, le=1_000)
     until_s: int = Field(ge=0, le=2**53)
     signature: Token
+    run_signature: Token | None = None
+    """The signature for `…/DIGEST/run-values`, if a function's arguments refer to outputs or parameters by name."""
 
 
 class Dispatch(AttemptScopedModel):

@@ -25,6 +25,7 @@ from warrener.messages.base import MessageBody, decode, encode
 from warrener.messages.control import RunCompletionRequest
 from warrener.messages.events import AlertMessage
 from warrener.messages.reports import FullLogRequest
+from warrener.messages.run_files import RunFileRequest
 from warrener.messages.sensors import SensorCheckRequest
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner
 from warrener.scheduling.alerts import Alert
@@ -95,7 +96,7 @@ async def request_reply(
     broker: Broker,
     requester: str,
     topic: str,
-    request: RunCompletionRequest | FullLogRequest | SensorCheckRequest,
+    request: RunCompletionRequest | FullLogRequest | RunFileRequest | SensorCheckRequest,
     parse_reply: Callable[[BrokerDelivery], T | None],
     *,
     timeout_s: float,

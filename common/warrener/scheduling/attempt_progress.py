@@ -72,11 +72,6 @@ def _parse_fraction(found: re.Match[str]) -> float | None:
     return round(fraction, 4) if fraction <= 1 else None
 
 
-def format_progress_line(fraction: float | None, message: str) -> str:
-    """Format a fraction and a message as a line that `parse_progress_line` can read back."""
-    return message if fraction is None else f"{fraction:.4f} {message}".strip()
-
-
 def update_progress(
     before: AttemptProgressSample | None, fraction: float | None, message: str, now_s: float
 ) -> AttemptProgressSample:

@@ -9,6 +9,7 @@ These tags do not name a Python type:
     file      a file or directory that a task wrote, with a reference to its content
     part      an entry of a value that only a job can look into, such as a stored one
     data      plain JSON from an untrusted source, such as a parameter; nothing inside it is interpreted
+    parameter a reference to such data, if it is too large for a dispatch message
     result    a template for the result of a function job, which is in this form
     encoded   a template for a value that is written elsewhere in the definition
     call      a call of a function, which only the definition can contain, and never a result

@@ -6,11 +6,12 @@ variable is limited to 128 KiB:
     function    `module:qualname`
     kwargs      the encoded arguments
     code        the directory of the extracted code package
-    values      the directory for stored values
+    values      the directory in which to store values
+    inputs      the directory with the stored values of the arguments, which may be the same
     directory   the workflow's directory, if the function runs there
     is_private  whether the current directory is deleted after the job
     is_item     whether the task is an item of a map
-    note        a line for the log
+    note        why the function does not run in the workflow's directory
 
 The job answers in `WARRENER_OUTPUT`, with `{"result": …}` and exit code 0, or with `{"error": …, "retry": …}` and exit
 code 1.
@@ -55,6 +56,7 @@ The rest of Warrener comes from the environment, if it is installed there.
 _CLOCK_SLACK_S = 0.05
 """How far the timestamps of files may lag behind the clock."""
 _MAX_MESSAGE_LENGTH = 4_000
+_VARARGS_FLAG = 0x04
 _SDK_DIR = os.path.dirname(os.path.abspath(__file__))
 
 
@@ -81,7 +83,7 @@ class _Call:
 
     def __init__(self, request: dict[str, Any]) -> None:
         self._request, self._code = request, request["code"]
-        self._store = ValueStore(request["values"], [os.path.join(self._code, VALUES_DIR)])
+        self._store = ValueStore(request["values"], [request["inputs"], os.path.join(self._code, VALUES_DIR)])
         self._started_s, self._directory = time.time() - _CLOCK_SLACK_S, os.getcwd()
         self._location = request["function"]
         self._origins: dict[str, str] = {}
@@ -98,7 +100,7 @@ class _Call:
             self._location = f"{self._get_display_name(code.co_filename)}:{code.co_firstlineno}: {plain.__name__}()"
         kwargs = {name: self._decode_argument(plain, name, node) for name, node in self._request["kwargs"].items()}
         _configure_logging()
-        result = function(**kwargs)
+        result = _call(function, code, kwargs)
         del kwargs
         if hasattr(type(result), "__await__"):
             import asyncio
@@ -113,7 +115,7 @@ class _Call:
 
     def _prepare_imports(self) -> None:
         if note := self._request.get("note"):
-            sys.stderr.write(f"{note}\n")
+            sys.stderr.write(f"note: this function runs in {self._directory}, {note}\n")
         if directory := self._request.get("directory"):
             os.chdir(directory)
             self._directory = os.environ["PWD"] = os.getcwd()
@@ -143,7 +145,7 @@ class _Call:
 
     def _decode_argument(self, function: Any, name: str, node: Any) -> Any:
         try:
-            if get_tag(node) == "data" and "as" not in node:
+            if get_tag(node) in ("data", "parameter") and "as" not in node:
                 node = {**node, "as": describe_type(get_field_types(function).get(name))}
             return Decoder(self._store).decode_definition(node)
         except SerializationError as error:
@@ -155,7 +157,7 @@ class _Call:
         full = os.path.abspath(path)
         if not (os.path.isfile(full) or os.path.isdir(full)) or _is_inside(self._directory, full):
             return None
-        if _is_inside(full, self._store.directory):
+        if _is_inside(full, self._store.directory) or _is_inside(full, self._request["inputs"]):
             return {TAG: "file", VALUE: self._store.add_path(full, link=True)}
         is_private = bool(self._request.get("is_private")) and _is_inside(full, self._directory)
         if not (is_private or self._is_new(full)):
@@ -194,6 +196,19 @@ class _Call:
         for name, origin in self._origins.items():
             text = text.replace(f'File "{os.path.join(self._code, name)}"', f'File "{origin}"')
         return text
+
+
+def _call(function: Any, code: Any, kwargs: dict[str, Any]) -> Any:
+    """Call a function with arguments that are all given by name, even positional-only ones and the list for `*args`."""
+    if code is None or not (code.co_posonlyargcount or code.co_flags & _VARARGS_FLAG):
+        return function(**kwargs)
+    import inspect
+
+    signature = inspect.signature(function)
+    named = {name for name, item in signature.parameters.items() if item.kind is not item.VAR_KEYWORD}
+    bound = inspect.BoundArguments(signature, {name: kwargs.pop(name) for name in named.intersection(kwargs)})
+    bound.apply_defaults()
+    return function(*bound.args, **bound.kwargs, **kwargs)
 
 
 async def _await(awaitable: Any) -> Any:

@@ -375,6 +375,9 @@ class Decoder:
             return self.decode(node)
         if tag == "data":
             return convert(node[VALUE], node.get("as"))
+        if tag == "parameter":
+            with open(self._store.locate(node[VALUE]), "rb") as file:
+                return convert(json.load(file), node.get("as"))
         value = self.decode_definition(node[VALUE])
         return find_object(node["function"])(*value) if tag == "call" else self._build(tag, value, node)
 

@@ -61,11 +61,19 @@ class ValueStore:
     Args:
         directory: The `.values` directory, which is created when it is needed.
         fallbacks: Other such directories that are only read, such as the one in the code package.
+        sync: Whether each value is flushed to disk. Otherwise the caller must flush the file system.
     """
 
-    def __init__(self, directory: str | os.PathLike[str], fallbacks: Sequence[str | os.PathLike[str]] = ()) -> None:
+    def __init__(
+        self, directory: str | os.PathLike[str], fallbacks: Sequence[str | os.PathLike[str]] = (), *, sync: bool = True
+    ) -> None:
+        self._sync = _sync if sync else lambda _: None
         self.directory = os.path.abspath(directory)
         self._search_path = [self.directory, *map(os.path.abspath, fallbacks)]
+
+    def contains(self, digest: str) -> bool:
+        """Return whether the store's own directory has a value."""
+        return os.path.isdir(path := os.path.join(self.directory, digest)) and bool(os.listdir(path))
 
     def locate(self, reference: dict[str, Any]) -> str:
         """Return the path of a stored value's file. Raises `MissingValueError` if it does not exist."""
@@ -112,20 +120,20 @@ class ValueStore:
     def commit(self, staging: str, digest: str) -> str:
         """Make the content of a staging directory durable, publish it under a digest, and return the digest."""
         target = os.path.join(self.directory, digest)
-        if os.path.isdir(target) and os.listdir(target):
+        if self.contains(digest):
             return digest
         for parent, _, names in os.walk(staging):
             for path in (os.path.join(parent, name) for name in names):
                 if (status := os.stat(path)).st_nlink == 1:
                     os.chmod(path, status.st_mode & 0o555)
-                _sync(path)
-            _sync(parent)
+                self._sync(path)
+            self._sync(parent)
         try:
             os.rename(staging, target)
         except OSError:
             if not os.path.isdir(target):  # Otherwise another task has just stored the same value.
                 raise
-        _sync(self.directory)
+        self._sync(self.directory)
         return digest
 
 

@@ -175,6 +175,9 @@ def _get_after_timeout_s(body: Mapping[str, Json]) -> float:
 def _finalize(attempt: ActiveAttempt) -> None:
     assignment = attempt.assignment
     if attempt.result is not None:
+        is_exception = attempt.result.cause is FailureCause.ERROR and attempt.dispatch.task_kind is TaskKind.CALL
+        if is_exception and (text := results.format_traceback_for_log(attempt.result.message)):
+            assignment.log("stderr", text)
         if assignment.exit_summary:
             attempt.result = results.add_exit_summary(attempt.result, assignment.exit_summary)
         if assignment.usage is not None or assignment.progress is not None:

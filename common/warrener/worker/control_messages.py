@@ -1,4 +1,4 @@
-"""Handles control messages: heartbeat requests, log requests, sensor checks and duplicate-name notices."""
+"""Handles control messages: heartbeat requests, log and file requests, sensor checks and duplicate-name notices."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from warrener.core.errors import FailureCause, ForgedMessageError, InvalidMessag
 from warrener.messages.dispatches import DuplicateWorkerNotice
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import FullLogPage, FullLogRequest
+from warrener.messages.run_files import RUN_FILE_TOPIC, RunFileRequest
 from warrener.messages.sensors import (
     SENSOR_CHECK_TIMEOUT_S,
     SensorCheck,
@@ -28,6 +29,7 @@ from warrener.worker.protocol.heartbeats import HeartbeatSender
 
 MAX_CONCURRENT_LOG_REQUESTS = 4
 """The maximum number of requests for full logs that are handled concurrently."""
+_MAX_CONCURRENT_FILE_REQUESTS = 16
 _MAX_CONCURRENT_SENSOR_CHECKS = 64
 
 log = structlog.get_logger("warrener.worker")
@@ -49,7 +51,7 @@ class ControlMessageHandler:
     ) -> None:
         self._instance, self._executor = instance, executor
         self._heartbeats, self._heartbeat_request_callback = heartbeats, on_heartbeat_request
-        self._active_log_requests, self._active_sensor_checks = 0, 0
+        self._active_log_requests, self._active_file_requests, self._active_sensor_checks = 0, 0, 0
         self._handled_tokens = deque[str](maxlen=1_000)
         self.duplicate_name_error = ""
         """The error with which this worker must exit because another worker has the same name, or an empty string."""
@@ -59,6 +61,8 @@ class ControlMessageHandler:
         for delivery in deliveries:
             if delivery.kind == FullLogRequest.KIND:
                 self._schedule_log_reply(delivery)
+            elif delivery.kind == RunFileRequest.KIND:
+                self._schedule_file_reply(delivery)
             elif delivery.kind == SensorCheckRequest.KIND:
                 self._schedule_sensor_checks(delivery)
             elif delivery.kind == DuplicateWorkerNotice.KIND:
@@ -118,6 +122,25 @@ class ControlMessageHandler:
             log.exception("cannot send sensor results, the scheduler will repeat the checks")
         finally:
             self._active_sensor_checks -= 1
+
+    def _schedule_file_reply(self, delivery: BrokerDelivery) -> None:
+        for request in decode_deliveries([delivery], RunFileRequest):
+            is_accepted = (
+                request.worker == self._instance.identity.name
+                and self._active_file_requests < _MAX_CONCURRENT_FILE_REQUESTS
+            )
+            if is_accepted and isinstance(self._executor, LogRetainingExecutor):
+                self._active_file_requests += 1
+                self._instance.spawn(self._send_file_page(self._executor, request))
+
+    async def _send_file_page(self, executor: LogRetainingExecutor, request: RunFileRequest) -> None:
+        try:
+            page = await executor.read_run_file(request)
+            await self._instance.publisher.send_control(f"{RUN_FILE_TOPIC}.{request.token}", page)
+        except Exception:
+            log.exception("cannot send a page of a run's file, the gateway will repeat its request")
+        finally:
+            self._active_file_requests -= 1
 
     def _schedule_log_reply(self, delivery: BrokerDelivery) -> None:
         # Excess requests are dropped. The gateway retries if it gets no response.

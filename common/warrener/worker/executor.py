@@ -29,6 +29,7 @@ from warrener.core.validation_messages import format_error_detail
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import FullLogPage
+from warrener.messages.run_files import RunFilePage, RunFileRequest
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.messages.usage_and_progress import ResourceUsage
 from warrener.plugins import PluginGroup
@@ -106,7 +107,11 @@ class AssignedAttempt:
 
 @runtime_checkable
 class LogRetainingExecutor(Protocol):
-    """An executor that keeps full logs for a limited time."""
+    """An executor that keeps full logs for a limited time, and can read the run directories of its site."""
+
+    async def read_run_file(self, request: RunFileRequest) -> RunFilePage:
+        """Return a page of a file or directory in a run directory."""
+        ...
 
     async def read_full_log(self, ref: AttemptRef, start: int) -> FullLogPage | None:
         """Return the page of an attempt's full log that begins at `start`, or `None` if the log is no longer kept."""

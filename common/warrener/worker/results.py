@@ -69,7 +69,7 @@ def build_success(output: Json, seconds: float) -> AttemptResult:
     try:
         raw = json.dumps(output, allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode()
         if len(raw) > MAX_OUTPUT_BYTES:
-            return build_failure(FailureCause.ERROR, _format_output_too_large(len(raw)), seconds)
+            return build_failure(FailureCause.REJECTED, _format_output_too_large(len(raw)), seconds)
         if duplicate_keys := _find_duplicate_json_keys(output):
             return build_failure(
                 FailureCause.ERROR, f"the output has two keys that are identical in JSON: {duplicate_keys}", seconds
@@ -147,6 +147,12 @@ def format_exception(error: BaseException) -> str:
     traceback_text = frames.encode("utf-8", "replace")[-_MAX_TRACEBACK_BYTES:].decode("utf-8", "ignore")
     text = f"{summary}{cause_text}"[: MAX_MESSAGE_CHARS // 2]
     return f"{text}\n{traceback_text}" if traceback_text else text
+
+
+def format_traceback_for_log(message: str) -> str:
+    """Return a message from `format_exception` in Python's usual order, or an empty string if it has no traceback."""
+    summary, separator, frames = message.partition('\n  File "')
+    return f"Traceback (most recent call last):{separator}{frames.rstrip()}\n{summary}\n" if separator else ""
 
 
 def _format_exception_only(error: BaseException) -> str:

@@ -14,6 +14,7 @@ from warrener.config.settings import Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.ids import new_token
 from warrener.db.store import open_store
+from warrener.fs.site_layout import SiteLayout
 from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.config_sync import apply_dynamic_config
 from warrener.runtime.service import run_service
@@ -51,6 +52,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
                 apply_config=lambda values: apply_dynamic_config(settings, values),
                 secrets=settings.secrets_dir,
                 hosts=settings.stage_hosts,
+                site=SiteLayout(settings.site, settings.site_dir),
             )
             async with monitor_service(settings, "gateway", f"gateway-{settings.host}", broker=connection, store=store):
                 await serve(gateway, sock, tokens=tokens, shards=settings.shards, stop_timeout=settings.stop_timeout)

@@ -62,6 +62,7 @@ from warrener_services.gateway.routes import (
     events,
     limits,
     run_commands,
+    run_files,
     run_revisions,
     runs,
     schedules,
@@ -159,6 +160,7 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
     modules = (
         runs,
         run_commands,
+        run_files,
         run_revisions,
         tasks,
         dead_letters,

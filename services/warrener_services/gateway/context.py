@@ -24,6 +24,7 @@ from warrener.db.base import Store, Transaction
 from warrener.db.rows.configuration import get_setting_values
 from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
 from warrener.events.journal import EventJournal, open_journal
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import encode
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.heartbeats import HeartbeatRequest
@@ -122,6 +123,8 @@ class GatewayContext:
     """The directory with the secrets that sign and verify webhooks."""
     hosts: Sequence[str] = ()
     """The hosts with private addresses that webhooks are allowed to use."""
+    site: SiteLayout | None = None
+    """The site of this host. The gateway reads the files of a run itself if the run directory is there."""
     cpu_clock: CpuClock = get_thread_cpu_s
     streams: EventSourceAndSubscriptionState = field(default_factory=EventSourceAndSubscriptionState)
     _journal_lock: asyncio.Lock = field(default_factory=asyncio.Lock)

@@ -30,7 +30,7 @@ async def fetch_full_log_page(
         ConflictError: If no job worker at the site responds.
     """
     ref, worker, site = await gateway.read(lambda tx: _locate_attempt(tx, run, name, attempt))
-    chosen_worker = await gateway.read(lambda tx: _choose_worker(tx, worker, site, gateway.clock.now()))
+    chosen_worker = await gateway.read(lambda tx: choose_job_worker(tx, worker, site, gateway.clock.now()))
     page = None if chosen_worker is None else await _request_page(gateway, chosen_worker, ref, start)
     if page is None:
         raise ConflictError(
@@ -58,7 +58,7 @@ def _locate_attempt(tx: Transaction, run: str, name: str, attempt: int | None) -
     return AttemptRef(task.run, task.n, number), worker, row.site or ""
 
 
-def _choose_worker(tx: Transaction, worker: str | None, site: str, now: datetime) -> WorkerName | None:
+def choose_job_worker(tx: Transaction, worker: str | None, site: str, now: datetime) -> WorkerName | None:
     """Choose the worker that ran the attempt, or else another worker at its site, which shares the same files."""
     live_workers = [
         item

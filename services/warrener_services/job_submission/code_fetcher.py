@@ -11,16 +11,17 @@ import fcntl
 import hashlib
 import json
 import os
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakValueDictionary
 
 from warrener.api.base import API_PREFIX
+from warrener.api.run_files import JsonTextPage
 from warrener.core.backoff import Backoff
 from warrener.core.errors import (
     FailureCause,
@@ -34,12 +35,13 @@ from warrener.fs.code_package import MAX_PACKAGE_BYTES, PACKAGE_MARKER_FILE, lis
 from warrener.fs.job_files import WaitReporter, open_parent
 from warrener.fs.safe_io import open_directory, open_for_append, read_regular_file, sync_filesystem, write_atomically
 from warrener.fs.threads import acquire_in_thread, run_in_thread
-from warrener.messages.dispatches import CodePackageDownloadLink
+from warrener.messages.dispatches import CodePackageDownloadLink, Dispatch
 from warrener.scheduling.alerts import redact_secrets
 
 if TYPE_CHECKING:
     import httpx
 
+T = TypeVar("T")
 _CACHE_BYTES = 16 * MAX_PACKAGE_BYTES
 _TIMEOUT_S = 300.0
 _MAX_CONCURRENT_PACKAGES = 2
@@ -68,24 +70,56 @@ class CodePackageFetcher:
         Raises:
             TaskFailedError: If the package cannot be downloaded or extracted.
         """
+        try:
+            install = partial(self._install_once, digest, address, directory)
+            return await self._retry(install, "the code package", report_wait)
+        except (OSError, InvalidRequestError) as error:
+            raise TaskFailedError(
+                FailureCause.STAGE, f"cannot install the code package {digest[:12]}: {error}"
+            ) from error
+
+    async def download_run_value(
+        self, dispatch: Dispatch, query: Mapping[str, str], path: Path, report_wait: WaitReporter
+    ) -> str:
+        """Download the output of a task, or a parameter, that is an argument of a function. Return its SHA-256 digest.
+
+        Raises:
+            TaskFailedError: If the gateway is unreachable.
+            InvalidRequestError: If the gateway refuses the request.
+        """
+        address = dispatch.code_address
+        if address is None or address.run_signature is None:
+            raise InvalidRequestError("a function with such large arguments needs a code package; submit it with --dir")
+        params = {**query, "run": dispatch.run, "until_s": address.until_s, "signature": address.run_signature}
+
+        async def download() -> str:
+            digest, page = hashlib.sha256(), JsonTextPage(text="", next=0)
+            async with self._connect(dispatch.body["code"]) as http:
+                with await run_in_thread(path.open, "wb") as file:
+                    while page.next is not None:
+                        await _download_chunk(http, "run-values", {**params, "start": page.next}, body := bytearray())
+                        page = JsonTextPage.model_validate_json(body)
+                        digest.update(content := page.text.encode())
+                        await run_in_thread(file.write, content)
+            return digest.hexdigest()
+
+        return await self._retry(download, "the function's arguments", report_wait)
+
+    async def _retry(self, download: Callable[[], Awaitable[T]], subject: str, report_wait: WaitReporter) -> T:
         until_s, backoff = monotonic() + self._timeout_s, Backoff(max_s=10.0)
         while True:
             try:
-                return await self._install_once(digest, address, directory)
+                return await download()
             except ConnectionError as error:
                 message = (
                     f"the gateway at {redact_secrets(self._gateway)} is unavailable ({error}); "
                     "check the worker's WARRENER_GATEWAY"
                 )
                 if monotonic() >= until_s:
-                    raise TaskFailedError(FailureCause.STAGE, f"cannot download the code package: {message}") from error
-                report_wait(f"waiting for the code package: {message}")
+                    raise TaskFailedError(FailureCause.STAGE, f"cannot download {subject}: {message}") from error
+                report_wait(f"waiting for {subject}: {message}")
                 await backoff.wait()
                 report_wait("")
-            except (OSError, InvalidRequestError) as error:
-                raise TaskFailedError(
-                    FailureCause.STAGE, f"cannot install the code package {digest[:12]}: {error}"
-                ) from error
 
     async def _install_once(
         self, digest: str, address: CodePackageDownloadLink | None, directory: Path
@@ -125,31 +159,40 @@ class CodePackageFetcher:
                 write_atomically(cache, digest, content)
 
     async def _download(self, digest: str, address: CodePackageDownloadLink | None) -> bytes:
-        import httpx
-
         if address is None:
             raise InvalidRequestError(
                 "the gateway does not have it; upload it with `warrener rerun RUN --with FILE --dir DIR`"
             )
+        params, content = address.model_dump(include={"until_s", "signature"}), bytearray()
+        async with self._connect(digest) as http:
+            for n in range(address.chunks):
+                await _download_chunk(http, f"chunks/{n}", params, content)
+        return bytes(content)
+
+    @asynccontextmanager
+    async def _connect(self, digest: str) -> AsyncIterator[httpx.AsyncClient]:
+        """Yield a client for the routes of a code package. Its errors become `ConnectionError`."""
+        import httpx
+
         socket = self._gateway.removeprefix("unix:") if self._gateway.startswith("unix:") else None
         base = "http://warrener" if socket else self._gateway.rstrip("/")
         transport = httpx.AsyncHTTPTransport(uds=socket, verify=base.startswith("https:"))
-        params, content = address.model_dump(exclude={"chunks"}), bytearray()
+        url = f"{base}{API_PREFIX}/code-packages/{digest}/"
         try:
-            async with httpx.AsyncClient(transport=transport, params=params, timeout=30, trust_env=False) as http:
-                for n in range(address.chunks):
-                    await _download_chunk(http, f"{base}{API_PREFIX}/code-packages/{digest}/chunks/{n}", content)
+            async with httpx.AsyncClient(transport=transport, base_url=url, timeout=30, trust_env=False) as http:
+                yield http
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             raise ConnectionError(explain_connection_error(describe_error(error))) from None
-        return bytes(content)
 
 
-async def _download_chunk(http: httpx.AsyncClient, url: str, content: bytearray) -> None:
+async def _download_chunk(http: httpx.AsyncClient, url: str, params: Mapping[str, Any], content: bytearray) -> None:
     """Download one chunk of a code package, and append it to `content`.
 
     Each chunk uses a new connection, because a busy gateway closes old connections that have no bearer token.
     """
-    async with http.stream("GET", url, headers={"Connection": "close", "Accept-Encoding": "identity"}) as response:
+    async with http.stream(
+        "GET", url, params=params, headers={"Connection": "close", "Accept-Encoding": "identity"}
+    ) as response:
         if response.is_server_error or response.status_code == HTTPStatus.TOO_MANY_REQUESTS:
             raise ConnectionError("it is overloaded or cannot reach its database")
         if not response.is_success:

@@ -22,6 +22,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import FullLogPage
+from warrener.messages.run_files import RunFilePage, RunFileRequest, read_run_file
 from warrener.messages.usage_and_progress import RequestedResources, ResourceUsage
 from warrener.runtime.crash_points import crash_point
 from warrener.scheduling.attempt_progress import AttemptProgressSample
@@ -44,9 +45,15 @@ from warrener.workflow.spec.data_fields import CACHED_ENV_VAR
 from warrener.workflow.spec.task_kinds import JobSpec
 from warrener_services.job_submission.cache_attempts import ResultCacheFileHandler
 from warrener_services.job_submission.file_stager import JobFileStager
+from warrener_services.job_submission.functions import FunctionJobs, get_staging_spec
 from warrener_services.job_submission.job_builder import build_job, extract_setup_error
 from warrener_services.job_submission.logs import FullLogStore, JobLogFollower
-from warrener_services.job_submission.outcome import get_job_output, select_deciding_step
+from warrener_services.job_submission.outcome import (
+    get_function_result,
+    get_job_output,
+    raise_function_error,
+    select_deciding_step,
+)
 from warrener_services.job_submission.poller import JobStatusPoller
 from warrener_services.job_submission.progress import JobProgressTracker, report_wait
 from warrener_services.job_submission.redaction import SecretRedactor
@@ -84,6 +91,7 @@ class JobExecutor:
         stager: Transfers the jobs' files. It is required if jobs or their runs have their directories outside this
             site.
         get_log_retention: Returns how long full logs are kept.
+        remote_python: The interpreter for function jobs on a remote target.
         inherit_env: Whether jobs that share this worker's files inherit its whole environment.
     """
 
@@ -98,6 +106,7 @@ class JobExecutor:
         worker: WorkerName,
         stager: JobFileStager | None = None,
         get_log_retention: Callable[[], timedelta] = lambda: timedelta(days=1),
+        remote_python: str = "python3",
         inherit_env: bool = False,
     ) -> None:
         self._target = target
@@ -109,6 +118,7 @@ class JobExecutor:
         self._site, self._remote_site = site, remote_site
         self._worker, self._cache_attempts = worker, ResultCacheFileHandler(site)
         self._base_env = get_base_env(inherit_all=inherit_env) if remote_site is None else {}
+        self._functions = FunctionJobs(self._stager, site, remote_python)
         self._handles: dict[AttemptRef, JobHandle] = {}
         self._redactors: dict[AttemptRef, SecretRedactor] = {}
         self._start_semaphore = asyncio.Semaphore(MAX_CONCURRENT_STARTS)
@@ -135,7 +145,11 @@ class JobExecutor:
         assignment.redact = redactor.redact_message
         spec = assignment.parse_spec(JobSpec)
         if assignment.ref not in self._handles:
-            await self._stager.stage_inputs(assignment.dispatch, spec, partial(report_wait, assignment))
+            await self._stager.stage_inputs(
+                assignment.dispatch, get_staging_spec(spec), partial(report_wait, assignment)
+            )
+            if spec.function is not None:
+                await self._functions.stage(assignment.dispatch, spec, partial(report_wait, assignment))
             if spec.declares_files:
                 crash_point("worker.inputs-staged")
         self._redactors[assignment.ref] = redactor
@@ -179,16 +193,19 @@ class JobExecutor:
         try:
             output = await _shield_from_stop(assignment, reading)
         except TaskFailedError as error:
-            if error.cause is FailureCause.EXIT and not assignment.failure_note:
-                hint = self._stager.explain_failure(assignment.dispatch, spec, errors)
+            is_exception = spec.function is not None and spec.declares_files and error.cause is FailureCause.ERROR
+            if (error.cause is FailureCause.EXIT or is_exception) and not assignment.failure_note:
+                text = str(error) if is_exception else errors
+                hint = self._stager.explain_failure(assignment.dispatch, get_staging_spec(spec), text)
                 assignment.failure_note = await _shield_from_stop(assignment, hint)
             await _shield_from_stop(assignment, self._stager.check_inputs(assignment.ref))
             raise
         assignment.timeout_start_s = float("inf")
         await _shield_from_stop(assignment, self._stager.check_inputs(assignment.ref))
-        if spec.declares_files:
+        values = await self._functions.collect_values(assignment.dispatch, output) if spec.function else ()
+        if spec.declares_files or values:
             await _shield_from_stop(assignment, self._stager.detach_outputs(assignment.dispatch, spec))
-            await self._publish_outputs(assignment, spec.outputs)
+            await self._publish_outputs(assignment, (*spec.outputs, *values))
         return output
 
     async def _publish_outputs(self, assignment: AssignedAttempt, outputs: Sequence[str]) -> None:
@@ -246,6 +263,10 @@ class JobExecutor:
             await self._save_full_log(handle)  # Save the log so far, because the job may still be running.
         return await asyncio.to_thread(self._full_logs.read_page, ref, start)
 
+    async def read_run_file(self, request: RunFileRequest) -> RunFilePage:
+        run_dir = self._site.get_run_dir(request.run, request.project)
+        return await asyncio.to_thread(read_run_file, run_dir, request.path, request.start)
+
     async def clean_up(self, ref: AttemptRef) -> None:
         self._redactors.pop(ref, None)
         # Inputs may have been staged even if the job never started.
@@ -268,15 +289,19 @@ class JobExecutor:
                 await asyncio.to_thread(_require_environment, spec.environment.path)
             building = self._build_job(dispatch, spec, directory)
             job = await (building if existing is None else _shield_from_stop(assignment, building))
-            return self._stager.locate_job(job, dispatch.ref, spec)
+            return self._stager.locate_job(job, dispatch.ref, get_staging_spec(spec))
         except TaskFailedError:
             if existing is not None:
                 await _await_uninterrupted(self._kill_and_wait(existing, assignment.stop_reason or "revoked"))
             raise
 
     async def _build_job(self, dispatch: Dispatch, spec: JobSpec, directory: Path) -> Job:
+        def build() -> Job:
+            command = spec if spec.function is None else self._functions.build_command(dispatch, spec)
+            return build_job(dispatch, command, directory, self._base_env, self._secrets_dir)
+
         async with self._build_semaphore:
-            return await asyncio.to_thread(build_job, dispatch, spec, directory, self._base_env, self._secrets_dir)
+            return await asyncio.to_thread(build)
 
     async def _start(self, assignment: AssignedAttempt, job: Job) -> JobHandle:
         """Start the job as soon as the target accepts it, or reattach to it if it already exists."""
@@ -411,9 +436,13 @@ def _resolve_output(
         if ended.parts:
             ended, part, assignment.exit_summary = select_deciding_step(ended, spec)
     assignment.usage = _build_usage(ended, job)
-    return get_job_output(
+    if spec.function is not None and part is None:
+        raise_function_error(ended, reader)
+    output = get_job_output(
         ended, reader, stderr_tail, redactor, timeout_s=job.timeout_s, part=part, resources=job.resources
     )
+    has_run = isinstance(ended, JobFinished) and (not ended.parts or any(step.part == "main" for step in ended.parts))
+    return output if spec.function is None else get_function_result(output) if has_run else None
 
 
 async def _poll_output(log_follower: JobLogFollower, progress: JobProgressTracker, *, ended: bool = False) -> None:

@@ -60,5 +60,6 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
                 target, site, remote_site, cross_site, settings.gateway_url, access=LocalAccess.from_settings(settings)
             ),
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
+            remote_python=settings.target_python,
             inherit_env=settings.inherit_env,
         )

@@ -84,7 +84,7 @@ class JobFileStager:
         access: LocalAccess = LocalAccess(),  # noqa: B008 - it is immutable
     ) -> None:
         self._site, self.remote_site = site, remote_site
-        self._code_fetcher = CodePackageFetcher(site.packages_dir, gateway)
+        self.code_fetcher = CodePackageFetcher(site.packages_dir, gateway)
         self._cross_site, self.access = cross_site, access
         self._remote_store = target if isinstance(target, TargetFileStore) else None
         self._digests: dict[StatSignature, str] = {}
@@ -118,7 +118,7 @@ class JobFileStager:
                 await self._stage_shared_inputs(dispatch, spec, report_wait)
 
     async def _stage_private_inputs(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> None:
-        work_dir, run = self._get_local_work_dir(dispatch.ref), self._get_run_dir(dispatch)
+        work_dir, run = self._get_local_work_dir(dispatch.ref), self.get_run_dir(dispatch)
         job_dir = get_job_dir(work_dir.files_dir, spec)
         if self._remote_store is not None and job_dir != work_dir.files_dir:
             message = (
@@ -131,7 +131,7 @@ class JobFileStager:
         code_files = await self._install_code(dispatch, spec, report_wait)
         if dispatch.run_site is not None:
             names = [name for name in spec.inputs if name not in code_files and not is_external_path(name)]
-            await self._get_cross_site_stager(dispatch).stage_inputs(dispatch, names, run, report_wait)
+            await self.get_cross_site_stager(dispatch).stage_inputs(dispatch, names, run, report_wait)
         inputs = await run_in_thread(resolve_inputs, spec, run, self.access, code_files)
         if self._remote_store is None:
             await run_in_steps(
@@ -148,7 +148,7 @@ class JobFileStager:
                 "declare the job's `inputs` or `outputs`"
             )
             raise TaskFailedError(FailureCause.REJECTED, message)
-        code_files, run = await self._install_code(dispatch, spec, report_wait), self._get_run_dir(dispatch)
+        code_files, run = await self._install_code(dispatch, spec, report_wait), self.get_run_dir(dispatch)
         if spec.directory is None:
             return
         # A remote job has its own run directory, where the same rule is applied when it starts.
@@ -163,8 +163,8 @@ class JobFileStager:
     async def _install_code(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> frozenset[str]:
         if spec.code is None:
             return frozenset()
-        run = self._get_run_dir(dispatch)
-        return frozenset(await self._code_fetcher.install(spec.code, dispatch.code_address, report_wait, run))
+        run = self.get_run_dir(dispatch)
+        return frozenset(await self.code_fetcher.install(spec.code, dispatch.code_address, report_wait, run))
 
     async def check_inputs(self, ref: AttemptRef) -> None:
         """Raise `TaskFailedError` if the original of an input has changed since `stage_inputs`."""
@@ -176,7 +176,7 @@ class JobFileStager:
         """Return a hint if a job's error output names a file that exists but is not its input, or an empty string."""
         if not error_text or (spec.directory is None and spec.code is None):
             return ""
-        run = self._get_run_dir(dispatch)
+        run = self.get_run_dir(dispatch)
         return await run_in_thread(
             lambda: explain_missing_files(error_text, spec, run, self.access, list_installed_code(run))
         )
@@ -191,7 +191,7 @@ class JobFileStager:
 
     async def download_outputs(self, dispatch: Dispatch, names: Sequence[str]) -> None:
         """Download a remote job's outputs into the attempt's private directory at this site."""
-        work_dir, run = self._get_local_work_dir(dispatch.ref), self._get_run_dir(dispatch)
+        work_dir, run = self._get_local_work_dir(dispatch.ref), self.get_run_dir(dispatch)
         if self._remote_store is None or await run_in_thread(lambda: work_dir.is_committing):
             return
         directory = self.get_work_dir(dispatch.ref)
@@ -215,7 +215,7 @@ class JobFileStager:
 
     async def commit_outputs(self, dispatch: Dispatch, names: Sequence[str]) -> None:
         """Move a job's outputs into the run directory. Raises `TaskFailedError` if one is missing."""
-        work_dir, run = self._get_local_work_dir(dispatch.ref), self._get_run_dir(dispatch)
+        work_dir, run = self._get_local_work_dir(dispatch.ref), self.get_run_dir(dispatch)
         with _translate_os_errors("cannot move the job's outputs into the run directory"):
             await asyncio.to_thread(
                 work_dir.commit_outputs,
@@ -231,7 +231,7 @@ class JobFileStager:
     ) -> None:
         """Copy a job's outputs into its run directory, which is at another site. This is slow, and can be cancelled."""
         with _translate_os_errors("cannot transfer the job's outputs to the run's site"):
-            await self._get_cross_site_stager(dispatch).deliver_outputs(
+            await self.get_cross_site_stager(dispatch).deliver_outputs(
                 dispatch, names, self._get_local_work_dir(dispatch.ref).files_dir, report_wait
             )
 
@@ -239,7 +239,7 @@ class JobFileStager:
         """Undo an unfinished move of an attempt's outputs into the run directory, for example after a worker crash."""
         if dispatch.run_site is None:
             await asyncio.to_thread(
-                self._get_local_work_dir(dispatch.ref).roll_back_outputs, self._get_run_dir(dispatch)
+                self._get_local_work_dir(dispatch.ref).roll_back_outputs, self.get_run_dir(dispatch)
             )
         elif self._cross_site is not None:
             await self._cross_site.roll_back(dispatch.ref)
@@ -258,7 +258,7 @@ class JobFileStager:
         if self._cross_site is not None:
             await self._cross_site.recover(active)
 
-    def _get_cross_site_stager(self, dispatch: Dispatch) -> CrossSiteStager:
+    def get_cross_site_stager(self, dispatch: Dispatch) -> CrossSiteStager:
         """Return the object that copies files to and from the run's site. Raise `TaskFailedError` if there is none."""
         assert dispatch.run_site is not None
         name = dispatch.run_site.name
@@ -270,6 +270,11 @@ class JobFileStager:
                 "where DIRECTORY is that site's WARRENER_SITE_ROOT",
             )
         return self._cross_site
+
+    async def upload_inputs(self, dispatch: Dispatch, inputs: Sequence[JobInput], report_wait: WaitReporter) -> None:
+        """Send further files to the attempt's directory on the remote target. Raises `OSError` on failure."""
+        assert self._remote_store is not None
+        await self._upload_when_space(self._remote_store, dispatch, inputs, report_wait)
 
     async def _upload_when_space(
         self, remote_store: TargetFileStore, dispatch: Dispatch, inputs: Sequence[JobInput], report_wait: WaitReporter
@@ -323,7 +328,7 @@ class JobFileStager:
     def _get_local_work_dir(self, ref: AttemptRef) -> AttemptWorkDirectory:
         return AttemptWorkDirectory(self._site.work_dir, ref)
 
-    def _get_run_dir(self, dispatch: Dispatch) -> Path:
+    def get_run_dir(self, dispatch: Dispatch) -> Path:
         """Return the run directory or, if that is at another site, a local directory that stands in for it."""
         if dispatch.run_site is None:
             return self._site.get_run_dir(dispatch.run, dispatch.project)

@@ -69,6 +69,25 @@ def get_job_output(
     return redactor.redact_json(_read_output(reader, status))
 
 
+def raise_function_error(status: JobFinished | JobLost, reader: JobOutputReader) -> None:
+    """Raise `TaskFailedError` if a function job has recorded an exception. See `warrener.sdk.job`."""
+    if isinstance(status, JobLost) or status.exit_code != 1 or status.stop_reason is not None or status.out_of_memory:
+        return
+    try:
+        answer = _read_output(reader, status)
+    except TaskFailedError:
+        return
+    if isinstance(answer, dict) and isinstance(message := answer.get("error"), str):
+        raise TaskFailedError(FailureCause.ERROR if answer.get("retry") else FailureCause.REJECTED, message)
+
+
+def get_function_result(output: Json) -> Json:
+    """Return the encoded result from the output of a function job that exited with code 0."""
+    if not isinstance(output, dict) or "result" not in output:
+        raise TaskFailedError(FailureCause.ERROR, "the function's process exited before the function had returned")
+    return output["result"]
+
+
 def _check_target_failure(status: JobFinished | JobLost) -> None:
     """Raise `TaskFailedError` if the target has lost the job or will never run it."""
     if isinstance(status, JobLost) and status.is_target_fault:

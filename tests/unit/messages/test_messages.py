@@ -121,6 +121,15 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
             st.fixed_dictionaries({"stream": st.sampled_from(["stdout", "stderr"]), "text": TEXTS}), 0
         ),
     },
+    "run-file-request/1": {
+        "run": RUN_IDS,
+        "project": st.just("default"),
+        "worker": SENDER["worker"],
+        "path": TEXTS,
+        "start": COUNTS,
+        "token": TOKENS,
+    },
+    "run-file/1": {"error": TEXTS, "content": TEXTS, "size_bytes": COUNTS, "next": st.none() | COUNTS},
     "duplicate-worker/1": {**SENDER, "host": TEXTS},
     "sensor-checks/1": {
         "instance_id": TOKENS,

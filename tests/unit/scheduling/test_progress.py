@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 from warrener.scheduling.attempt_progress import (
     MAX_MESSAGE_LENGTH,
     MAX_PROGRESS_LINE_LENGTH,
-    format_progress_line,
     parse_progress_line,
     update_progress,
 )
+from warrener.sdk.progress import format_progress_line
 
 
 @pytest.mark.parametrize(

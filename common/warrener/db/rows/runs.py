@@ -195,9 +195,14 @@ class CodePackageRow:
     key: str = field(repr=False)
     chunks: Sequence[str]
 
-    def sign(self, until_s: int) -> str:
-        """Return a signature that allows a worker to download this package until `until_s`, in seconds since 1970."""
-        return hmac.new(self.key.encode(), f"{self.digest} {until_s}".encode(), "sha256").hexdigest()[:32]
+    def sign(self, until_s: int, run: str = "") -> str:
+        """Return a signature that allows a worker to download this package until `until_s`, in seconds since 1970.
+
+        With `run`, it allows downloading the parameters and the outputs of that run instead.
+        """
+        return hmac.new(
+            self.key.encode(), f"{self.digest} {until_s}{run and f' {run}'}".encode(), "sha256"
+        ).hexdigest()[:32]
 
 
 class RunTagOrNoteRow(NamedTuple):

@@ -18,6 +18,7 @@ import difflib
 import inspect
 import re
 import sys
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
@@ -36,7 +37,7 @@ from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import REGISTRATION_ATTRIBUTE, TaskKind
 from warrener.worker.executor import AssignedAttempt, Cancellable
-from warrener.worker.functions import process_globals
+from warrener.worker.functions import process_globals, progress  # noqa: F401 - `warrener.progress` looks it up
 from warrener.worker.functions.event_loops import CompletionCallback, EventLoopPool
 from warrener.worker.functions.log_capture import capture_output, current_assignment
 from warrener.worker.functions.process_pool import FunctionLoadError, FunctionProcessPool, ProcessDiedError
@@ -56,6 +57,8 @@ _FORCED_ISOLATION_NOTE = (
     "workers stopped responding during earlier attempts, "
     "so this attempt ran in its own process; set isolate=True to do that for every call"
 )
+
+_SOURCE_CHECK_INTERVAL_S = 1.0
 
 _FUNCTION_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){0,7}")
 
@@ -246,6 +249,31 @@ def _build_registered_function(
     )
 
 
+class _SourceWatcher:
+    """Notices when one of the modules of a worker is edited. The worker keeps running the code that it loaded."""
+
+    def __init__(self, worker: Worker) -> None:
+        files = (getattr(sys.modules.get(name), "__file__", None) for name in worker.list_modules())
+        self._versions = {Path(file): _get_file_version(Path(file)) for file in files if file}
+        self._next_check_s, self._warning = 0.0, ""
+
+    def get_warning(self) -> str:
+        """Return a warning if a file has changed, or else an empty string. The files are checked once a second."""
+        if not self._warning and (now_s := time.monotonic()) >= self._next_check_s:
+            self._next_check_s = now_s + _SOURCE_CHECK_INTERVAL_S
+            for path, version in self._versions.items():
+                if _get_file_version(path) != version:
+                    self._warning = f"{path.name} has changed since the worker started; restart the worker to use it"
+                    log.warning("module has changed since the worker started; restart the worker", file=str(path))
+        return self._warning
+
+
+def _get_file_version(path: Path) -> tuple[int, int] | None:
+    with suppress(OSError):
+        return (stats := path.stat()).st_mtime_ns, stats.st_size
+    return None
+
+
 class FunctionCallExecutor:
     """Executes `call` tasks with the functions of one `Worker`. Blocking functions run in `thread_pool`."""
 
@@ -258,21 +286,25 @@ class FunctionCallExecutor:
         """The coroutine functions that have blocked the shared loop. Each of their calls now gets its own loop."""
         self._loops = EventLoopPool(self._on_loop_blocked)
         self._processes = FunctionProcessPool(worker.app, worker.list_modules)
+        self._sources = _SourceWatcher(worker)
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
         body = assignment.dispatch.body
         function = self._worker.functions.get(body.get("function", ""))
         if function is None:
             raise TaskFailedError(FailureCause.REJECTED, self._format_unknown_function(str(body.get("function", ""))))
+        if warning := self._sources.get_warning():
+            assignment.log("stderr", f"warning: {warning}\n")
+        assignment.failure_note = warning
         args, kwargs = function.bind(body.get("args", {}))
         if function.isolate or assignment.dispatch.isolated:
-            assignment.failure_note = "" if function.isolate else _FORCED_ISOLATION_NOTE
+            assignment.failure_note = warning if function.isolate else _FORCED_ISOLATION_NOTE
             try:
                 return await self._run_isolated(assignment, function.name, body.get("args", {}))
             except FunctionLoadError:
                 if function.isolate:
                     raise
-                assignment.failure_note = ""
+                assignment.failure_note = warning
         call = partial(function.call, *args, **kwargs)
         try:
             if not function.is_async:
@@ -296,7 +328,7 @@ class FunctionCallExecutor:
         function = self._worker.functions.get(body.get("function", ""))
         if function is None or not function.is_async or function.isolate or assignment.dispatch.isolated:
             return None
-        if function.name in self._blocking:
+        if function.name in self._blocking or self._sources.get_warning():
             return None
         try:
             args, kwargs = function.bind(body.get("args", {}))

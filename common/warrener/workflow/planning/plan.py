@@ -8,6 +8,7 @@ This module also renders a run's templated limit names and its `concurrency` key
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -22,6 +23,7 @@ from warrener.scheduling.joins import EdgeCondition
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, QUOTA_PREFIX, LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
+from warrener.workflow.planning.large_parameters import LargeParameters
 from warrener.workflow.planning.map_items import (
     ITEM_SOURCE_FIELDS,
     MAX_ITEMS_CHARS,
@@ -191,8 +193,9 @@ def plan_tasks(
     problems: list[ValidationProblem] = []
     tasks, size = [], 0
     eval_budget.cost += _TASK_COST * len(parsed)
+    large = LargeParameters(known["params"])
     for task in parsed:
-        planned = _plan_task(task, known, eval_budget, problems)
+        planned = _plan_task(_refer_to_large_params(task, large), known, eval_budget, problems)
         if priority is not None and priority != planned.priority:
             planned = replace(planned, priority=priority)
         tasks.append(planned)
@@ -212,6 +215,20 @@ def add_to_run_group(tasks: Sequence[TaskPlan]) -> tuple[TaskPlan, ...]:
     distinct = {id(task.policy): task.policy for task in tasks}  # Many tasks share one policy.
     policies = {key: policy.model_copy(update={"groups": ("", *policy.groups)}) for key, policy in distinct.items()}
     return tuple(replace(task, policy=policies[id(task.policy)]) for task in tasks)
+
+
+def _refer_to_large_params(task: ParsedTask, large: LargeParameters) -> ParsedTask:
+    """Replace the large parameters in a function's arguments with references, which its worker downloads."""
+    spec, used = task.plan.spec, task.references.params
+    if not used or "kwargs" not in spec or task.plan.policy.retry.change:
+        return task
+    replaced: set[str] = set()
+    spec = {**spec, "kwargs": large.replace(spec["kwargs"], replaced)}
+    if not replaced:
+        return task
+    others = dump_json([spec, task.when, dict(task.data), task.repeat, task.for_each and task.for_each.fields])
+    unused = {name for name in replaced if not re.search(rf"params\W+{re.escape(name)}\b", others)}
+    return replace(task, plan=replace(task.plan, spec=spec), references=replace(task.references, params=used - unused))
 
 
 def validate_constant_templates(

@@ -10,14 +10,15 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.run_files import JsonTextPage
 from warrener.api.tasks import TaskGroupPage, TaskGroupView, TaskPage
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
-from warrener.core.task_states import TaskTransition
+from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.base import Transaction
 from warrener.db.rows.tasks import TaskFilter, TaskRow, TaskStateCount, list_failed_tries
-from warrener.workflow.planning.task_results import load_task_results
+from warrener.workflow.planning.task_results import format_output_page, load_task_results
 from warrener.workflow.planning.unresolved_spec import apply_memory_growth, parse_unresolved_spec, resolve_spec
 from warrener.workflow.templates.filters import TemplateCostBudget
 from warrener_services.gateway.queries.runs import build_map_views, build_task_views, build_views
@@ -114,3 +115,14 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
                 f"the task spec of attempt {attempt} can no longer be reconstructed: {error}"
             ) from error
     return apply_memory_growth(spec, retry, failed)
+
+
+def build_output_page(tx: Transaction, task: TaskRow, start: int) -> JsonTextPage:
+    """Return one page of a task's output as JSON text. Raise `NotFoundError` if the task has no output."""
+    row = tx.maps.load([task.ref]).get(task.ref) if task.output is None else None
+    if row is not None and row.size and start < row.created:
+        text, following = format_output_page(tx, row, start)
+        return JsonTextPage(text=text, next=following)
+    if task.state is not TaskState.SUCCEEDED or start:
+        raise NotFoundError(f"{task.name} of run {task.run} has no such output; its state is {task.state}")
+    return JsonTextPage(text=task.output or "null")

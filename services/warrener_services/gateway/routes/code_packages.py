@@ -4,20 +4,29 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import json
 from collections.abc import Sequence
 from typing import Annotated
 
 from fastapi import APIRouter, Path, Query, Response
+from pydantic import Field
 
-from warrener.api.base import API_PREFIX
+from warrener.api.base import API_PREFIX, RequestModel
 from warrener.api.code_packages import MissingChunksResponse, PackageChunkListRequest, UploadPackageChunkRequest
+from warrener.api.run_files import JsonTextPage
 from warrener.core.errors import InvalidRequestError, NotFoundError
+from warrener.core.field_types import MAX_INT32, SanitizeForStorage
 from warrener.core.ids import new_token
+from warrener.core.json_utils import dump_json
 from warrener.db.base import Transaction
 from warrener.fs.code_package import MAX_PACKAGE_CHUNKS, list_package_files
-from warrener.messages.base import DigestText, Token
+from warrener.messages.base import DigestText, RunIdText, Token
 from warrener.messages.signing import is_same_token
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.spec.params import resolve_params
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.queries.runs import find_run, find_task
+from warrener_services.gateway.queries.tasks import build_output_page
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
 router = APIRouter(prefix="/code-packages", tags=["code packages"])
@@ -87,6 +96,39 @@ async def download_chunk(
     if row is None or not is_same_token(row.sign(until_s), signature) or n >= len(row.chunks):
         raise NotFoundError("this code package URL is invalid or has expired; each dispatch message contains a new one")
     return Response(await _read_chunk(gateway, digest, row.chunks[n]), media_type="application/octet-stream")
+
+
+class RunValueRequest(RequestModel):
+    """A worker's request for the output of a task, or else for a parameter."""
+
+    run: RunIdText
+    task: Annotated[str, Field(max_length=1_000), SanitizeForStorage] | None = None
+    parameter: str = Field(default="", max_length=1_000)
+    start: int = Field(default=0, ge=0, le=MAX_INT32, description="Pass `next` from the previous page.")
+    until_s: int = Field(ge=0, le=2**53)
+    signature: Token
+
+
+@public_router.get("/{digest}/run-values", summary="Download an argument of a function", openapi_extra={"security": []})
+async def download_run_value(
+    digest: PackageDigestParam, request: Annotated[RunValueRequest, Query()], gateway: GatewayDep
+) -> JsonTextPage:
+    """Download an output or a parameter that a function of this package needs, and that is too large for a message.
+
+    Workers call this route with the signed URL from their dispatch message, which replaces the bearer token.
+    """
+
+    def read(tx: Transaction) -> JsonTextPage:
+        row = tx.packages.get_complete(digest) if request.until_s > gateway.clock.now().timestamp() else None
+        if row is None or not is_same_token(row.sign(request.until_s, request.run), request.signature):
+            raise NotFoundError("this URL is invalid or has expired; each dispatch message contains a new one")
+        if request.task is not None:
+            return build_output_page(tx, find_task(tx, request.run, request.task)[1], request.start)
+        run = find_run(tx, request.run)
+        declared = WorkflowDefinition.load_stored(tx.runs.get_definition(run.digest) or "{}").params
+        return JsonTextPage(text=dump_json(resolve_params(declared, json.loads(run.params)).get(request.parameter)))
+
+    return await gateway.read(read)
 
 
 async def _read_chunk(gateway: GatewayContext, package: str, digest: str) -> bytes:

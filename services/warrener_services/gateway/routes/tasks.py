@@ -10,6 +10,7 @@ from pydantic import Field
 from starlette.convertors import PathConvertor, register_url_convertor
 
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel
+from warrener.api.run_files import JsonTextPage
 from warrener.api.tasks import (
     FullLogPageView,
     LogChunkView,
@@ -35,7 +36,12 @@ from warrener_services.gateway.queries.runs import (
     find_task,
     find_task_with_upstream,
 )
-from warrener_services.gateway.queries.tasks import build_group_page, build_task_page, get_attempt_spec
+from warrener_services.gateway.queries.tasks import (
+    build_group_page,
+    build_output_page,
+    build_task_page,
+    get_attempt_spec,
+)
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, TaskNameParam
 
 
@@ -107,6 +113,17 @@ async def get_task(
         return detail if attempt is None else detail.model_copy(update={"spec": get_attempt_spec(tx, task, attempt)})
 
     return await gateway.read(read)
+
+
+@router.get("/tasks/{name:task}/output", summary="Read a page of a task's output")
+async def get_output_page(
+    run: RunIdParam,
+    name: TaskNameParam,
+    gateway: GatewayDep,
+    start: Annotated[int, Query(ge=0, le=MAX_INT32, description="Pass `next` from the previous page.")] = 0,
+) -> JsonTextPage:
+    """Return a part of the task's output as JSON text. The output of a large map has several pages."""
+    return await gateway.read(lambda tx: build_output_page(tx, find_task(tx, run, name)[1], start))
 
 
 @router.get("/tasks/{name:task}/explanation", summary="Explain why a task is waiting")

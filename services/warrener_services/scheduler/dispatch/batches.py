@@ -11,16 +11,17 @@ from warrener.broker.base import Message
 from warrener.broker.topology import DISPATCH_EXCHANGE
 from warrener.core import task_queues
 from warrener.core.ids import DEFAULT_PROJECT, TaskRef, new_token
-from warrener.core.json_utils import dump_json
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, CodePackageDownloadLink, DispatchBatch
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.usage_and_progress import parse_progress
-from warrener.scheduling.attempt_progress import format_progress_line
 from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION, compute_batch_size
 from warrener.scheduling.ordering import TOP_LEVEL
+from warrener.sdk.encoding import iter_references
+from warrener.sdk.progress import format_progress_line
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_policy, build_attempt_spec
 from warrener_services.scheduler.lifecycle.stale_outputs import list_stale_ranges
 from warrener_services.scheduler.lifecycle.start_timeout import get_start_deadline
@@ -167,17 +168,25 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     if claim and (stale := list_stale_ranges(tick, row)):
         own_fields += f',"stale_outputs":{json.dumps(stale)}'
     if claim and row.kind == TaskKind.JOB:
-        own_fields += _serialize_package_address(tick, json.loads(spec).get("code"))
+        own_fields += _serialize_package_address(tick, row, json.loads(spec))
     return f'{{{own_fields},{shared_fields},"body":{spec}}}'
 
 
-def _serialize_package_address(tick: Tick, digest: str | None) -> str:
+def _serialize_package_address(tick: Tick, row: TaskRow, body: dict[str, Json]) -> str:
     """Serialize the `code_address` field, which holds the signed download address of a job's code package."""
-    if digest is None or (package := tick.tx.packages.get_complete(digest)) is None:
+    if (digest := body.get("code")) is None or (package := tick.tx.packages.get_complete(digest)) is None:
         return ""
     until_s = int((tick.now + tick.config.dispatch_timeout + _PACKAGE_URL_TTL).timestamp())
-    address = CodePackageDownloadLink(chunks=len(package.chunks), until_s=until_s, signature=package.sign(until_s))
-    return f',"code_address":{address.model_dump_json()}'
+    is_needed = any(
+        found.keys() & {"task", "parameter"} for found in iter_references([*body.get("kwargs", {}).values()])
+    )
+    address = CodePackageDownloadLink(
+        chunks=len(package.chunks),
+        until_s=until_s,
+        signature=package.sign(until_s),
+        run_signature=package.sign(until_s, row.run) if is_needed else None,
+    )
+    return f',"code_address":{address.model_dump_json(exclude_none=True)}'
 
 
 @lru_cache(maxsize=4096)

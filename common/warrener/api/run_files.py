@@ -1,0 +1,27 @@
+"""REST models for reading the files of a run directory, and outputs that are too large for one response."""
+
+from __future__ import annotations
+
+from pydantic import Field
+
+from warrener.api.base import ResponseModel
+
+
+class RunFilePageView(ResponseModel):
+    """One page of a file, or of a directory listing, in a run directory."""
+
+    content: str = Field(default="", description="The bytes of a file, in Base64.")
+    entries: list[str] | None = Field(default=None, description="The names in a directory. It is null for a file.")
+    size_bytes: int = Field(default=0, description="The size of the whole file.")
+    version: str = Field(default="", description="Changes when the file is modified or replaced.")
+    next: int | None = Field(default=None, description="The `start` of the next page, or null on the last page.")
+    local_path: str | None = Field(
+        default=None, description="The absolute path, if the file is on the gateway's own host."
+    )
+
+
+class JsonTextPage(ResponseModel):
+    """One page of a long JSON text. Join the pages before you parse it."""
+
+    text: str
+    next: int | None = Field(default=None, description="The `start` of the next page, or null on the last page.")

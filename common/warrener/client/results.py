@@ -1,0 +1,120 @@
+"""Turns a finished run of a Python workflow into the workflow's return value."""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any
+
+from warrener.core.errors import ConflictError, NotFoundError
+from warrener.core.json_utils import Json
+from warrener.core.run_states import RunState
+from warrener.core.task_states import TaskState
+from warrener.fs.code_package import CodePackage, list_package_files
+from warrener.sdk.encoding import VALUES_DIR, SerializationError, get_digest, iter_references, wrap_templates
+from warrener.sdk.serialization import Decoder
+from warrener.sdk.storage import MissingValueError, ValueStore, iter_all_references
+from warrener.workflow.templates.compiler import compile_template, iter_strings
+from warrener.workflow.templates.evaluator import evaluate
+from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
+
+if TYPE_CHECKING:
+    from warrener.client.sync_client import Client
+
+_UNLIMITED = 2**62
+
+
+def load_run_result(
+    client: Client, run: str, definition: Mapping[str, Json], package: CodePackage | None = None
+) -> Any:
+    """Return the Python value that a succeeded run's workflow returns.
+
+    Large values are read in place if the server is on this host, and are downloaded otherwise. Files that tasks have
+    returned are then kept in a new temporary directory. Nothing from the server is unpickled, imported or called, so
+    the classes in the value must already be imported.
+
+    Args:
+        client: A connection to the run's server.
+        run: The ID of the run.
+        definition: The definition that was submitted. Its field `returns` describes the value.
+        package: The workflow's code package, which is needed if the value includes a large constant.
+
+    Raises:
+        ConflictError: If the run has not succeeded.
+        SerializationError: If the value cannot be decoded, for example because its files have been cleaned up.
+    """
+    detail = client.get_status(run, max_tasks=1)
+    if detail.state != RunState.SUCCEEDED:
+        raise ConflictError(f"run {run} has no result, because its state is {detail.state}")
+    template = wrap_templates(definition.get("returns"))
+    templates = [compile_template(text) for _, text in iter_strings(template, ()) if "{{" in text]
+    tasks = {name: _get_result(client, detail.id, name) for name in {n for t in templates for n in t.references.tasks}}
+    logical_time = detail.logical_time and detail.logical_time.isoformat()
+    attributes = {"id": detail.id, "owner": detail.owner, "workflow": detail.workflow, "logical_time": logical_time}
+    try:
+        node = _render(template, {"params": detail.params, "run": attributes, "tasks": tasks})
+    except TemplateError as error:
+        raise SerializationError(f"the result of run {run} cannot be computed: {error}") from None
+    if not any(iter_references(node)):
+        return Decoder(ValueStore(VALUES_DIR), may_import=False).decode_definition(node)
+    return _decode_with_files(client, detail.id, node, package)
+
+
+def _get_result(client: Client, run: str, task: str) -> dict[str, Json]:
+    """Return a task as templates see it. One that was skipped or was allowed to fail has the result `None`."""
+    try:
+        output, state = client.get_output(run, task), TaskState.SUCCEEDED.value
+    except NotFoundError:
+        output, state = None, client.get_task(run, task).state
+    return {"state": state, "output": output, "value": output}
+
+
+def _render(node: Json, context: Mapping[str, Json]) -> Json:
+    """Render templates without the limits on size that protect a server."""
+    if isinstance(node, dict):
+        return {key: _render(item, context) for key, item in node.items()}
+    if isinstance(node, list):
+        return [_render(item, context) for item in node]
+    if not isinstance(node, str) or "{{" not in node:
+        return node
+    template, budget = compile_template(node), TemplateOutputBudget(TemplateCostBudget(_UNLIMITED), _UNLIMITED)
+    first, *others = template.pieces
+    return template.render(context, budget) if others or isinstance(first, str) else evaluate(first, context, budget)
+
+
+def _decode_with_files(client: Client, run: str, node: Json, package: CodePackage | None) -> Any:
+    directory, kept = Path(tempfile.mkdtemp(prefix="warrener-result-")), set[str]()
+    try:
+        for file in list_package_files(package.content) if package else ():
+            if file.name.startswith(f"{VALUES_DIR}/"):
+                (path := directory / file.name.removeprefix(f"{VALUES_DIR}/")).parent.mkdir()
+                path.write_bytes(file.content)
+        local = None
+        with suppress(NotFoundError):
+            local = client.locate_file(run, VALUES_DIR)
+        store = ValueStore(directory, [local] if local else [])
+        for reference in iter_all_references(node, partial(_open_value, store)):
+            try:
+                store.locate(reference)
+            except MissingValueError:
+                _download(client, run, digest := get_digest(reference), directory)
+                kept.update([digest] if reference.get("format") == "file" else ())
+        return Decoder(store, may_import=False).decode_definition(node)
+    finally:
+        for path in [path for path in directory.iterdir() if path.name not in kept] if kept else [directory]:
+            shutil.rmtree(path, ignore_errors=True)
+
+
+def _download(client: Client, run: str, digest: str, directory: Path) -> None:
+    try:
+        client.download_file(run, f"{VALUES_DIR}/{digest}", directory / digest)
+    except NotFoundError as error:
+        raise MissingValueError(f"a part of the result is gone; run the workflow again: {error}") from error
+
+
+def _open_value(store: ValueStore, reference: dict[str, Json]) -> IO[bytes]:
+    return Path(store.locate(reference)).open("rb")

@@ -1,0 +1,83 @@
+"""The request and the response with which a gateway reads a file of a run directory from a worker."""
+
+from __future__ import annotations
+
+import os
+import stat
+from base64 import b64encode
+from itertools import islice
+from pathlib import Path, PurePosixPath
+from typing import Annotated, Literal
+
+from pydantic import Field, StringConstraints
+
+from warrener.fs.job_files import open_parent
+from warrener.fs.safe_io import open_directory, open_regular_file
+from warrener.messages.base import MessageBody, ProjectText, RunIdText, WorkerNameText
+
+RUN_FILE_TOPIC = "run-file"
+PAGE_BYTES = 512 * 1024
+MAX_PATH_LENGTH = 4_096
+_PAGE_ENTRIES = 500
+
+
+class RunFileRequest(MessageBody):
+    """A gateway's request to a worker for one page of a file, or of a directory listing, in a run directory.
+
+    The response is published to the topic `run-file.<token>`.
+    """
+
+    kind: Literal["run-file-request/1"] = "run-file-request/1"
+    worker: WorkerNameText
+    run: RunIdText
+    project: ProjectText
+    path: str = Field(max_length=MAX_PATH_LENGTH)
+    start: int = Field(ge=0, le=2**50)
+    token: Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
+
+
+class RunFilePage(MessageBody):
+    """One page of a file or of a directory listing. `next` is the start of the following page, if there is one."""
+
+    kind: Literal["run-file/1"] = "run-file/1"
+    error: str = Field(default="", max_length=1_000)
+    """Why the path cannot be read. The other fields are then empty."""
+    content: str = Field(default="", max_length=2 * PAGE_BYTES)
+    """The bytes of a file, in Base64."""
+    entries: list[Annotated[str, Field(max_length=255)]] | None = Field(default=None, max_length=_PAGE_ENTRIES)
+    """The names in a directory. It is `None` for a file."""
+    size_bytes: int = Field(default=0, ge=0, le=2**62)
+    version: str = Field(default="", max_length=100)
+    """See `get_file_version`."""
+    next: int | None = Field(default=None, ge=0, le=2**50)
+
+
+def get_file_version(stats: os.stat_result) -> str:
+    """Return a text that changes when a file is modified or replaced."""
+    return f"{stats.st_ino}-{stats.st_size}-{stats.st_mtime_ns}"
+
+
+def read_run_file(run_dir: Path, path: str, start: int) -> RunFilePage:
+    """Read one page of a file or directory. Symlinks are never followed, so the path cannot leave the run directory."""
+    name = PurePosixPath(path).name
+    try:
+        with open_parent(run_dir, path) as parent_fd:
+            if stat.S_ISDIR((stats := os.stat(name, dir_fd=parent_fd, follow_symlinks=False)).st_mode):
+                with open_directory(name, parent_fd=parent_fd) as dir_fd:
+                    names = sorted(entry for entry in os.listdir(dir_fd) if entry.isprintable())  # noqa: PTH208
+                entries, end = [*islice(names, start, start + _PAGE_ENTRIES)], start + _PAGE_ENTRIES
+                return RunFilePage(
+                    entries=entries, version=get_file_version(stats), next=end if end < len(names) else None
+                )
+            if stat.S_ISLNK(stats.st_mode):
+                return RunFilePage(error="it is a symbolic link")
+            with open_regular_file(name, dir_fd=parent_fd) as file:
+                data, stats = os.pread(file.fileno(), PAGE_BYTES, start), os.fstat(file.fileno())
+    except OSError as error:
+        return RunFilePage(error=(error.strerror or str(error))[:1_000])
+    return RunFilePage(
+        content=b64encode(data).decode(),
+        size_bytes=stats.st_size,
+        version=get_file_version(stats),
+        next=start + len(data) if data and start + len(data) < stats.st_size else None,
+    )

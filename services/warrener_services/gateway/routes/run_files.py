@@ -1,0 +1,118 @@
+"""Routes to read the files of a run directory. A gateway without them asks a job worker at the run's site."""
+
+from __future__ import annotations
+
+import asyncio
+from base64 import b64decode
+from collections.abc import AsyncIterator
+from pathlib import PurePosixPath
+from typing import Annotated
+from urllib.parse import quote
+
+from fastapi import APIRouter, Path, Query
+from fastapi.responses import StreamingResponse
+
+from warrener.api.run_files import RunFilePageView
+from warrener.core.errors import (
+    BrokerUnavailableError,
+    ConflictError,
+    InvalidMessageError,
+    InvalidRequestError,
+    NotFoundError,
+)
+from warrener.core.ids import new_token
+from warrener.db.rows.runs import RunRow
+from warrener.fs.job_files import split_relative_path
+from warrener.messages.base import decode
+from warrener.messages.run_files import MAX_PATH_LENGTH, RUN_FILE_TOPIC, RunFilePage, RunFileRequest, read_run_file
+from warrener.runtime.messaging import request_reply
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.full_logs import choose_job_worker
+from warrener_services.gateway.queries.runs import find_run
+from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
+
+router = APIRouter(prefix="/runs/{run}", tags=["runs"])
+
+_REPLY_TIMEOUT_S, _MAX_REQUESTS = 5.0, 3
+_PATH_DESCRIPTION = "The path in the run directory."
+
+
+@router.get("/files/{path:path}", summary="Download a file of a run", response_class=StreamingResponse)
+async def download_file(
+    run: RunIdParam,
+    path: Annotated[str, Path(max_length=MAX_PATH_LENGTH, description=_PATH_DESCRIPTION)],
+    gateway: GatewayDep,
+) -> StreamingResponse:
+    """Stream a file from the run directory. Symbolic links are not followed.
+
+    If the file changes or its site stops responding, the response ends before its `Content-Length`.
+    """
+    row = await gateway.read(lambda tx: find_run(tx, run))
+    first = await _read_page(gateway, row, path, 0)
+    if first.entries is not None:
+        raise InvalidRequestError(f"{path} is a directory; download the files in it one by one")
+
+    async def iter_content() -> AsyncIterator[bytes]:
+        page = first
+        yield b64decode(page.content)
+        while page.next is not None:
+            if (page := await _read_page(gateway, row, path, page.next)).version != first.version:
+                raise ConflictError(f"{path} has changed during the download")
+            yield b64decode(page.content)
+
+    headers = {
+        "Content-Length": str(first.size_bytes),
+        "Content-Disposition": f"attachment; filename*=UTF-8''{quote(PurePosixPath(path).name, safe='')}",
+    }
+    return StreamingResponse(iter_content(), media_type="application/octet-stream", headers=headers)
+
+
+@router.get("/file-pages", summary="Read a page of a run's file or directory")
+async def get_file_page(
+    run: RunIdParam,
+    path: Annotated[str, Query(max_length=MAX_PATH_LENGTH, description=_PATH_DESCRIPTION)],
+    gateway: GatewayDep,
+    start: Annotated[int, Query(ge=0, le=2**50, description="Pass `next` from the previous page.")] = 0,
+) -> RunFilePageView:
+    """Return a part of a file in the run directory, or some of the names in one of its subdirectories."""
+    return await _read_page(gateway, await gateway.read(lambda tx: find_run(tx, run)), path, start)
+
+
+async def _read_page(gateway: GatewayContext, run: RunRow, path: str, start: int) -> RunFilePageView:
+    try:
+        split_relative_path(path)
+    except OSError as error:
+        raise InvalidRequestError(str(error)) from None
+    site, local_path = gateway.site, None
+    run_dir = None if site is None or site.name != run.site else site.get_run_dir(run.id, run.project)
+    if run_dir is not None and await asyncio.to_thread(run_dir.is_dir):
+        page, local_path = await asyncio.to_thread(read_run_file, run_dir, path, start), str(run_dir.absolute() / path)
+    else:
+        page = await _request_page(gateway, run, path, start)
+    if page.error:
+        raise NotFoundError(f"{path} of run {run.id} cannot be read: {page.error}")
+    fields = page.model_dump(include={"content", "entries", "size_bytes", "version", "next"})
+    return RunFilePageView(**fields, local_path=local_path)
+
+
+async def _request_page(gateway: GatewayContext, run: RunRow, path: str, start: int) -> RunFilePage:
+    if (site := run.site) is None:
+        raise NotFoundError(f"run {run.id} has no directory, because none of its tasks has used one")
+    for _ in range(_MAX_REQUESTS):  # A busy worker drops requests.
+        worker = await gateway.read(lambda tx: choose_job_worker(tx, None, site, gateway.clock.now()))
+        if worker is None:
+            break
+        request = RunFileRequest(
+            to=worker, worker=worker, run=run.id, project=run.project, path=path, start=start,
+            token=new_token(gateway.rng),
+        )  # fmt: skip
+        try:
+            return await request_reply(
+                gateway.broker, gateway.name, RUN_FILE_TOPIC, request,
+                lambda reply: decode(reply.kind, reply.body, RunFilePage), timeout_s=_REPLY_TIMEOUT_S,
+            )  # fmt: skip
+        except (TimeoutError, BrokerUnavailableError, InvalidMessageError):
+            continue
+    raise ConflictError(
+        f"the files of run {run.id} are at site {site}, but no job worker there is responding; see `warrener workers`"
+    )
