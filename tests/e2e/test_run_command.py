@@ -297,6 +297,21 @@ def test_run_continues_after_kill(project: Project, victims: str) -> None:
 
 
 @pytest.mark.slow
+def test_second_interrupt_does_not_wait_for_finally_task(project: Project) -> None:
+    wait = f"echo begun; until [ -e {project.root}/gate ]; do sleep 0.05; done"
+    project.load_text(f"finally: [last]\ntasks:\n  work: {{shell: '{wait}'}}\n  last: {{shell: '{wait}'}}\n")
+    terminal = _create_terminal(project)
+    with _run_until(terminal, "work | begun", "other.yaml") as process:
+        process.send_signal(signal.SIGINT)
+        assert process.stdout is not None
+        assert any("Press Ctrl-C again" in line for line in process.stdout)
+        process.send_signal(signal.SIGINT)
+        assert process.wait() == 130
+    project.open_gate()
+    assert terminal.check_output("run", "other.yaml").startswith(("Resuming run", "Waiting for run"))
+
+
+@pytest.mark.slow
 def test_task_that_cannot_start_says_why(project: Project) -> None:
     project.load_text("tasks:\n  big: {slots: 64, shell: 'true'}\n")
     with _run_until(_create_terminal(project), "it needs 64 slots", "other.yaml", "-j", "1") as process:

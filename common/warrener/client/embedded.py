@@ -5,6 +5,7 @@ This module imports the client only after it has started the server, so that bot
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -93,7 +94,12 @@ def connect(
             yield Connection(client, session.is_embedded, session.state_dir, session)
     finally:
         if session is not None:
-            session.close()
+            session.close(wait=not _is_second_interrupt(sys.exception()))
+
+
+def _is_second_interrupt(error: BaseException | None) -> bool:
+    """Return whether the user pressed Ctrl-C while an earlier Ctrl-C was being handled, and so wants to exit now."""
+    return isinstance(error, KeyboardInterrupt) and isinstance(error.__context__, KeyboardInterrupt)
 
 
 def _check_shared_settings(session: LocalServerSession, settings: Settings) -> None:
