@@ -238,6 +238,49 @@ channels:
     parameters:
       token:
         description: 1 to 32 of a-z and 0-9, unique for each request
+  run-file-requests:
+    description: A gateway requests a page of a file in a run directory from a worker.
+    address: run-file
+    messages:
+      run-file-request:
+        $ref: '#/components/messages/run-file-request'
+    bindings:
+      amqp:
+        is: routingKey
+        exchange:
+          name: warrener.control
+          type: topic
+          durable: true
+        bindingVersion: 0.3.0
+    x-queue:
+      name: control.{who}
+      durable: false
+      exclusive: true
+      arguments:
+        x-max-priority: 10
+  run-file-pages:
+    description: One page of a file or directory, in response to a request.
+    address: run-file.{token}
+    messages:
+      run-file:
+        $ref: '#/components/messages/run-file'
+    bindings:
+      amqp:
+        is: routingKey
+        exchange:
+          name: warrener.control
+          type: topic
+          durable: true
+        bindingVersion: 0.3.0
+    x-queue:
+      name: control.{who}
+      durable: false
+      exclusive: true
+      arguments:
+        x-max-priority: 10
+    parameters:
+      token:
+        description: 1 to 32 of a-z and 0-9, unique for each request
   run-completion-requests:
     description: A worker that is cleaning up its site asks the schedulers which runs have finished.
     address: run-completions
@@ -524,6 +567,20 @@ operations:
     summary: 'Sent by: worker'
     messages:
     - $ref: '#/channels/full-log-pages/messages/full-log'
+  send-run-file-requests:
+    action: send
+    channel:
+      $ref: '#/channels/run-file-requests'
+    summary: 'Sent by: gateway'
+    messages:
+    - $ref: '#/channels/run-file-requests/messages/run-file-request'
+  send-run-file-pages:
+    action: send
+    channel:
+      $ref: '#/channels/run-file-pages'
+    summary: 'Sent by: worker'
+    messages:
+    - $ref: '#/channels/run-file-pages/messages/run-file'
   send-run-completion-requests:
     action: send
     channel:
@@ -1432,6 +1489,13 @@ components:
           pattern: ^[0-9a-f]{32}$
           title: Signature
           type: string
+        run_signature:
+          anyOf:
+          - pattern: ^[0-9a-f]{32}$
+            type: string
+          - type: 'null'
+          default: null
+          title: Run Signature
       required:
       - chunks
       - until_s

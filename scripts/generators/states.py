@@ -56,7 +56,7 @@ def render_state_sets() -> str:
 
 def render_edges() -> str:
     """Return a table with a row for each edge condition, showing which states satisfy, void or break it."""
-    lines = ["| condition | satisfied | void | broken |", "|---|---|---|---|"]
+    lines = ["| condition | satisfied | void | broken | produced | not produced |", "|---|---|---|---|---|---|"]
     for condition, ends in EDGE_VERDICTS.items():
         named = [[f"`{state}`" for state in TaskState if ends.get(state) is verdict] for verdict in DependencyVerdict]
         if condition == "case":
@@ -78,7 +78,7 @@ def render_joins() -> str:
     for join, rule in JOIN_RULES.items():
         at_once, later = (
             [
-                f"if an edge is {verdict.name.lower()}, {_DECISION_TEXTS[decision]}"
+                f"if an edge is {verdict.name.lower().replace('_', ' ')}, {_DECISION_TEXTS[decision]}"
                 for verdict, decision in some.items()
                 if verdict.name
             ]

@@ -196,6 +196,7 @@ class DependencyView(ResponseModel):
         default="succeeded",
         description="The condition under which the task runs: `succeeded`, `failed`, `done`, `skipped`, or "
         "`case`. `each` is an item-by-item dependency between maps. "
+        "`any_producer` and `not_failed` are inferred from files, and tolerate a skipped task. "
         "`started` and `finished` are the conditions of cleanup tasks.",
     )
     cases: ResponseList[LongString] = Field(

@@ -29,6 +29,10 @@ class DependencyVerdict(IntFlag):
     SATISFIED = 1
     VOID = 2
     BROKEN = 4
+    PRODUCED = 8
+    """One of several tasks that can write an input has succeeded."""
+    NOT_PRODUCED = 16
+    """One of several tasks that can write an input was skipped."""
 
 
 class JoinDecision(StrEnum):
@@ -71,6 +75,12 @@ ON_STARTED, ON_FINISHED = EdgeCondition("started"), EdgeCondition("finished")
 
 `ON_STARTED` runs a cleanup task if its upstream task has started. `ON_FINISHED` only waits for the upstream task.
 """
+ON_ANY_PRODUCER, ON_NOT_FAILED = EdgeCondition("any_producer"), EdgeCondition("not_failed")
+"""The conditions of edges that are inferred from files. Both tolerate that the upstream task is skipped.
+
+At least one of a task's `ON_ANY_PRODUCER` edges must succeed. `ON_NOT_FAILED` is for a writer that the task can do
+without.
+"""
 CORRUPT_CONDITION = EdgeCondition("(corrupt)")
 """Replaces a stored condition that cannot be read. The downstream task fails when the upstream task finishes."""
 
@@ -102,6 +112,14 @@ EDGE_VERDICTS: Mapping[str, Mapping[TaskState, DependencyVerdict]] = {
         S.SUCCEEDED: V.SATISFIED, S.SKIPPED: V.VOID,
         S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
     },
+    "any_producer": {
+        S.SUCCEEDED: V.PRODUCED, S.SKIPPED: V.NOT_PRODUCED,
+        S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
+    },
+    "not_failed": {
+        S.SUCCEEDED: V.NEUTRAL, S.SKIPPED: V.NEUTRAL,
+        S.FAILED: V.BROKEN, S.EXPIRED: V.BROKEN, S.CANCELLED: V.BROKEN, S.UPSTREAM_FAILED: V.BROKEN,
+    },
     "started": {
         S.SUCCEEDED: V.SATISFIED, S.FAILED: V.SATISFIED, S.CANCELLED: V.SATISFIED,  # Only if the task had started.
         S.EXPIRED: V.VOID, S.SKIPPED: V.VOID, S.UPSTREAM_FAILED: V.VOID,
@@ -130,7 +148,11 @@ class JoinRule:
 
 
 JOIN_RULES: Mapping[JoinMode, JoinRule] = {
-    JoinMode.ALL_SUCCEEDED: JoinRule({V.BROKEN: JoinDecision.FAIL}, {V.VOID: JoinDecision.SKIP}, JoinDecision.RUN),
+    JoinMode.ALL_SUCCEEDED: JoinRule(
+        {V.BROKEN: JoinDecision.FAIL},
+        {V.VOID: JoinDecision.SKIP, V.PRODUCED: JoinDecision.RUN, V.NOT_PRODUCED: JoinDecision.SKIP},
+        JoinDecision.RUN,
+    ),
     JoinMode.NONE_FAILED: JoinRule({}, {V.BROKEN: JoinDecision.FAIL, V.SATISFIED: JoinDecision.RUN}, JoinDecision.SKIP),
     JoinMode.ANY: JoinRule({V.SATISFIED: JoinDecision.RUN}, {V.BROKEN: JoinDecision.FAIL}, JoinDecision.SKIP),
     JoinMode.ALL_DONE: JoinRule({}, {}, JoinDecision.RUN),

@@ -37,8 +37,10 @@ from warrener.transfers.base import (
 from warrener.transfers.confined_paths import open_source
 from warrener.transfers.directory_listing import get_base_dir, join_location
 from warrener.transfers.http import RestrictedHttpClient
+from warrener.transfers.local_access import LocalAccess
 from warrener.worker.executor import AssignedAttempt
-from warrener.workflow.planning.map_items import ReadItemFileSpec, read_item_page
+from warrener.workflow.glob_items import list_glob_items
+from warrener.workflow.planning.map_items import ReadItemFileSpec, get_glob_page, read_item_page
 from warrener.workflow.spec.task_kinds import StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.input_cache import InputCache
@@ -148,6 +150,9 @@ class StageExecutor:
         assignment.failure_note = site.get_removal_hint(dispatch.run)
         directory = site.get_run_dir(dispatch.run, dispatch.project)
         run = RunDirectoryTransfer(site, directory)
+        if "glob" in dispatch.body:
+            access = LocalAccess.from_settings(self._settings)
+            return await asyncio.to_thread(_list_items_page, assignment.parse_spec(ReadItemFileSpec), directory, access)
         if "read" in dispatch.body:
             return await asyncio.to_thread(_read_items_page, assignment.parse_spec(ReadItemFileSpec), run)
         items = assignment.parse_spec(StageTaskSpec).items
@@ -227,8 +232,18 @@ async def _copy_directory(
     )
 
 
+def _list_items_page(spec: ReadItemFileSpec, run_dir: Path, access: LocalAccess) -> Json:
+    """List the next batch of items for a `for_each` task with a glob."""
+    assert spec.glob is not None
+    try:
+        return get_glob_page(list_glob_items(spec.glob, run_dir, access), spec.cursor).model_dump()
+    except OSError as error:
+        raise TaskFailedError(FailureCause.ERROR, f"cannot list {spec.glob.pattern}: {error}") from error
+
+
 def _read_items_page(spec: ReadItemFileSpec, run: RunDirectoryTransfer) -> Json:
     """Read the next batch of items for a `for_each` task from the file that lists them."""
+    assert spec.read is not None
     try:
         with os.fdopen(open_source(run.resolve(spec.read)), "rb") as file:
             return read_item_page(file, spec.cursor, is_json=spec.is_json).model_dump()

@@ -80,7 +80,9 @@ def compute_task_digests(plan: RunPlan) -> dict[str, str]:
 def _compute_task_digest(plan: RunPlan, task: TaskPlan, known: Mapping[int, str]) -> str:
     spec = dict(task.spec)
     if task.is_unresolved:  # Leave out task numbers, which change when other tasks are added or removed.
-        for_each = {name: value for name, value in spec.get("for_each", {}).items() if name not in ("of", "first")}
+        for_each = {
+            name: value for name, value in spec.get("for_each", {}).items() if name not in ("of", "first", "also")
+        }
         spec |= {"task_numbers": None, "for_each": for_each}
     needs = sorted([plan.tasks[n].name, task.conditions.get(n) or "", known[n]] for n in task.needs)
     content = dump_json([task.kind.value, spec, needs, [text for _, text in task.items]])
@@ -230,6 +232,8 @@ def _iter_item_producers(plan: RunPlan) -> Iterator[tuple[int, int]]:
     for task in plan.tasks:
         if task.is_unresolved and (producer := task.spec.get("for_each", {}).get("made_by")):
             yield task.n, numbers[producer]
+        elif task.is_unresolved and "glob" in task.spec.get("for_each", {}):
+            yield from ((task.n, need) for need in {*task.needs, *task.file_needs})
 
 
 def _pop_reachable(n: int, edges: Sequence[Sequence[int]], candidates: set[int]) -> Iterator[int]:

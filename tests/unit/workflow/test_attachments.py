@@ -50,7 +50,7 @@ def test_lines_of_file_become_map_items(tmp_path: Path, fields: str, text: str, 
     [
         ("lines: none", "", r"w.yaml:4: tasks.day.for_each.lines: there is no file .none."),
         ("json_lines: list", "1\n{a", "list, line 2 is not JSON"),
-        ("lines: list", "\n".join(map(str, range(1001))), "1,?001 items"),
+        ("lines: list, max_items: 2", "a\nb\nc", "3 items exceed"),
     ],
 )
 def test_missing_or_invalid_items_file_is_reported(tmp_path: Path, fields: str, text: str, description: str) -> None:

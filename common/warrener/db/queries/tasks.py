@@ -128,8 +128,10 @@ _DISPLAY_ORDER = (
     TaskState.SKIPPED,
     TaskState.SUCCEEDED,
 )
+_IS_LISTED = and_(~IS_REPLACED, ~tasks.c.name.endswith(MAP_GROUP_SUFFIX))
+"""The condition that users see a task. The task that reads the items of a map is reported through that map."""
 _IS_VISIBLE_WHEN_COLLAPSED = or_(
-    tasks.c.parent.is_(None), and_(tasks.c.state.in_([TaskState.FAILED, TaskState.EXPIRED]), ~IS_REPLACED)
+    tasks.c.parent.is_(None), and_(tasks.c.state.in_([TaskState.FAILED, TaskState.EXPIRED]), _IS_LISTED)
 )
 _IS_OPEN = tasks.c.state.not_in(sorted({*FINAL_TASK_STATES, TaskState.CANCELLING}))  # Includes unreadable states.
 _STARTED_STATES = sorted({*TaskState} - FINAL_TASK_STATES - {TaskState.WAITING})
@@ -194,7 +196,7 @@ class TaskQueries(BaseQueries):
 
     def count_by_state(self, run: RunId) -> dict[str, int]:
         """Return the number of a run's tasks in each state."""
-        query = select(tasks.c.state, func.count()).where(tasks.c.run == run, ~IS_REPLACED).group_by(tasks.c.state)
+        query = select(tasks.c.state, func.count()).where(tasks.c.run == run, _IS_LISTED).group_by(tasks.c.state)
         return self._fetch_dict(query)
 
     def count_cache_hits(self, run: RunId) -> dict[int | None, int]:
@@ -211,7 +213,7 @@ class TaskQueries(BaseQueries):
         """
         group_columns = (tasks.c.parent, tasks.c.groups, tasks.c.state)
         query = select(*group_columns, func.count(), func.min(tasks.c.started_at), func.max(tasks.c.finished_at))
-        query = query.where(tasks.c.run == run, ~IS_REPLACED).group_by(*group_columns).order_by(func.min(tasks.c.n))
+        query = query.where(tasks.c.run == run, _IS_LISTED).group_by(*group_columns).order_by(func.min(tasks.c.n))
         names = {row.n: row.name for row in self._connection.execute(_select_maps(run))}
         found: dict[str, list[TaskStateCount]] = {"": []}
         for parent, groups, *count in self._connection.execute(query):
@@ -223,7 +225,7 @@ class TaskQueries(BaseQueries):
     def list_page(self, run: RunId, criteria: TaskFilter) -> tuple[Sequence[TaskRow], int | None]:
         """Return a page of tasks without their specs and outputs, and the `after` value for the next page, if any."""
         query = (
-            select(*_LIST_COLUMNS).where(tasks.c.run == run, ~IS_REPLACED).order_by(tasks.c.n).limit(criteria.limit + 1)
+            select(*_LIST_COLUMNS).where(tasks.c.run == run, _IS_LISTED).order_by(tasks.c.n).limit(criteria.limit + 1)
         )
         if criteria.group:
             query = query.where(self._build_group_condition(run, criteria.group))

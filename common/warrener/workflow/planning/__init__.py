@@ -2,6 +2,9 @@
 
 definition.py               `WorkflowDefinition`, a workflow that has passed validation
 graph.py                    the dependency graph: edges, cycles, and joins that would always be skipped
+map_chains.py               finds the tasks that run for the items of another task
+file_dependencies.py        the dependencies that follow from inputs and outputs
+path_patterns.py            compares paths that contain wildcards and templates
 cleanup_tasks.py            the dependencies of cleanup tasks
 file_conflicts.py           detects tasks that would write a file while other tasks read or write it
 converter_insertion.py      inserts converter tasks between external jobs with incompatible data formats

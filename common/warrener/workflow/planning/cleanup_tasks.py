@@ -8,7 +8,7 @@ cleaned up in the reverse order of their creation.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from warrener.core.json_utils import Json
@@ -26,9 +26,15 @@ _MAX_SEARCH_STEPS = 2_000_000
 
 
 def add_cleanup_edges(
-    tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], problems: list[ValidationProblem]
+    tasks: Sequence[TaskSpec],
+    edges: Sequence[TaskEdges],
+    writers: Mapping[int, Collection[int]],
+    problems: list[ValidationProblem],
 ) -> tuple[Sequence[TaskSpec], Sequence[TaskEdges]]:
-    """Add the implicit dependencies of cleanup tasks to the task graph, and return the updated tasks and edges."""
+    """Add the implicit dependencies of cleanup tasks to the task graph, and return the updated tasks and edges.
+
+    `writers` holds, by task number, the tasks that may write its inputs. A cleanup task also waits for those.
+    """
     if not any(task.cleanup_of for task in tasks):
         return tasks, edges
     numbers = {task.name: n for n, task in enumerate(tasks)}
@@ -57,7 +63,10 @@ def add_cleanup_edges(
         return tasks, edges
     all_edges, all_tasks = list(edges), list(tasks)
     for n, subject in cleanups.items():
-        all_edges[n] = {**dict.fromkeys((*successors[subject], *earlier[subject]), ON_FINISHED), subject: ON_STARTED}
+        all_edges[n] = {
+            **dict.fromkeys((*successors[subject], *earlier[subject], *sorted(writers.get(n, ()))), ON_FINISHED),
+            subject: ON_STARTED,
+        }
     _mark_has_cleanup(all_tasks, {need for n in cleanups for need in all_edges[n]})
     return all_tasks, all_edges
 

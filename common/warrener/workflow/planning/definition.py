@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC
 from functools import partial
+from graphlib import TopologicalSorter
 from typing import Any, TypeVar
 
 from warrener.core.caches import cache_by_text
@@ -29,10 +30,12 @@ from warrener.core.validation_messages import (
     format_problems,
     sort_problems,
 )
+from warrener.scheduling.joins import ON_EACH
 from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.cleanup_tasks import add_cleanup_edges, find_cache_conflicts
 from warrener.workflow.planning.file_conflicts import find_file_conflicts
+from warrener.workflow.planning.file_dependencies import FileDependencies, TaskFileDependencies, infer_file_dependencies
 from warrener.workflow.planning.graph import (
     TaskEdges,
     TaskTemplateReferences,
@@ -44,6 +47,8 @@ from warrener.workflow.planning.graph import (
     make_generator_edge_neutral,
     validate_finally_tasks,
 )
+from warrener.workflow.planning.map_chains import inherit_items
+from warrener.workflow.planning.map_items import GlobListingSpec
 from warrener.workflow.planning.plan import (
     ParsedForEach,
     ParsedTask,
@@ -77,7 +82,7 @@ from warrener.workflow.spec.task import TaskSpec, apply_inheritance, get_limit_f
 from warrener.workflow.spec.template_checks import find_constant_date_formats, find_unrendered_templates
 from warrener.workflow.spec.triggers import find_self_loops, parse_trigger
 from warrener.workflow.templates import TEMPLATE_OPEN
-from warrener.workflow.templates.compiler import RUN_FIELDS, TemplateReferences
+from warrener.workflow.templates.compiler import RUN_FIELDS, TemplateReferences, compile_expression
 from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, check_cpu_limit
 
 T = TypeVar("T")
@@ -91,6 +96,11 @@ this length, because the scheduler loads it again for every task that starts a s
 """
 MAX_TOTAL_TASKS = 1_000_000
 """The maximum number of tasks in a run and all its child runs, as far as the definition determines that number."""
+_FILE_MATCHING_COST = 100_000
+"""The cost per task of comparing inputs and outputs again for a run, in `TemplateCostBudget` units."""
+_FOLLOWER_FIELDS = ("as", "unpack", "max_parallel", "tolerate", "on_failure")
+"""The `for_each` fields that still apply to a map that takes its items from another map."""
+_NO_FILES = TaskFileDependencies()
 _CACHE_CAPACITY_CHARS = 4 * 1024 * 1024
 """The capacity of each definition cache, in JSON characters. The parsed form takes 10 to 20 times as much memory."""
 
@@ -138,6 +148,8 @@ class WorkflowDefinition:
     unbounded_groups: frozenset[str]
     """The groups without a `max` that its tasks belong to, including the tasks of sub-workflows."""
     _tasks: tuple[ParsedTask, ...] = field(repr=False)
+    _graph: _DeclaredGraph | None = field(repr=False)
+    """What is needed to infer the dependencies from files again, if they can depend on the parameters of a run."""
 
     @classmethod
     def parse(
@@ -215,12 +227,25 @@ class WorkflowDefinition:
         context: dict[str, dict[str, Json]] = {"params": filled, "run": self._get_run_fields(run)}
         eval_budget = eval_budget or TemplateCostBudget()
         with _wrap_template_errors():
-            tasks, size = plan_tasks(self._tasks, context, run.priority, eval_budget)
+            tasks, size = plan_tasks(self._get_tasks(context, eval_budget), context, run.priority, eval_budget)
         if any(use.name.endswith("*") for use in self.limits):
             tasks = resolve_limits(tasks, context, eval_budget)
         if run.is_throttled and "" not in self.groups:
             tasks = add_to_run_group(tasks)
         return RunPlan(self.name, self.version, self.digest, filled, tasks, size, run, self.classes)
+
+    def _get_tasks(self, known: Mapping[str, Json], eval_budget: TemplateCostBudget) -> Sequence[ParsedTask]:
+        """Return the tasks with the dependencies that their files have for these values of `params` and `run`."""
+        if self._graph is None:
+            return self._tasks
+        problems: list[ValidationProblem] = []
+        eval_budget.cost += _FILE_MATCHING_COST * len(self._tasks)
+        files = self._graph.infer_files(known, problems)
+        is_same = problems or files.by_task == self._graph.files.by_task
+        tasks = self._tasks if is_same else _link_tasks(replace(self._graph, files=files), problems)
+        if problems:
+            raise InvalidWorkflowError(format_problems(problems))
+        return tasks
 
     def build_sub_workflow(
         self, task: str, workflow: str, params: Mapping[str, Json], run: RunAttributes, eval_budget: TemplateCostBudget
@@ -311,10 +336,16 @@ def _parse_definition(
     else:
         children = {name: parsed_children[name] for name in inner if name in parsed_children}
     workflow = fields.parse_workflow_spec(definition, problems)
-    tasks = _parse_tasks(workflow, problems, children, inner if isinstance(inner, dict) else ()) if workflow else ()
+    graph = None
+    if workflow is not None:
+        workflow = replace(workflow, tasks=inherit_items(workflow.tasks, problems))
+        graph = _build_graph(workflow, definition, problems, children, inner if isinstance(inner, dict) else ())
+    tasks = () if graph is None else _link_tasks(graph, problems)
     if not accepted:
         problems.extend(find_constant_date_formats(definition))
-        problems.extend(() if problems or workflow is None else find_unrendered_templates(definition))
+        if workflow is not None and not problems:
+            variables = {task.name: task.for_each.variables for task in workflow.tasks if task.for_each is not None}
+            problems.extend(find_unrendered_templates(definition, variables))
         validate_constant_templates(tasks, eval_budget, problems)
         _validate_schedule_and_trigger(
             definition, None if child_errors else workflow, problems, is_inner=parsed_children is not None
@@ -353,6 +384,7 @@ def _parse_definition(
         uses_cache=_uses_cache(workflow.tasks, children),
         unbounded_groups=unbounded_groups.union(*(child.unbounded_groups for child in children.values())),
         _tasks=tasks,
+        _graph=graph if graph is not None and graph.files.needs_params else None,
     )
 
 
@@ -476,12 +508,29 @@ def _validate_sub_workflow_task(
             yield ValidationProblem((*task.task_path, "workflow"), f"{message}; {advice}")
 
 
-def _parse_tasks(
+@dataclass(frozen=True, slots=True)
+class _DeclaredGraph:
+    """The valid tasks of a workflow with the edges that its author declared, and with what follows from their files."""
+
+    workflow: fields.WorkflowSpec
+    numbers: Mapping[str, int]
+    references: Sequence[TaskTemplateReferences]
+    edges: Sequence[TaskEdges]
+    directory_fields: Mapping[str, Json]
+    files: FileDependencies = field(default_factory=lambda: FileDependencies({}, needs_params=False))
+
+    def infer_files(self, known: Mapping[str, Json] | None, problems: list[ValidationProblem]) -> FileDependencies:
+        return infer_file_dependencies(self.workflow.tasks, self.references, self.edges, known, problems)
+
+
+def _build_graph(
     workflow: fields.WorkflowSpec,
+    definition: Mapping[str, Json],
     problems: list[ValidationProblem],
     children: Mapping[str, WorkflowDefinition],
     inner: Container[str],
-) -> tuple[ParsedTask, ...]:
+) -> _DeclaredGraph | None:
+    """Validate the tasks of a workflow and find their dependencies. Return None if there are problems."""
     numbers = {task.name: n for n, task in enumerate(workflow.tasks)}
     all_refs = _map_by_spec(
         workflow.tasks, lambda n: collect_references(workflow.tasks[n], workflow, numbers, problems), problems
@@ -500,22 +549,69 @@ def _parse_tasks(
                 task.spec["digest"] = child.digest
                 given, path = task.spec["params"], (*task.task_path, "params")
                 problems.extend(validate_secret_params(given, child.params, path, workflow.params))
-    if not problems:
-        reachability = compute_reachability(workflow.tasks, edges, problems)
-        problems.extend(
-            find_cache_conflicts(
-                workflow.tasks, {name for name, sub_workflow in children.items() if sub_workflow.uses_cache}
-            )
+    if problems:
+        return None
+    problems.extend(
+        find_cache_conflicts(
+            workflow.tasks, {name for name, sub_workflow in children.items() if sub_workflow.uses_cache}
         )
-        problems.extend(validate_finally_tasks(workflow.tasks, workflow.finally_tasks, edges))
-        if not problems:
-            problems.extend(find_file_conflicts(workflow.tasks, edges, reachability, workflow.groups))
+    )
+    problems.extend(validate_finally_tasks(workflow.tasks, workflow.finally_tasks, edges))
+    if problems:
+        return None
+    directory_fields = {name: definition[name] for name in fields.WORKFLOW_DIRECTORY_FIELDS if name in definition}
+    graph = _DeclaredGraph(workflow, numbers, all_refs, edges, directory_fields)
+    files = graph.infer_files(None, problems)
+    return None if problems else replace(graph, files=files)
+
+
+def _link_tasks(graph: _DeclaredGraph, problems: list[ValidationProblem]) -> tuple[ParsedTask, ...]:
+    """Combine the declared, inferred and cleanup edges, check the complete graph, and return its tasks."""
+    tasks, files, edges = _add_produced(graph), graph.files.by_task, [*graph.edges]
+    for n, inferred in files.items():
+        edges[n] = dict(sorted({**edges[n], **inferred.edges}.items()))
+    reachability = compute_reachability(tasks, edges, problems)
+    if not problems:
+        problems.extend(find_file_conflicts(tasks, edges, reachability, graph.workflow.groups))
     if problems:
         return ()
-    edges = [make_generator_edge_neutral(task, own, numbers) for task, own in zip(workflow.tasks, edges, strict=True)]
-    tasks, all_edges = add_cleanup_edges(workflow.tasks, edges, problems)
-    parsed = _map_by_spec(tasks, lambda n: _parse_task(n, tasks[n], all_refs[n], numbers, problems), problems)
-    return tuple(_bind_task(shared, n, tasks[n].name, all_edges[n]) for n, shared in enumerate(parsed))
+    edges = [make_generator_edge_neutral(task, own, graph.numbers) for task, own in zip(tasks, edges, strict=True)]
+    writers = {n: inferred.writers for n, inferred in files.items()}
+    tasks, all_edges = add_cleanup_edges(tasks, edges, writers, problems)
+    owners = _find_list_owners(files)
+    parsed = _map_by_spec(
+        tasks, lambda n: _parse_task(n, tasks[n], graph, _parse_for_each(n, graph, owners), problems), problems
+    )
+    return tuple(_bind_task(shared, n, graph, all_edges[n]) for n, shared in enumerate(parsed))
+
+
+def _add_produced(graph: _DeclaredGraph) -> Sequence[TaskSpec]:
+    """Return the tasks with `produced` in their specs. Tasks share a spec only if `_parse_task` treats them alike."""
+    tasks, specs = [*graph.workflow.tasks], dict[object, dict[str, Json]]()
+    for n, task in enumerate(tasks):
+        produced = graph.files.by_task.get(n, _NO_FILES).produced
+        if task.for_each is not None and (task.for_each.glob is not None or n in graph.files.by_task):
+            key: object = n
+        elif produced:
+            key = (id(task.spec), produced)
+        else:
+            continue
+        spec = specs.setdefault(key, task.spec | ({"produced": [*produced]} if produced else {}))
+        tasks[n] = replace(task, spec=spec)
+    return tasks
+
+
+def _find_list_owners(files: Mapping[int, TaskFileDependencies]) -> dict[int, int]:
+    """For each map in a chain, return the number of the map that stores its list of items.
+
+    That is the first map of the chain, except after a map that follows maps which may be skipped. Such a map stores a
+    copy of the list.
+    """
+    followed = {n: inferred.followed for n, inferred in files.items() if inferred.followed}
+    owners: dict[int, int] = {}
+    for n in TopologicalSorter(followed).static_order():
+        owners[n] = n if n not in followed or any(followed[n].values()) else owners[next(iter(followed[n]))]
+    return owners
 
 
 def _map_by_spec(tasks: Sequence[TaskSpec], build: Callable[[int], T], problems: list[ValidationProblem]) -> list[T]:
@@ -535,20 +631,20 @@ def _map_by_spec(tasks: Sequence[TaskSpec], build: Callable[[int], T], problems:
     return found
 
 
-def _bind_task(shared: ParsedTask, n: int, name: str, edges: TaskEdges) -> ParsedTask:
+def _bind_task(shared: ParsedTask, n: int, graph: _DeclaredGraph, edges: TaskEdges) -> ParsedTask:
     """Return a copy of a parsed task with its own number, name and dependencies. The spec remains shared."""
     conditions = {need: condition for need, condition in edges.items() if condition is not None}
-    plan = replace(shared.plan, n=n, name=name, needs=tuple(edges), conditions=conditions)
+    plan = replace(shared.plan, n=n, name=graph.workflow.tasks[n].name, needs=tuple(edges), conditions=conditions)
+    if (files := graph.files.by_task.get(n)) is not None:
+        inferred = frozenset(files.edges.keys() - graph.edges[n].keys())
+        plan = replace(plan, file_needs=frozenset(files.writers), inferred_needs=inferred)
     return replace(shared, plan=plan)
 
 
 def _parse_task(
-    n: int,
-    task: TaskSpec,
-    task_refs: TaskTemplateReferences,
-    numbers: Mapping[str, int],
-    problems: list[ValidationProblem],
+    n: int, task: TaskSpec, graph: _DeclaredGraph, for_each: ParsedForEach | None, problems: list[ValidationProblem]
 ) -> ParsedTask:
+    task_refs, numbers = graph.references[n], graph.numbers
     spec, references, is_workerless = task.spec, task_refs.task, task.kind in WORKERLESS_KINDS
     is_plain = task.when is None and task.for_each is None and task.repeat is None and not task.data
     is_constant = is_plain and references == TemplateReferences() and not is_workerless
@@ -572,23 +668,44 @@ def _parse_task(
         is_short_form=task.is_short_form,
     )
     # Each item of a chained map reads the result of its own upstream item, and not that of the whole upstream map.
-    followed = {task.chain.upstream} if task.chain else set()
+    followed = {graph.workflow.tasks[upstream].name for upstream in graph.files.by_task.get(n, _NO_FILES).followed}
     task_numbers = {name: numbers[name] for name in sorted((references.tasks | task_refs.items.tasks) - followed)}
-    for_each = _parse_for_each(task, task_refs.items, numbers)
     repeat = None if task.repeat is None else task.repeat.to_dict()
-    data = split_map_data(task.data, None if task.for_each is None else task.for_each.name, followed)
+    data = split_map_data(task.data, () if task.for_each is None else task.for_each.variables, followed)
     return ParsedTask(plan, references, is_constant, task.when, task_numbers, for_each, repeat, data)
 
 
-def _parse_for_each(task: TaskSpec, references: TemplateReferences, numbers: Mapping[str, int]) -> ParsedForEach | None:
-    if (chain := task.chain) is not None:
-        link = {"task": chain.upstream, "of": numbers[chain.upstream], "first": numbers[chain.root]}
-        return ParsedForEach({"as": chain.item_name, **link}, references)
+def _parse_for_each(n: int, graph: _DeclaredGraph, list_owners: Mapping[int, int]) -> ParsedForEach | None:
+    tasks, files = graph.workflow.tasks, graph.files.by_task.get(n, _NO_FILES)
+    task = tasks[n]
     if (for_each := task.for_each) is None:
         return None
-    declared = for_each.model_dump(by_alias=True, exclude_defaults=True)
-    templated = {"templated": True} if for_each.templated_lists else {}
-    return ParsedForEach({"as": for_each.name, **declared, **templated}, references)
+    stored = for_each.to_fields()
+    if files.followed:
+        first, *others = (
+            {
+                "task": tasks[upstream].name,
+                "of": upstream,
+                "first": list_owners[upstream],
+                **({"on": on.on} if on else {}),
+            }
+            for upstream, on in files.followed.items()
+        )
+        stored = {name: stored[name] for name in _FOLLOWER_FIELDS if name in stored} | first
+        stored |= {"also": others} if others else {}
+    elif for_each.glob is not None:
+        in_run = bool(graph.edges[n] or files.writers or task.policy.is_finally or task.policy.is_cleanup)
+        listing = GlobListingSpec(
+            pattern=stored.pop("over"), in_run=in_run, ignored=files.glob_ignored, **graph.directory_fields
+        )
+        stored["glob"] = listing.to_payload()
+    condition = TemplateReferences() if task.when is None else compile_expression(task.when).references
+    is_when_per_item = (
+        any(need.condition == ON_EACH for need in task.needs)
+        or not condition.names.isdisjoint(for_each.variables)
+        or any(tasks[upstream].name in condition.tasks for upstream in files.followed)
+    )
+    return ParsedForEach(stored, graph.references[n].items, is_when_per_item)
 
 
 def _varies_by_attempt(policy: TaskPolicy) -> bool:

@@ -1,7 +1,8 @@
 """Detects file races, in which a task may write a file while another task reads or writes it.
 
 The result of such a race would be nondeterministic. For inputs and outputs, only definite conflicts are reported. File
-names that vary within a run are therefore ignored, and so are tasks with `when`, because only one of them may run.
+names that vary within a run are therefore compared only between maps over the same items. Tasks with `when` are
+ignored, because only one of them may run. A reader and a writer are usually already ordered by `file_dependencies.py`.
 
 The opposite rule applies to a job's `files`: a conflict is reported unless it is definitely harmless. A task that runs
 another task's script would succeed with a wrong result, and renaming a file is easy.
@@ -18,8 +19,7 @@ from typing import NamedTuple
 from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import ValidationProblem, has_scheme
-from warrener.scheduling.joins import JoinMode
-from warrener.workflow.planning.graph import Reachability, TaskEdges, are_mutually_exclusive
+from warrener.workflow.planning.graph import Reachability, TaskEdges, are_mutually_exclusive, get_guaranteed_edges
 from warrener.workflow.spec.task import TaskSpec
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import compile_template
@@ -34,6 +34,8 @@ class _FileUse(NamedTuple):
     n: int
     text: str
     is_output: bool
+    items: str = ""
+    """The `source_key` of the task's `for_each`, if `text` depends on the item."""
 
 
 def find_file_conflicts(
@@ -56,25 +58,29 @@ def _find_output_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[Validati
         return
     for file in files:
         task = graph.tasks[file.n]
-        if file.is_output and graph.has_concurrent_items(task):
+        if file.is_output and not file.items and task.kind is TaskKind.JOB and graph.has_concurrent_items(task):
             yield ValidationProblem((*task.spec_path, "outputs"), _format_item_conflict(task, file.text))
     ordering = _TaskOrdering(graph.edges)
     for writer, file in islice(_iter_overlapping_pairs(files), _MAX_SEARCH_STEPS):
         if ordering.is_exhausted:
             return
-        if graph.may_overlap(writer.n, file.n, ordering):
-            first, other = graph.tasks[writer.n], graph.tasks[file.n]
+        first, other = graph.tasks[writer.n], graph.tasks[file.n]
+        # Two stage tasks may copy the same source, so they are checked separately.
+        is_comparable = TaskKind.JOB in (first.kind, other.kind) and (
+            writer.items == file.items or not (writer.items and file.items)
+        )
+        if is_comparable and graph.may_overlap(writer.n, file.n, ordering):
             message = (
                 f"'{first.name}' may write {writer.text} at the same time; "
                 "make one of the two tasks depend on the other"
             )
-            yield ValidationProblem(
-                (*other.spec_path, "outputs" if file.is_output else "inputs"), f"{file.text}: {message}"
-            )
+            field = () if other.kind is TaskKind.STAGE else ("outputs" if file.is_output else "inputs",)
+            advice = ", or rename one of the outputs" if file.is_output else ""
+            yield ValidationProblem((*other.spec_path, *field), f"{file.text}: {message}{advice}")
 
 
 def _get_item_name(task: TaskSpec) -> str:
-    return task.for_each.name if task.for_each else ""
+    return task.for_each.variables[-1] if task.for_each else ""
 
 
 def _format_item_conflict(task: TaskSpec, file: str) -> str:
@@ -82,12 +88,15 @@ def _format_item_conflict(task: TaskSpec, file: str) -> str:
 
 
 def _iter_file_uses(n: int, task: TaskSpec) -> Iterator[_FileUse]:
+    yield from (_FileUse(n, to, is_output=True) for _, to in _iter_staged_files(task) if not has_scheme(to))
     if task.kind is not TaskKind.JOB or task.when is not None or task.cleanup_of is not None:
         return
     for field in ("inputs", "outputs"):
         for text in task.spec.get(field, ()):
-            if TEMPLATE_OPEN not in text or not compile_template(text).references.names:
+            if TEMPLATE_OPEN not in text or not (names := compile_template(text).references.names):
                 yield _FileUse(n, normalize_path(text), field == "outputs")
+            elif field == "outputs" and task.for_each is not None and names <= {*task.for_each.variables}:
+                yield _FileUse(n, normalize_path(text), is_output=True, items=task.for_each.source_key)
 
 
 def _find_staging_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[ValidationProblem]:
@@ -95,7 +104,8 @@ def _find_staging_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[Validat
     writers: defaultdict[str, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
     for n, task in enumerate(graph.tasks):
         for source, to in _iter_staged_files(task):
-            varies = TEMPLATE_OPEN in source and _get_item_name(task) in compile_template(source).references.names
+            variables = task.for_each.variables if task.for_each else ()
+            varies = TEMPLATE_OPEN in source and not compile_template(source).references.names.isdisjoint(variables)
             if varies and graph.has_concurrent_items(task):
                 yield ValidationProblem(task.spec_path, _format_item_conflict(task, to))
             writers[to][source].append(n)
@@ -136,7 +146,7 @@ def _find_embedded_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[Valida
     tasks, ordering, pairs = graph.tasks, None, 0
     for path, embedded, outputs in _find_contested_paths(tasks):
         ordering = ordering or _TaskOrdering(
-            [_get_guaranteed_edges(task, task_edges) for task, task_edges in zip(tasks, graph.edges, strict=True)]
+            [get_guaranteed_edges(task, task_edges) for task, task_edges in zip(tasks, graph.edges, strict=True)]
         )
         sides = [*embedded, outputs]
         candidates = (
@@ -174,13 +184,6 @@ def _find_contested_paths(tasks: Sequence[TaskSpec]) -> Iterator[tuple[str, list
     for path, by_content in embedded.items():
         if len(by_content) > 1 or path in outputs:
             yield path, list(by_content.values()), outputs.get(path, [])
-
-
-def _get_guaranteed_edges(task: TaskSpec, edges: TaskEdges) -> TaskEdges:
-    """Return the edges to the tasks that are guaranteed to have completed when this task starts."""
-    if task.policy.join is not JoinMode.ALL_SUCCEEDED:
-        return {}
-    return {n: on for n, on in edges.items() if on is None or on.cases}
 
 
 def _iter_overlapping_pairs(files: Sequence[_FileUse]) -> Iterator[tuple[_FileUse, _FileUse]]:

@@ -1,6 +1,7 @@
 """Builds and validates the dependency graph of a workflow.
 
-A task depends on the tasks in its `needs`, and on the tasks whose results its templates refer to. The checks detect
+A task depends on the tasks in its `needs`, and on the tasks whose results its templates refer to. The
+dependencies that follow from files are added by `file_dependencies.py`. The checks detect
 dependency cycles, dependencies on cases that a switch does not have, and joins that would always be skipped.
 """
 
@@ -15,10 +16,12 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, format_name
 from warrener.scheduling.joins import (
+    ON_ANY_PRODUCER,
     ON_DONE,
     ON_EACH,
     ON_FAILED,
     ON_FINISHED,
+    ON_NOT_FAILED,
     ON_SKIPPED,
     ON_SUCCEEDED,
     EdgeCondition,
@@ -92,7 +95,12 @@ def compute_reachability(
     A problem is added for each task that would always be skipped because its dependencies are mutually exclusive.
     `edges` must not contain a cycle.
     """
-    forks = {need for task_edges in edges for need, condition in task_edges.items() if condition is not None}
+    forks = {
+        need
+        for task_edges in edges
+        for need, condition in task_edges.items()
+        if condition not in (None, ON_ANY_PRODUCER, ON_NOT_FAILED)
+    }
     reachability: list[Reachability] = [{} for _ in tasks]
     if not forks:
         return reachability
@@ -137,6 +145,8 @@ def _get_edge_reachability(
     upstream: TaskSpec, n: int, condition: EdgeCondition | None, upstream_reachability: Reachability, forks: set[int]
 ) -> Reachability:
     """Return the outcomes that upstream tasks must have for one dependency to be satisfied."""
+    if condition in (ON_ANY_PRODUCER, ON_NOT_FAILED):
+        return {}
     outcomes = {n: _get_outcomes(upstream, condition)} if n in forks else {}
     return outcomes if condition == ON_SKIPPED else {**upstream_reachability, **outcomes}
 
@@ -242,7 +252,9 @@ def collect_references(
 ) -> TaskTemplateReferences:
     """Return the names that a task's templates and expressions refer to. Invalid names are added to `problems`."""
     for_each = task.for_each
-    variables = (*FIRST_ITERATION_CONTEXT,) if task.repeat is not None else () if for_each is None else (for_each.name,)
+    variables = (
+        (*FIRST_ITERATION_CONTEXT,) if task.repeat is not None else () if for_each is None else for_each.variables
+    )
     found = TemplateReferences()
     for templates, extra_names in _iter_task_templates(task):
         found |= _collect_template_references(task, templates, workflow, numbers, problems, *variables, *extra_names)
@@ -250,14 +262,18 @@ def collect_references(
     if "cache" in task.data and (found.attempt or task.policy.retry.change):
         message = "a cached task must be the same in every attempt; do not use attempt or retry.change with cache"
         problems.append(ValidationProblem((*task.task_path, "cache"), message))
-    if for_each is None:
+    if for_each is None or task.inherits_items:
         return TaskTemplateReferences(found)
     for_each_path = (*task.task_path, "for_each")
     sources = [
         ((*for_each_path, "over"), for_each.over),
         *(((*for_each_path, "matrix", name), values) for name, values in for_each.matrix.items()),
     ]
-    items: list[_TemplateSource] = [(path, text, compile_expression) for path, text in sources if isinstance(text, str)]
+    items: list[_TemplateSource] = [
+        (path, text, compile_template if text == for_each.glob else compile_expression)
+        for path, text in sources
+        if isinstance(text, str)
+    ]
     items += [((*for_each_path, field), file, compile_template) for field, file in for_each.files.items()]
     listed = iter_strings(for_each.templated_lists, for_each_path)
     items += [(path, text, compile_template) for path, text in listed if "{{" in text]
@@ -376,7 +392,7 @@ def build_edges(
     A `finally` task can read the results of regular tasks without an edge, because they have all finished by then.
     """
     referenced, states = references.tasks, references.states
-    if task.for_each is not None and (producer := task.for_each.made_by) is not None:
+    if task.for_each is not None and not task.inherits_items and (producer := task.for_each.made_by) is not None:
         referenced = referenced | {producer}
         if producer not in numbers:
             message = f"there is no task '{format_name(producer)}'"
@@ -402,6 +418,13 @@ def build_edges(
         message = f"tasks.{name}.state: add '{name}' to needs, with the outcome to wait for: {{task: {name}, on: …}}"
         problems.append(ValidationProblem(task.task_path, message))
     return dict(sorted(found.items())) if len(found) > 1 else found
+
+
+def get_guaranteed_edges(task: TaskSpec, edges: TaskEdges) -> TaskEdges:
+    """Return the edges to the tasks that are guaranteed to have succeeded when this task starts."""
+    if task.policy.join is not JoinMode.ALL_SUCCEEDED:
+        return {}
+    return {n: on for n, on in edges.items() if on is None or on.cases}
 
 
 def make_generator_edge_neutral(task: TaskSpec, edges: TaskEdges, numbers: Mapping[str, int]) -> TaskEdges:

@@ -3,7 +3,7 @@
 The items are resolved once and stored in chunks. They are never resolved again implicitly.
 
 If the items are in a file that another task has produced, a worker reads that file in pages, and returns each page as
-the output of one attempt.
+the output of one attempt. The matches of a glob are listed in the same way.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.validation_messages import ValidationProblem, describe_value, format_path
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
-from warrener.workflow.spec.task_kinds import RelativePath, TaskKindSpec
+from warrener.workflow.spec.task_kinds import RelativePath, TaskKindSpec, WorkflowDirectorySpec
 from warrener.workflow.templates.compiler import compile_expression, render_value
 from warrener.workflow.templates.filters import (
     ITEM_COST,
@@ -50,6 +50,25 @@ ITEM_SOURCE_FIELDS = frozenset({"over", "matrix", "include", "exclude", "literal
 
 ItemChunk = tuple[int, str]
 """The index of a chunk's first item, and the chunk's items as a JSON list."""
+
+
+def bind_item(fields: Mapping[str, Json], item: Json) -> dict[str, Json]:
+    """Return the template variables for one item. With `unpack`, each entry of the item is a variable too."""
+    return {fields["as"]: item, **(item if fields.get("unpack") else {})}
+
+
+def has_reader(fields: Mapping[str, Json]) -> bool:
+    """Return whether a worker has to read or list the items of a map."""
+    return "made_by" in fields or "glob" in fields
+
+
+def list_followed_maps(fields: Mapping[str, Json]) -> list[Mapping[str, Any]]:
+    """Return the maps that a planned map follows item by item.
+
+    Each has the name `task` and the number `of`, and `first` is the number of the map that stores its list. If it may
+    be skipped in favour of another one, `on` is the condition of the edges between the items.
+    """
+    return [fields, *fields.get("also", ())] if "of" in fields else []
 
 
 def resolve_items(fields: Mapping[str, Json], context: Mapping[str, Json], budget: TemplateOutputBudget) -> list[Json]:
@@ -186,7 +205,7 @@ def get_item_key(
     if "key" not in fields:
         return (is_natural and _get_natural_key(fields, item)) or str(n)
     budget = TemplateOutputBudget(eval_budget=eval_budget)
-    key = to_text(compile_expression(fields["key"]).render({**context, fields["as"]: item}, budget), budget)
+    key = to_text(compile_expression(fields["key"]).render({**context, **bind_item(fields, item)}, budget), budget)
     if not 0 < len(key) <= _MAX_KEY_LENGTH or not key.isprintable() or "]" in key:
         message = (
             f"the key of item {n} is {describe_value(key)}; "
@@ -236,7 +255,8 @@ PAGE_BYTES = MAX_OUTPUT_BYTES - 1024
 class ItemFileCursor(BaseModel):
     """The position in a `for_each` item file at which the next page of items starts.
 
-    `version` is the file's size and modification time, which reveal a change between two pages.
+    `version` is the file's size and modification time, which reveal a change between two pages. A glob
+    uses only `after`, the last path of the previous page.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -244,6 +264,7 @@ class ItemFileCursor(BaseModel):
     start_bytes: int = Field(default=0, ge=0, le=MAX_ITEM_FILE_BYTES)
     line: Count = 1
     version: ShortString | None = None
+    after: str = Field(default="", max_length=8_192)
 
 
 class ItemFilePage(BaseModel):
@@ -255,13 +276,26 @@ class ItemFilePage(BaseModel):
     next: ItemFileCursor | None
 
 
+class GlobListingSpec(WorkflowDirectorySpec):
+    """The glob of a `for_each`, and where to look for its matches."""
+
+    pattern: str
+    in_run: bool = False
+    """Whether to search the run directory too. That is not done for a map that does not depend on any task."""
+    ignored: tuple[str, ...] = ()
+    """Patterns for the outputs of later tasks, which are in the run directory if the map is being rerun."""
+
+
 class ReadItemFileSpec(TaskKindSpec):
-    """A request to a worker to read one page of `for_each` items from a file. Only the scheduler creates it.
+    """A request to a worker to read one page of `for_each` items, from the file `read` or from a `glob`.
+
+    Only the scheduler creates it.
 
     `item_count` and `item_bytes` are the number and the size of the items on the previous pages.
     """
 
-    read: RelativePath
+    read: RelativePath | None = None
+    glob: GlobListingSpec | None = None
     is_json: bool = False
     max_items: Count = MAX_ITEM_FILE_LINES
     cursor: ItemFileCursor = ItemFileCursor()
@@ -269,6 +303,20 @@ class ReadItemFileSpec(TaskKindSpec):
     item_bytes: Count = 0
     is_complete: bool = False
     """Whether the last page has been stored."""
+
+
+def get_glob_page(items: Mapping[str, Json], cursor: ItemFileCursor) -> ItemFilePage:
+    """Return the next page of a glob's items, which are given by path and in order."""
+    page: list[Json] = []
+    last, available_bytes = cursor.after, PAGE_BYTES
+    for path, item in items.items():
+        if path > cursor.after:
+            length = len(json.dumps(item)) + 2
+            if page and length + len(json.dumps(path)) > available_bytes:
+                return ItemFilePage(items=page, next=ItemFileCursor(after=last))
+            page.append(item)
+            last, available_bytes = path, available_bytes - length
+    return ItemFilePage(items=page, next=None)
 
 
 def read_item_page(file: BinaryIO, cursor: ItemFileCursor, *, is_json: bool) -> ItemFilePage:

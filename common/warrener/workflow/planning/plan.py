@@ -28,8 +28,11 @@ from warrener.workflow.planning.map_items import (
     ITEM_SOURCE_FIELDS,
     MAX_ITEMS_CHARS,
     ItemChunk,
+    bind_item,
     chunk_items,
     has_natural_keys,
+    has_reader,
+    list_followed_maps,
     resolve_items,
 )
 from warrener.workflow.planning.unresolved_spec import render_spec, validate_spec
@@ -101,6 +104,10 @@ class TaskPlan:
     templated_limits: tuple[LimitUse, ...] = ()
     is_short_form: bool = False
     """See `TaskSpec` for `explicit_fields`, `templated_limits` and `is_short_form`."""
+    file_needs: frozenset[int] = frozenset()
+    """The earlier tasks that may write a file that this task reads. Some of them may be indirect dependencies."""
+    inferred_needs: frozenset[int] = frozenset()
+    """The entries of `needs` that follow only from files."""
 
     @property
     def spec_path(self) -> JsonPath:
@@ -136,19 +143,26 @@ def _renumber_task(task: TaskPlan, new_numbers: Sequence[int], numbers: Mapping[
     if task.is_unresolved:
         spec = {**spec, "task_numbers": {name: numbers[name] for name in spec["task_numbers"]}}
         if "of" in (for_each := spec.get("for_each", {})):
-            spec["for_each"] = {**for_each, "of": new_numbers[for_each["of"]], "first": new_numbers[for_each["first"]]}
+            first, *others = (
+                {**link, "of": new_numbers[link["of"]], "first": new_numbers[link["first"]]}
+                for link in list_followed_maps(for_each)
+            )
+            spec["for_each"] = first | ({"also": others} if others else {})
         text = dump_json(spec)
     return replace(
         task, n=new_numbers[task.n], needs=tuple(new_numbers[n] for n in task.needs), spec=spec, spec_json=text,
         conditions={new_numbers[n]: condition for n, condition in task.conditions.items()},
+        file_needs=frozenset(new_numbers[n] for n in task.file_needs),
+        inferred_needs=frozenset(new_numbers[n] for n in task.inferred_needs),
     )  # fmt: skip
 
 
 class ParsedForEach(NamedTuple):
-    """The fields of a task's `for_each`, and the names that its item expressions refer to."""
+    """The fields of a task's `for_each`, the names that its item expressions refer to, and the scope of `when`."""
 
     fields: dict[str, Json]
     references: TemplateReferences
+    is_when_per_item: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -336,12 +350,12 @@ def _plan_map(
     """Plan a `for_each` task. Its items are resolved now, unless they depend on the results of other tasks."""
     plan, fields, when = task.plan, dict(for_each.fields), task.when
     follows = "of" in fields  # The task follows the items of another map.
-    if when is not None and (follows or fields["as"] in compile_expression(when).references.names):
+    if when is not None and for_each.is_when_per_item:
         fields["when"], when = when, None  # The condition is evaluated for each item.
     elif when is not None and _is_true_at_submission(task, known, eval_budget, problems):
         when = None
     chunks: tuple[ItemChunk, ...] = ()
-    if when is None and not for_each.references.is_deferred and not follows and "made_by" not in fields:
+    if when is None and not for_each.references.is_deferred and not follows and not has_reader(fields):
         try:
             items = resolve_items(fields, known, TemplateOutputBudget(eval_budget, MAX_ITEMS_CHARS))
         except TemplateError as problem:
@@ -354,7 +368,7 @@ def _plan_map(
         if has_natural_keys(fields, items):
             fields["natural_keys"] = True
         if items and "when" not in fields:
-            _validate_rendered_spec(task, {**known, "attempt": 1, fields["as"]: items[0]}, eval_budget, problems)
+            _validate_rendered_spec(task, {**known, "attempt": 1, **bind_item(fields, items[0])}, eval_budget, problems)
     else:
         task = replace(task, references=task.references | for_each.references)
     unresolved_spec = _build_unresolved_spec(task, known, when=when, for_each=fields)
@@ -373,7 +387,7 @@ def _build_unresolved_spec(
     """
     plan, references, params = task.plan, task.references, context["params"]
     # Such a spec stays unresolved, like one that varies by attempt, because the run may be resumed and end differently.
-    uses_run_status = plan.policy.is_finally and (references.is_deferred or "made_by" in extra.get("for_each", ()))
+    uses_run_status = plan.policy.is_finally and (references.is_deferred or has_reader(extra.get("for_each", {})))
     return {
         "template": dict(plan.spec),
         "task": plan.name,

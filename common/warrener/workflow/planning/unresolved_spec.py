@@ -33,6 +33,7 @@ from warrener.core.validation_messages import (
 )
 from warrener.scheduling.retries import FailureNames, RetryPolicy
 from warrener.workflow.planning.job_templates import JobRenderer
+from warrener.workflow.planning.map_items import bind_item
 from warrener.workflow.planning.target_settings import apply_target_settings, parse_target_settings
 from warrener.workflow.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS
 from warrener.workflow.templates.compiler import compile_expression, evaluate_condition, render_value
@@ -59,22 +60,22 @@ def parse_unresolved_spec(row: TaskRow) -> dict[str, Json]:
 
 
 def build_item_spec(
-    unresolved_spec: Mapping[str, Json], item: Json, *, upstream_item: int | None = None
+    unresolved_spec: Mapping[str, Json], item: Json, *, upstream_items: Mapping[str, int] = _EMPTY
 ) -> dict[str, Json]:
     """Derive the unrendered task spec for one item from the spec of its `for_each` task.
 
-    If the task depends on another task item by item, `upstream_item` is the task number of the matching item.
+    `upstream_items` holds the task number of the matching item of each map that the task follows, by the map's name.
     """
     fields = unresolved_spec["for_each"]
     spec = {name: value for name, value in unresolved_spec.items() if name not in _MAP_ONLY_FIELDS}
     if "item_data" in spec:
         spec["data"] = spec.pop("item_data")
-    spec["item"] = {fields["as"]: item}
+    spec["item"] = bind_item(fields, item)
     if "when" in fields:
         spec["when"] = fields["when"]
     # The templates stay unresolved, because the upstream item may be rerun with a different output.
-    if upstream_item is not None:
-        spec |= {"task_numbers": {**unresolved_spec["task_numbers"], fields["task"]: upstream_item}, "attempt": True}
+    if upstream_items:
+        spec |= {"task_numbers": {**unresolved_spec["task_numbers"], **upstream_items}, "attempt": True}
     return spec
 
 

@@ -9,11 +9,12 @@ previous one.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from datetime import timedelta
+from functools import cached_property
 from typing import Annotated, Any, Literal, NamedTuple
 
-from pydantic import AfterValidator, Field, PlainValidator, TypeAdapter, ValidationError
+from pydantic import AfterValidator, Field, PlainValidator, TypeAdapter, ValidationError, model_validator
 
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, describe_value
@@ -22,6 +23,7 @@ from warrener.scheduling.joins import ON_EACH, EdgeCondition
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS, MAX_MAP_ITEMS
 from warrener.scheduling.retries import Duration
 from warrener.workflow.spec.base import SpecModel, validate_model
+from warrener.workflow.spec.globs import get_glob_error, is_glob, list_glob_variables
 from warrener.workflow.spec.task_kinds import JOB_VARIABLES, UNRENDERED_CONTEXT, RelativePath
 from warrener.workflow.templates import TEMPLATE_OPEN
 
@@ -52,10 +54,12 @@ def _validate_tolerance(value: int | str) -> int | str:
 class ForEachSpec(ShortFormModel):
     """The settings of a task that runs once for each item of a list."""
 
-    short_form = ShortForm("over", (list, str), "a list, an expression such as params.days, or a mapping with over:")
+    short_form = ShortForm(
+        "over", (list, str), "a list, a glob, an expression such as params.days, or a mapping with over:"
+    )
 
     over: Annotated[Any, PlainValidator(_validate_items, json_schema_input_type=list[Any] | str | None)] = None
-    """The items, as a list or as an expression that evaluates to a list."""
+    """The items: a list, an expression that evaluates to a list, or a glob such as `data/{sample}.fastq`."""
     literal: bool = Field(default=False, strict=True)
     """Whether the listed items are data, in which `{{` is plain text. Items from a file are always data."""
     lines: str | None = None
@@ -87,6 +91,38 @@ class ForEachSpec(ShortFormModel):
     on_failure: Literal["wait", "fail_fast"] = "wait"
     """Whether to wait for the other items or to cancel them once `tolerate` is exceeded."""
 
+    @model_validator(mode="before")
+    @classmethod
+    def _name_item_after_glob(cls, value: Any) -> Any:
+        fields = {"over": value} if isinstance(value, str) else value
+        over = fields.get("over") if isinstance(fields, dict) else None
+        names = list_glob_variables(over) if isinstance(over, str) and is_glob(over) else ()
+        for name in names:
+            _validate_variable_name(name)
+        return {"as": names[0], **fields} if len(names) == 1 else value
+
+    @cached_property
+    def glob(self) -> str | None:
+        """`over`, if it is a glob."""
+        return self.over if isinstance(self.over, str) and is_glob(self.over) else None
+
+    @property
+    def variables(self) -> tuple[str, ...]:
+        """The names by which templates refer to the item, and to its parts if a glob has several variables."""
+        return tuple(dict.fromkeys((self.name, *list_glob_variables(self.glob or ""))))
+
+    @cached_property
+    def source_key(self) -> str:
+        """A text that is the same for two maps if they declare the same items under the same name."""
+        sources = (self.over, self.literal, self.files, self.made_by, self.matrix, self.include, self.exclude)
+        return repr((self.name, self.batch, sources))
+
+    def to_fields(self) -> dict[str, Json]:
+        """Return the settings in the form in which they are stored with the task."""
+        flags = {"templated": bool(self.templated_lists), "unpack": len(self.variables) > 1}
+        declared = self.model_dump(by_alias=True, exclude_defaults=True)
+        return {"as": self.name, **declared, **{name: True for name, is_set in flags.items() if is_set}}
+
     @property
     def templated_lists(self) -> dict[str, Json]:
         """The literal item lists that contain templates, by field name."""
@@ -116,8 +152,21 @@ def validate_item_source(for_each: ForEachSpec, path: JsonPath) -> Iterator[Vali
         yield ValidationProblem(path, f"{message}; if a task creates the file, add made_by: TASK")
     elif (for_each.over is not None) == bool(for_each.matrix):
         yield ValidationProblem(path, "set either over: with a list, or matrix: with lists to combine")
+    if for_each.glob is not None:
+        yield from _validate_glob(for_each, for_each.glob, path)
     if not for_each.matrix and (for_each.include or for_each.exclude):
         yield ValidationProblem(path, "include and exclude require matrix; otherwise list the items in over:")
+
+
+def _validate_glob(for_each: ForEachSpec, glob: str, path: JsonPath) -> Iterator[ValidationProblem]:
+    names = list_glob_variables(glob)
+    if message := get_glob_error(glob):
+        yield ValidationProblem(path, message)
+    elif len(names) == 1 and for_each.name != names[0]:
+        yield ValidationProblem((*path, "as"), f"the glob already names the item {names[0]}; remove as")
+    elif len(names) > 1 and (for_each.batch or for_each.name in names):
+        message = f"a glob with several variables cannot have batch, or a variable named {for_each.name}"
+        yield ValidationProblem(path, message)
 
 
 def _validate_generated_file(for_each: ForEachSpec, path: JsonPath) -> Iterator[ValidationProblem]:
@@ -200,53 +249,6 @@ def _parse_dependency(item: Json, path: JsonPath, problems: list[ValidationProbl
             )
         )
     return Dependency(need.task, EdgeCondition("case", need.case))
-
-
-class ForEachChainLink(NamedTuple):
-    """Links a task with an `each: true` dependency to the `for_each` task whose items it processes.
-
-    `upstream` is the task that it depends on directly, `root` is the `for_each` task at the start of the chain, and
-    `item_name` is the name of the item variable.
-    """
-
-    upstream: str
-    root: str
-    item_name: str
-
-
-ChainRoot = tuple[str, str] | None
-"""The `for_each` task at the start of a chain of `each` dependencies and its item variable's name, or None."""
-
-
-def find_map_chain(tasks: Mapping[str, Json], name: str, root_cache: dict[str, ChainRoot]) -> ForEachChainLink | None:
-    """Follow `each: true` dependencies upstream from the task `name` to a `for_each` task, or return None.
-
-    `root_cache` caches the results by task name, because chains can be long and every task in a chain needs the result.
-    """
-    found, visited = None, list[str]()
-    for current in _walk_chain(tasks, name):
-        if current in root_cache:
-            found = root_cache[current]
-            break
-        visited.append(current)
-        for_each = tasks[current].get("for_each")
-        if for_each is not None:
-            item = for_each.get("as") if isinstance(for_each, dict) else None
-            found = current, item if isinstance(item, str) else "item"
-            break
-    root_cache.update(dict.fromkeys(visited, found))
-    return None if found is None else ForEachChainLink(name, *found)
-
-
-def _walk_chain(tasks: Mapping[str, Any], name: str) -> Iterator[str]:
-    """Yield a task's name, then the name of the task that it follows item by item, and so on."""
-    seen: set[str] = set()
-    while name in tasks and name not in seen and isinstance(tasks[name], dict):
-        yield name
-        seen.add(name)
-        needs = tasks[name].get("needs")
-        followed = (need.get("task") for need in needs or () if isinstance(need, dict) and need.get("each"))
-        name = str(next(followed, "")) if isinstance(needs, (list, tuple)) else ""
 
 
 FIRST_ITERATION_CONTEXT = {"iteration": 1, "previous_output": None}

@@ -432,7 +432,9 @@ def iter_data_templates(data: Mapping[str, Json]) -> Iterator[DataFieldTemplate]
         yield DataFieldTemplate(("cache", "key"), data["cache"]["key"], compile_template, awaited)
 
 
-def split_map_data(data: Mapping[str, Json], item: str | None, followed: Collection[str] = ()) -> dict[str, Json]:
+def split_map_data(
+    data: Mapping[str, Json], variables: Collection[str], followed: Collection[str] = ()
+) -> dict[str, Json]:
     """Split a task's `awaits`, `produces`, `cache` and `defer` into those for the whole task and those per item.
 
     The result has the former under `data` and the latter under `item_data`, which only a `for_each` task has. `cache`
@@ -441,16 +443,16 @@ def split_map_data(data: Mapping[str, Json], item: str | None, followed: Collect
 
     Args:
         data: The parsed fields.
-        item: The name of the item variable, or None if the task has no `for_each`.
+        variables: The names of the item variables. There are none if the task has no `for_each`.
         followed: The names of the tasks that the task follows item by item.
     """
-    if item is None:
+    if not variables:
         return {"data": data} if data else {}
     texts = [(template, template.compile_text(template.text).references) for template in iter_data_templates(data)]
     uses = {
         template.path[:2]
         for template, references in texts
-        if references.names & ({item} - {*template.names} | {"output"}) or references.tasks & {*followed}
+        if references.names & ({*variables} - {*template.names} | {"output"}) or references.tasks & {*followed}
     }
     fields = {"cache", "defer", *(path[0] for path in uses)}
     if "awaits" in fields:

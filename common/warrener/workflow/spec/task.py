@@ -57,7 +57,7 @@ from warrener.scheduling.task_policy import (
     TaskPolicy,
 )
 from warrener.workflow.spec.base import SpecModel
-from warrener.workflow.spec.control_flow import Dependency, DependencySpec, ForEachChainLink, ForEachSpec, RepeatSpec
+from warrener.workflow.spec.control_flow import Dependency, DependencySpec, ForEachSpec, RepeatSpec
 from warrener.workflow.spec.data_fields import TaskDataFieldsSpec
 from warrener.workflow.spec.external_jobs import EXTERNAL_FIELD, TOKEN_ARGUMENT, ExternalJobSpec
 from warrener.workflow.spec.params import ParamDeclarations
@@ -236,7 +236,7 @@ class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
     model_config = ConfigDict(json_schema_extra=_require_one_kind)
 
     needs: Annotated[Any, JsonSchemaTypeHint(list[DependencySpec])] = ()
-    """The tasks that must succeed first. Tasks that templates or `environment` refer to are added automatically."""
+    """The tasks that must succeed first. Those that write its inputs or that it refers to are added automatically."""
     site: SiteName = ""
     """The site where the task runs, if it differs from the run's site."""
     join: JoinMode = JoinMode.ALL_SUCCEEDED
@@ -248,7 +248,7 @@ class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
     allow_failure: bool = Field(default=False, strict=True)
     """Whether the run can succeed even if this task fails."""
     for_each: ForEachSpec | None = None
-    """Runs the task once for each item of a list, or of an expression that evaluates to a list."""
+    """Runs the task once for each item of a list, of an expression that gives a list, or for each match of a glob."""
     delay: Duration | None = None
     """How long the task waits after it could otherwise start."""
     approve: Annotated[ApprovalGateSpec | None, accept_boolean(ApprovalGateSpec, "{timeout: 2h}")] = None
@@ -309,8 +309,8 @@ class TaskSpec:
     cleanup_of: str | None = None
     """The name of the task that this task cleans up after."""
     repeat: RepeatSpec | None = None
-    chain: ForEachChainLink | None = None
-    """The link to the `for_each` task whose items this task processes, if it has an `each: true` dependency."""
+    inherits_items: bool = False
+    """Whether the task has no `for_each` of its own, but a copy of that of a map which it follows item by item."""
     explicit_fields: frozenset[str] = frozenset()
     """Which of `priority` and `retry` the workflow sets explicitly. A task class does not override them."""
     templated_limits: tuple[LimitUse, ...] = ()

@@ -284,7 +284,7 @@ def _validate_declared_path(value: str, info: ValidationInfo) -> str:
 def check_declared_path(value: str, *, is_input: bool) -> str:
     """Return a rendered input or output of a job normalized. Raise `ValueError` if it is not a valid path."""
     if not is_input or "\n" in value:
-        return _check_relative_path(value)
+        return _check_relative_path(value.rstrip("/") or value)
     name = normalize_path(value)
     rest = re.sub(r"^(?:/|(?:\.\./)+)", "", name)
     if not rest or ".." in rest.split("/") or "\0" in rest:
@@ -625,7 +625,7 @@ class JobSpec(WorkflowDirectorySpec, JobCommandSpec):
 
     `*` matches any characters except `/`.
     """
-    produced: SkipJsonSchema[tuple[RelativePath, ...]] = ()
+    produced: SkipJsonSchema[tuple[Annotated[str, AfterValidator(normalize_path)], ...]] = ()
     """The entries of `inputs` that come from another task. They are never looked up in the workflow's directory."""
     outputs: DeclaredFiles = ()
     """The files and directories that appear in the run directory when the job has succeeded."""

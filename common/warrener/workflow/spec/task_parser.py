@@ -28,17 +28,14 @@ from warrener.core.validation_messages import (
     format_name,
     suggest_name,
 )
-from warrener.scheduling.joins import FAILURE_CONDITIONS, ON_EACH, JoinMode
+from warrener.scheduling.joins import FAILURE_CONDITIONS, JoinMode
 from warrener.scheduling.limits import merge_limit_uses
 from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.spec.base import NameSyntaxRule, reject_unsupported_fields, validate_model, validate_name
 from warrener.workflow.spec.control_flow import (
-    ChainRoot,
     Dependency,
-    ForEachSpec,
-    find_map_chain,
     parse_dependencies,
     validate_item_source,
 )
@@ -244,8 +241,6 @@ class TaskParser:
     """Validated task fields, keyed by their text without `needs` and the kind-specific section."""
     _misspelled_groups: dict[str, bool] = field(default_factory=dict)
     """Maps each undeclared group name to whether it resembles a declared one."""
-    _chain_roots: dict[str, ChainRoot] = field(default_factory=dict)
-    """The first map of the chain for each task that another task follows item by item."""
 
     def parse(self, name: str) -> TaskSpec:
         """Parse a task. An invalid task becomes a placeholder, so that dependencies can still be checked."""
@@ -273,38 +268,7 @@ class TaskParser:
             if all(need.task != other for need in needs):
                 text = f"'{format_name(other)}' must run first; add it to needs as well"
                 self.problems.append(ValidationProblem((*path, "together", "with"), text))
-        task = replace(shared, name=name, needs=needs)
-        return task if all(need.condition != ON_EACH for need in needs) else self._link_map_chain(task)
-
-    def _link_map_chain(self, task: TaskSpec) -> TaskSpec:
-        """Turn a task with an `each: true` dependency into a `for_each` task over the upstream task's items."""
-        followed = [need.task for need in task.needs if need.condition == ON_EACH]
-        if followed[0] not in self.raw_tasks:
-            return task  # This is reported when the dependencies are validated.
-        found = find_map_chain(self.raw_tasks, followed[0], self._chain_roots)
-        name, message = format_name(followed[0]), None
-        if len(followed) > 1:
-            message = "only one dependency can have each"
-        elif (
-            task.for_each is not None
-            or task.kind in _SINGLE_SHOT_KINDS
-            or task.repeat is not None
-            or task.policy.generates_tasks
-        ):
-            message = (
-                f"the task runs for each item of '{name}', so it cannot have for_each, "
-                "repeat or generates_tasks, or be a switch"
-            )
-        elif found is None:
-            message = f"'{name}' has no for_each; remove each"
-        elif task.policy.join is JoinMode.ANY and len(task.needs) > 1:
-            message = f"with join: any, the task could start before '{name}' has any items; use another join"
-        if message is not None or found is None:
-            self.problems.append(ValidationProblem((*task.task_path, "needs"), message or ""))
-            return task
-        return replace(
-            task, spec=dict(task.spec), for_each=ForEachSpec.model_validate({"as": found.item_name}), chain=found
-        )
+        return replace(shared, name=name, needs=needs)
 
     def _parse_needs(self, raw: Json, path: JsonPath) -> tuple[Dependency, ...]:
         if not isinstance(raw, dict) or "needs" not in raw:

@@ -67,15 +67,18 @@ _WORKFLOW_FIELDS: FieldTree = {
 }
 
 
-def find_unrendered_templates(definition: Mapping[str, Any]) -> Iterator[ValidationProblem]:
+def find_unrendered_templates(
+    definition: Mapping[str, Any], item_variables: Mapping[str, Collection[str]]
+) -> Iterator[ValidationProblem]:
     """Yield a problem for each template in a field that is never rendered, where it would remain plain text.
 
-    The definition must otherwise be valid.
+    The definition must otherwise be valid. `item_variables` holds the names of the item variables of each map.
     """
     yield from _search(definition, _WORKFLOW_FIELDS, (), ("logical", "previous", "next"))
     for name, task in definition["tasks"].items():
         if TEMPLATE_OPEN in repr(task):
-            yield from _search(task, _get_task_field_tree(task), ("tasks", name), _list_task_variables(task))
+            names = ["attempt", *item_variables.get(name, ()), *(FIRST_ITERATION_CONTEXT if task.get("repeat") else ())]
+            yield from _search(task, _get_task_field_tree(task), ("tasks", name), names)
 
 
 def _get_task_field_tree(task: Mapping[str, Any]) -> FieldTree:
@@ -92,14 +95,6 @@ def _get_task_field_tree(task: Mapping[str, Any]) -> FieldTree:
     if task.get("generates_tasks"):  # The task's program generates tasks, which contain templates of their own.
         field_tree["job"] = {**field_tree["job"], "files": _EXEMPT}
     return {**field_tree, **field_tree["job"]} if is_short_form(task) else field_tree
-
-
-def _list_task_variables(task: Mapping[str, Any]) -> list[str]:
-    """Return the variables that a task's templates can use in addition to `params`, `tasks` and `run`."""
-    for_each, names = task.get("for_each"), ["attempt", *(FIRST_ITERATION_CONTEXT if task.get("repeat") else ())]
-    if for_each is not None or any(isinstance(need, dict) and need.get("each") for need in task.get("needs", ())):
-        names.append(for_each.get("as", "item") if isinstance(for_each, dict) else "item")
-    return names
 
 
 def _search(

@@ -159,6 +159,11 @@ class Template:
     pieces: tuple[str | nodes.Expr, ...]
     references: TemplateReferences
 
+    @classmethod
+    def from_expression(cls, node: nodes.Expr) -> Template:
+        """Return the template that consists of one piece of a compiled template."""
+        return cls((node,), _collect_references((node,)))
+
     def iter_date_formats(self) -> Iterator[str]:
         """Yield the literal format arguments of the `date` filter."""
         for node in nodes.Output([*self.pieces]).find_all(nodes.Filter):

@@ -19,7 +19,7 @@ from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.sizes import format_binary_size, format_size
 from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskState
 from warrener.messages.usage_and_progress import ProgressSnapshot, ResourceUsage
-from warrener.scheduling.joins import ON_EACH, ON_SUCCEEDED
+from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_NOT_FAILED, ON_SUCCEEDED
 from warrener_services.cli.formatting.graph import TOO_WIDE, GraphDrawingLine, draw_graph
 from warrener_services.cli.formatting.terminal import (
     create_console,
@@ -73,7 +73,11 @@ _OPTION_LABELS = {
     "skip_downstream": "without downstream tasks",
     "fresh_items": "with fresh items",
 }
-_CONDITION_LABELS = {ON_EACH.on: "item by item"}
+_CONDITION_LABELS = {
+    ON_EACH.on: "item by item",
+    ON_ANY_PRODUCER.on: "or another writer",
+    ON_NOT_FAILED.on: "if it runs",
+}
 """Display labels for the dependency conditions whose internal names are not shown as they are."""
 
 

@@ -27,6 +27,7 @@ from warrener.events.wait_conditions import (
 from warrener.scheduling.circuits import Circuit, get_circuit_name
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.run_throttle import RunThrottle
+from warrener.workflow.planning.map_items import list_followed_maps
 from warrener.workflow.planning.unresolved_spec import get_approval_fields
 from warrener_services.gateway.explanation_formatting import (
     format_duration,
@@ -144,9 +145,9 @@ def _explain_finally(task: TaskRow, run: RunRow) -> str:
 
 
 def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> str:
-    followed = task.for_each.get("of")
+    followed = {link["of"] for link in list_followed_maps(task.for_each) if "on" not in link}
     unfinished = [row for row in upstream if row.state not in FINAL_TASK_STATES]
-    missing = [row for row in unfinished if row.n != followed]
+    missing = [row for row in unfinished if row.n not in followed]
     if not missing:
         return (
             f"It processes the items of {_format_task_states(unfinished)} as they finish, "
@@ -286,10 +287,9 @@ def _explain_map(task: TaskRow, run: RunRow, context: RunExplanationContext, now
         return "It is waiting for its items, and finishes when the last one does."
     if not items.size:
         reader = f"See `warrener why '{task.run}/{task.name}[]'`."
-        return (
-            "It is waiting for a data staging worker to read the file that lists its items. "
-            f"{_explain_pause(run, now) or reader}"
-        )
+        glob = task.for_each.get("glob")
+        work = f"list {format_one_line(glob['pattern'])}" if glob else "read the file that lists its items"
+        return f"It is waiting for a data staging worker to {work}. {_explain_pause(run, now) or reader}"
     counts = f"It is waiting for its items: {items.created:,} of {items.size:,} created, {items.ended:,} finished."
     return f"{counts} {_explain_pause(run, now) or _explain_next_item(task, run, items, context)}"
 
@@ -307,7 +307,8 @@ def _explain_next_item(task: TaskRow, run: RunRow, items: MapTaskRow, context: R
     if items.created >= items.size:
         return "It finishes when the last one does."
     if "of" in fields:
-        return f"The next item is created along with the next item of {fields['task']}."
+        followed = format_list([link["task"] for link in list_followed_maps(fields)])
+        return f"The next item is created along with the next item of {followed}."
     if (maximum := fields.get("max_parallel")) and items.created - items.ended >= maximum:
         return f"The next item is blocked by a concurrency limit: its `for_each` has `max_parallel: {maximum}`."
     if full := _describe_full_group(task, run, context):

@@ -17,6 +17,7 @@ from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.limits import LimitRow
 from warrener.db.rows.runs import RunRow
 from warrener.scheduling.critical_paths import build_successor_lists, compute_upward_ranks
+from warrener.scheduling.joins import ON_EACH
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry
 from warrener.scheduling.placement.resources import get_cache_keys
 from warrener.workflow.planning.definition import WorkflowDefinition
@@ -157,8 +158,9 @@ def _compute_spans(
 
 
 def _compute_start_s(task: TaskPlan, spans: Sequence[_PredictedTaskTiming], ends_s: Sequence[float]) -> float:
-    followed = _get_for_each(task).get("of")
-    return max((ends_s[n] - (spans[n].tail_s if n == followed else 0.0) for n in task.needs), default=0.0)
+    return max(
+        (ends_s[n] - (spans[n].tail_s if task.conditions.get(n) == ON_EACH else 0.0) for n in task.needs), default=0.0
+    )
 
 
 def _get_for_each(task: TaskPlan) -> Mapping[str, Any]:

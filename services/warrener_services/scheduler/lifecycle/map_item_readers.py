@@ -1,4 +1,4 @@
-"""Reader tasks, which load a map's items from a file that an earlier task wrote at the run's site.
+"""Reader tasks, which load a map's items from a file that an earlier task wrote, or from the matches of a glob.
 
 Such a map opens without items and creates one staging task, its *reader*. Each attempt of the reader reports one page
 of lines. The page is stored under the reader's task number, in the same transaction as the position of the next page.
@@ -8,6 +8,8 @@ A reader is treated like an item from an earlier list of the map: it is cancelle
 """
 
 from __future__ import annotations
+
+from collections.abc import Sequence
 
 from pydantic import ValidationError
 
@@ -25,11 +27,13 @@ from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.map_items import (
     MAX_ITEM_FILE_BYTES,
     MAX_ITEM_FILE_LINES,
+    GlobListingSpec,
     ItemFilePage,
     ReadItemFileSpec,
     parse_item_chunk,
 )
 from warrener.workflow.planning.unresolved_spec import build_context
+from warrener.workflow.spec.globs import get_glob_error, list_glob_variables, list_wildcards
 from warrener.workflow.templates.compiler import compile_template
 from warrener.workflow.templates.filters import TemplateError, TemplateOutputBudget
 from warrener_services.scheduler.state.maps import MapItemTemplate
@@ -94,20 +98,30 @@ def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
 
 def _build_first_request(tick: Tick, template: MapItemTemplate) -> ReadItemFileSpec:
     fields = template.unresolved_spec["for_each"]
-    field = "json_lines" if "json_lines" in fields else "lines"
+    field = "over" if "glob" in fields else "json_lines" if "json_lines" in fields else "lines"
+    text = fields["glob"]["pattern"] if "glob" in fields else fields[field]
     location = f"task '{template.task.name}', for_each.{field}"
     context = build_context(template.unresolved_spec, template.upstream_results)
     try:
-        path = compile_template(fields[field]).render(
+        path = compile_template(text).render(
             context, TemplateOutputBudget(tick.cost.new_evaluation_budget(), _MAX_PATH_LENGTH)
         )
         max_lines = min(MAX_ITEM_FILE_LINES, fields.get("max_items", DEFAULT_MAX_ITEMS) * fields.get("batch", 1))
+        if "glob" in fields:
+            _validate_rendered_glob(text, path)
+            return ReadItemFileSpec(glob=GlobListingSpec(**fields["glob"] | {"pattern": path}), max_items=max_lines)
         return ReadItemFileSpec(read=path, is_json=field == "json_lines", max_items=max_lines)
     except TemplateError as problem:
         raise TaskFailedError(FailureCause.TEMPLATE, f"{location}: {problem}") from problem
     except ValidationError as error:
         message = f"expected a relative path without '..' to a file in the run's directory, got {describe_value(path)}"
         raise TaskFailedError(FailureCause.TEMPLATE, f"{location}: {message}") from error
+
+
+def _validate_rendered_glob(template: str, glob: str) -> None:
+    """Raise `TemplateError` if the value of a template would act as a part of the glob's syntax."""
+    if list_wildcards(glob) != list_wildcards(template) or "{{" in glob or get_glob_error(glob):
+        raise TemplateError(f"the glob is {describe_value(glob)}, but a value in a glob cannot contain *, {{ or }}")
 
 
 def save_page(tick: Tick, row: TaskRow, output: str) -> None:
@@ -119,9 +133,8 @@ def save_page(tick: Tick, row: TaskRow, output: str) -> None:
     try:
         after, items = _advance_request(before, output)
     except ValueError as error:
-        tick.transition(
-            row, TaskTransition.FAIL, cause=FailureCause.ERROR, message=f"{format_name(before.read)}: {error}"
-        )
+        source = format_name(before.glob.pattern if before.glob else before.read)
+        tick.transition(row, TaskTransition.FAIL, cause=FailureCause.ERROR, message=f"{source}: {error}")
         return
     tick.changes.maps.new_items.append(MapItemChunkRow(row.run, row.n, before.item_count, items))
     if after.is_complete:
@@ -151,6 +164,10 @@ def _advance_request(request: ReadItemFileSpec, output: str) -> tuple[ReadItemFi
     items = dump_json(page.items)
     line_count = request.item_count + len(page.items)
     stored_bytes = request.item_bytes + max(len(items), _MIN_PAGE_BYTES)
+    if line_count > request.max_items and request.glob is not None:
+        raise ValueError(f"more than {request.max_items:,} files match; narrow the glob, or raise max_items")
+    if request.glob is not None and not _are_glob_items(page.items, list_glob_variables(request.glob.pattern)):
+        raise ValueError("the worker did not return a valid list of files; check that worker's log")
     if line_count > request.max_items:
         advice = "raise max_items if this is intended" if request.max_items < MAX_ITEM_FILE_LINES else "split the file"
         raise ValueError(f"the file has more than {request.max_items:,} lines; {advice}")
@@ -165,6 +182,16 @@ def _advance_request(request: ReadItemFileSpec, output: str) -> tuple[ReadItemFi
     return request.model_copy(update=new), items
 
 
+def _are_glob_items(items: Sequence[Json], variables: Sequence[str]) -> bool:
+    """Return whether a worker's items have the form that a glob gives. Other keys could replace `params`."""
+    if len(variables) <= 1:
+        return all(isinstance(item, str) for item in items)
+    return all(
+        isinstance(item, dict) and [*item] == [*variables] and all(isinstance(value, str) for value in item.values())
+        for item in items
+    )
+
+
 def collect_lines(tick: Tick, reader: TaskRow) -> list[Json]:
     """Return all map items that a finished helper task has read from a file, by joining its stored pages.
 
@@ -173,9 +200,8 @@ def collect_lines(tick: Tick, reader: TaskRow) -> list[Json]:
     """
     request = ReadItemFileSpec.model_validate_json(reader.spec)
     if not request.is_complete:
-        raise TaskFailedError(
-            FailureCause.ERROR, f"its items cannot be read: {reader.message or f'{reader.name} was stopped'}"
-        )
+        reason = reader.message or f"{reader.name} was stopped"
+        raise TaskFailedError(FailureCause.ERROR, reason if request.glob else f"its items cannot be read: {reason}")
     tick.cost.evaluation += _COST_PER_LINE * request.item_count + _COST_PER_BYTE * request.item_bytes
     pages = (
         tick.tx.maps.get_item_chunk(reader.ref, first) for first in sorted(tick.tx.maps.list_chunk_starts(reader.ref))

@@ -3,14 +3,16 @@
 The item list is computed once and stored. Items become tasks gradually, whenever their ready queue runs low. A long
 list therefore needs task rows only for the items that are active or finished.
 
-A map can *follow* another map with `each: true`, so that each of its items depends on the corresponding item of the
-followed map. A failed item counts only against the `tolerate` of its own map. The item that follows it becomes
+A map can *follow* other maps, with `each: true` or through its inputs. Each of its items then depends on the
+corresponding item of each followed map.
+
+A failed item counts only against the `tolerate` of its own map. The item that follows it becomes
 `upstream_failed`, and so does the whole following map unless the followed map succeeds.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
@@ -23,7 +25,7 @@ from warrener.core.task_states import FINAL_TASK_STATES, SkipReason, TaskState, 
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.joins import ON_EACH, DependencyVerdict, JoinMode, evaluate_edge
+from warrener.scheduling.joins import ON_EACH, DependencyVerdict, EdgeCondition, JoinMode, evaluate_edge
 from warrener.scheduling.maps import (
     MAX_ITEMS_PER_TICK,
     count_startable_items,
@@ -35,9 +37,12 @@ from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.map_items import (
     MAX_ITEMS_CHARS,
     ItemChunk,
+    bind_item,
     chunk_items,
     get_item_key,
     has_natural_keys,
+    has_reader,
+    list_followed_maps,
     parse_item_chunk,
     resolve_items,
 )
@@ -89,12 +94,11 @@ def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results:
     fields = unresolved_spec["for_each"]
     if tick.state.maps.get(row.ref) is not None:
         _wait_for_items(tick, row)
-    elif "made_by" in fields:
+    elif has_reader(fields):
         _register_map(tick, ActiveMap(MapTaskRow(row.run, row.n, row.shard, tick.get_last_task_number(row.run) + 1, 0)))
         tick.transition(row, TaskTransition.DEFER, due_at=None)
     elif "of" in fields:
-        if not _end_if_upstream_empty(tick, row, followed := TaskRef(row.run, fields["of"])):
-            _open_with_items(tick, row, fields, _get_followed_size(tick, row, followed), [])
+        _open_following_map(tick, row, fields)
     elif "size" in fields:
         _open_with_items(tick, row, fields, fields["size"], [])
     else:
@@ -147,6 +151,50 @@ def save_items(tick: Tick, run: RunId, n: int, chunks: Iterable[ItemChunk]) -> N
         ]
     tick.changes.maps.removed_items.extend((run, n, first) for first in removed)
     tick.changes.maps.new_items.extend(rows)
+
+
+def _open_following_map(tick: Tick, row: TaskRow, fields: dict[str, Any]) -> None:
+    """Start a map with the items of the maps that it follows.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if those maps do not have the same items.
+    """
+    links = list_followed_maps(fields)
+    # Of several maps that can write the same file, only those that ran count.
+    active = [link for link, _ in _list_followed_rows(tick, row.run, fields)] or links[:1]
+    if any(_end_if_upstream_empty(tick, row, TaskRef(row.run, link["of"])) for link in active):
+        return
+    sizes = {link["first"]: _get_followed_size(tick, row, TaskRef(row.run, link["of"])) for link in active}
+    needs_copy = any("on" in link for link in links)
+    lists = [
+        dump_json(_load_all_items(tick, TaskRef(row.run, owner), size))
+        for owner, size in (sizes.items() if needs_copy or len(sizes) > 1 else ())
+    ]
+    if len({*lists}) > 1:
+        names = " and ".join(link["task"] for link in active)
+        raise TaskFailedError(
+            FailureCause.TEMPLATE,
+            f"task '{row.name}': it follows {names} item by item, but they have different items; "
+            "rerun them with --fresh-items",
+        )
+    if needs_copy:
+        save_items(tick, row.run, row.n, chunk_items(parse_item_chunk(lists[0])))
+    _open_with_items(tick, row, fields, sizes[active[0]["first"]], [])
+
+
+def _list_followed_rows(
+    tick: Tick, run: RunId, fields: Mapping[str, Any]
+) -> list[tuple[Mapping[str, Any], MapTaskRow | None]]:
+    """Return the maps that a map follows with their rows, leaving out the optional ones that have no items."""
+    rows = ((link, get_map_row(tick, TaskRef(run, link["of"]))) for link in list_followed_maps(fields))
+    return [(link, row) for link, row in rows if row is not None or "on" not in link]
+
+
+def _load_all_items(tick: Tick, ref: TaskRef, size: int) -> list[Json]:
+    items: list[Json] = []
+    while len(items) < size:
+        items += tick.maps.get_item_chunk(ref, len(items))[1]
+    return items
 
 
 def _end_if_upstream_empty(tick: Tick, row: TaskRow, followed: TaskRef) -> bool:
@@ -363,57 +411,66 @@ def _add_to_run_counts(tick: Tick, run: RunRow, row: MapTaskRow, started: int) -
 
 
 def _start_following_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, run: RunRow) -> bool:
-    """Create the next items of a map that follows another map item by item, one for each started upstream item.
+    """Create the next items of a map that follows other maps item by item, as far as all of those have started theirs.
 
-    Each new item gets an ordinary dependency on its upstream item.
+    Each new item gets a dependency on each of its upstream items.
 
     Returns:
         Whether no more items will be created. A fail-fast map can finish before it has started all of its items.
     """
     row, fields = active_map.row, template.unresolved_spec["for_each"]
-    followed = get_map_row(tick, TaskRef(run.id, fields["of"]))
-    if followed is None:
-        return True  # The followed map is being rerun on its own, and currently has no list.
-    indexes = range(row.created, min(followed.created, row.created + MAX_ITEMS_PER_TICK))
-    refs = [TaskRef(run.id, followed.first + index) for index in indexes]
-    stored = tick.tx.tasks.load([ref for ref in refs if tick.tasks.get_changed(ref) is None])
+    links = _list_followed_rows(tick, run.id, fields)
+    followed = [followed_row for _, followed_row in links if followed_row is not None]
+    if not followed or len(followed) < len(links):
+        return True  # A followed map is being rerun on its own, and currently has no list.
+    available = min(upstream.created for upstream in followed)
+    indexes = range(row.created, min(available, row.created + MAX_ITEMS_PER_TICK))
+    refs = [[TaskRef(run.id, upstream.first + index) for upstream in followed] for index in indexes]
+    stored = tick.tx.tasks.load([ref for of_item in refs for ref in of_item if tick.tasks.get_changed(ref) is None])
     started = 0
-    for ref in refs:
-        if tick.is_full or tick.cost.is_over_budget or not _load_next_items(tick, active_map, fields["first"]):
+    for of_item in refs:
+        if tick.is_full or tick.cost.is_over_budget or not _load_next_items(tick, active_map, links[0][0]["first"]):
             break
         if started and not tick.cpu.allows(run):
             break
-        upstream = tick.tasks.get_changed(ref) or tick.tasks.get_current(stored[ref])
+        upstream_items = [
+            (link, tick.tasks.get_changed(ref) or tick.tasks.get_current(stored[ref]))
+            for (link, _), ref in zip(links, of_item, strict=True)
+        ]
         _start_following_item(
-            tick, active_map, template, active_map.items[row.created - active_map.items_offset], upstream
+            tick, active_map, template, active_map.items[row.created - active_map.items_offset], upstream_items
         )
         started += 1
     if started:
         _add_to_run_counts(tick, run, row, started)
     if started < len(refs):
         tick.maps.postponed.add(row.ref)
-    elif row.created < followed.created:
+    elif row.created < available:
         tick.state.maps.mark_pending(row.ref)
-    return not followed.is_open and row.created >= followed.created
+    return not any(upstream.is_open for upstream in followed) and row.created >= available
 
 
 def _start_following_item(
-    tick: Tick, active_map: ActiveMap, template: MapItemTemplate, item: Json, upstream: TaskRow
-) -> None:
-    """Create the task for an item that depends on the corresponding item of the followed map."""
-    row = _build_item_row(active_map, template, f"{template.task.name}[{upstream.name.partition('[')[2]}")
-    _set_unresolved_spec(tick, row, build_item_spec(template.unresolved_spec, item, upstream_item=upstream.n))
-    row.unmet_needs = 1
+    tick: Tick, active_map: ActiveMap, template: MapItemTemplate, item: Json,
+    upstream_items: Sequence[tuple[Mapping[str, Any], TaskRow]],
+) -> None:  # fmt: skip
+    """Create the task for an item that depends on the corresponding item of each followed map."""
+    row = _build_item_row(active_map, template, f"{template.task.name}[{upstream_items[0][1].name.partition('[')[2]}")
+    numbers = {link["task"]: upstream.n for link, upstream in upstream_items}
+    _set_unresolved_spec(tick, row, build_item_spec(template.unresolved_spec, item, upstream_items=numbers))
+    row.unmet_needs = len(upstream_items)
     active_map.row.created += 1
     tick.tasks.insert(row)
-    tick.changes.tasks.new_needs.append((row.run, upstream.n, row.n, None))
-    if upstream.state in FINAL_TASK_STATES:
-        tick.maps.finished_upstream_items.append((upstream, row))
-        return
-    tick.maps.following_items[upstream.ref].append(row)
-    if not upstream.fanout:  # The upstream item started before a revision added this map.
-        upstream.fanout = 1
-        tick.tasks.replace_spec(upstream, upstream.spec, templated=upstream.templated)
+    for link, upstream in upstream_items:
+        condition = EdgeCondition(link["on"]) if "on" in link else None
+        tick.changes.tasks.new_needs.append((row.run, upstream.n, row.n, condition))
+        if upstream.state in FINAL_TASK_STATES:
+            tick.maps.finished_upstream_items.append((upstream, condition, row))
+        else:
+            tick.maps.following_items[upstream.ref].append((condition, row))
+        if not upstream.fanout:  # A revision added this map later, or the map waits for the whole upstream map.
+            upstream.fanout = 1
+            tick.tasks.replace_spec(upstream, upstream.spec, templated=upstream.templated)
 
 
 def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, name: str) -> TaskRow:
@@ -491,7 +548,7 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
     """Create the task for a map's next item, and make it ready, skip it, or fail it on a template error."""
     map_task, unresolved_spec, index = template.task, template.unresolved_spec, active_map.row.created
     fields = unresolved_spec["for_each"]
-    named = {fields["as"]: item}
+    named = bind_item(fields, item)
     row = _build_item_row(active_map, template, f"{map_task.name}[{index}]")
     active_map.row.created += 1
     tick.tasks.insert(row)
@@ -562,16 +619,13 @@ def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) ->
 
 
 def _find_failed_followed_map(tick: Tick, run: RunId, template: MapItemTemplate) -> TaskRow | None:
-    """Return the upstream map that a map follows item by item if it has finished unsuccessfully, otherwise None."""
-    if (n := template.unresolved_spec["for_each"].get("of")) is None:
-        return None
-    ref = TaskRef(run, n)
-    followed = tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref])[ref]
-    return (
-        followed
-        if followed.state in FINAL_TASK_STATES and evaluate_edge(ON_EACH, followed.state) is DependencyVerdict.BROKEN
-        else None
-    )
+    """Return a map that this map follows item by item and that has failed, or None if there is none."""
+    for link, _ in _list_followed_rows(tick, run, template.unresolved_spec["for_each"]):
+        ref = TaskRef(run, link["of"])
+        followed = tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref])[ref]
+        if followed.state in FINAL_TASK_STATES and evaluate_edge(ON_EACH, followed.state) is DependencyVerdict.BROKEN:
+            return followed
+    return None
 
 
 def _cancel_items(tick: Tick, active_map: ActiveMap) -> None:

@@ -17,7 +17,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.ordering import get_aged_level
-from warrener.workflow.planning.map_items import ItemChunk
+from warrener.workflow.planning.map_items import ItemChunk, list_followed_maps
 from warrener.workflow.planning.revision import get_item_source
 from warrener.workflow.planning.unresolved_spec import build_item_spec, parse_unresolved_spec
 from warrener_services.scheduler.lifecycle.child_runs import propagate_urgency_to_child
@@ -131,14 +131,9 @@ def _iter_item_specs(
             continue
         if "of" in fields:  # The item's templates were never rendered, so its spec still holds the item's value.
             item_spec = json.loads(row.spec)
-            yield (
-                row,
-                build_item_spec(
-                    unresolved_spec,
-                    item_spec["item"][fields["as"]],
-                    upstream_item=item_spec["task_numbers"][fields["task"]],
-                ),
-            )
+            names = {link["task"] for link in list_followed_maps(fields)}
+            numbers = {name: n for name, n in item_spec["task_numbers"].items() if name in names}
+            yield row, build_item_spec(unresolved_spec, item_spec["item"][fields["as"]], upstream_items=numbers)
             continue
         index = row.n - stored_map.first
         if index >= chunk_start + len(values):

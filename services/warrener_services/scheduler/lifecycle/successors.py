@@ -90,9 +90,10 @@ def _start_chained_maps(tick: Tick) -> None:
         row = tick.tasks.get_current(loaded)
         if condition == ON_EACH and is_joining(row) and not tick.fail_if_corrupt(row):
             apply_upstream_result(tick, opened[TaskRef(row.run, upstream)], condition, row)
-    finished_pairs, tick.maps.finished_upstream_items = tick.maps.finished_upstream_items, []
-    for need, row in finished_pairs:
-        apply_upstream_result(tick, need, None, row)
+    finished_edges, tick.maps.finished_upstream_items = tick.maps.finished_upstream_items, []
+    for need, condition, row in finished_edges:
+        if is_joining(row):
+            apply_upstream_result(tick, need, condition, row)
 
 
 def _iter_successors(
@@ -101,7 +102,7 @@ def _iter_successors(
     """Yield the successors of these tasks, including the uncommitted ones that this tick has created or revised."""
     revised = {ref for ref in finished if ref.run in tick.runs.revised_edges}
     for ref in finished.keys() & tick.maps.following_items.keys() - revised:
-        yield from ((ref.n, None, row) for row in tick.maps.following_items[ref])
+        yield from ((ref.n, condition, row) for condition, row in tick.maps.following_items[ref])
     yield from tick.tx.tasks.list_successors(finished.keys() - revised)
     if any(ref.run in tick.runs.expanded for ref in finished):  # The run was cancelled in the tick that expanded it.
         yield from _iter_new_successors(tick, finished)
@@ -192,7 +193,7 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: EdgeCondition | 
     row.unmet_needs -= 1
     decision, seen = evaluate_join(row.policy.join, DependencyVerdict(row.join_verdicts or 0), verdict, row.unmet_needs)
     row.join_verdicts = int(seen) or None
-    if verdict in (DependencyVerdict.VOID, DependencyVerdict.BROKEN):
+    if verdict in (DependencyVerdict.VOID, DependencyVerdict.NOT_PRODUCED, DependencyVerdict.BROKEN):
         _record_blocking_reason(row, need, condition, verdict)
     if decision is JoinDecision.RUN:
         row.unmet_needs, row.cause, row.message = 0, None, None

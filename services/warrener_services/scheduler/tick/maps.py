@@ -10,6 +10,7 @@ from warrener.db.base import Transaction
 from warrener.db.changes import MapTaskChanges
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.scheduling.joins import EdgeCondition
 from warrener.workflow.planning.map_items import parse_item_chunk
 
 
@@ -26,9 +27,9 @@ class TickMaps:
         """The maps whose next items must wait for the next tick."""
         self.unstarted_items: list[TaskRow] = []
         """The new items that await, produce, defer or are cached, and so must go through `start_task`."""
-        self.finished_upstream_items: list[tuple[TaskRow, TaskRow]] = []
-        """Pairs of an already finished map item and the newly created item that follows it."""
-        self.following_items: dict[TaskRef, list[TaskRow]] = defaultdict(list)
+        self.finished_upstream_items: list[tuple[TaskRow, EdgeCondition | None, TaskRow]] = []
+        """The edges from a map item that has already finished to a newly created item that follows it."""
+        self.following_items: dict[TaskRef, list[tuple[EdgeCondition | None, TaskRow]]] = defaultdict(list)
         """For each unfinished map item, the items that this tick has created to follow it."""
 
     def save(self, row: MapTaskRow, *, is_new: bool = False) -> None:

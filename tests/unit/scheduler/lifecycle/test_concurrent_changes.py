@@ -194,7 +194,7 @@ def test_map_that_never_started_uses_list_of_latest_change(harness: SchedulerHar
     assert not send_command(harness, run, "change", params={"x": "new"})
     assert not send_command(harness, run, "rerun")
     finish_call(harness, call_worker, "a")
-    assert harness.last_dispatch("m[0]").body["args"] == {"x": "new", "item": "new"}
+    assert harness.last_dispatch("m[new]").body["args"] == {"x": "new", "item": "new"}
 
 
 def test_items_of_finally_map_wait_for_rerun_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:

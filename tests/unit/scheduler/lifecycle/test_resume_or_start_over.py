@@ -168,15 +168,15 @@ def test_later_dispatches_list_output_files_made_stale_by_rerun() -> None:
     }
     driver = RunDriver(tasks, kind=TaskKind.JOB)
     driver.succeed("list", output=["a", "b"])
-    large, first, last = (driver.get_dispatch(name).n for name in ("large", "each[0]", "each[1]"))
-    driver.succeed("large", "each[0]", "each[1]")
+    large, first, last = (driver.get_dispatch(name).n for name in ("large", "each[a]", "each[b]"))
+    driver.succeed("large", "each[a]", "each[b]")
     assert driver.get_dispatch("merge").stale_outputs == []
     driver.succeed("merge")
     driver.command("rerun", tasks=["list"])
     driver.succeed("list", output=["a"])
-    assert driver.get_dispatch("each[0]").stale_outputs == [
+    assert driver.get_dispatch("each[a]").stale_outputs == [
         (large, large, 1)
     ]  # The outputs of the old items are not stale yet, because a new item could still be a cache hit for one of them.
     driver.harness.crash()
-    driver.succeed("each[0]")
+    driver.succeed("each[a]")
     assert driver.get_dispatch("merge").stale_outputs == [(first, last, 1), (large, large, 1)]

@@ -92,13 +92,13 @@ def test_new_item_list_with_different_chunks_fully_replaces_old_list(
     tasks = {"each": call(args={"x": "{{ item }}"}, for_each={"over": before, "max_parallel": 1})}
     run = submit_run(harness, tasks)
     harness.advance(seconds=1)
-    for n in range(4):
+    for n in before:
         finish_call(harness, call_worker, f"each[{n}]")
         harness.advance(seconds=1)
     tasks["each"] = call(args={"x": "{{ item }}"}, for_each={"over": after, "max_parallel": 1})
     assert not revise(harness, run, "rerun", tasks)
     seen = []
-    for n in range(4):
+    for n in after:
         harness.crash()
         harness.add_workers(call_worker)
         harness.advance(seconds=1)
@@ -218,10 +218,10 @@ def test_unstarted_map_uses_new_item_list(harness: SchedulerHarness, call_worker
     run = submit_run(harness, make_map_workflow("a", "b"), params=PARAMS)
     assert not revise(harness, run, tasks=make_map_workflow("c", "d", "e"))
     finish_call(harness, call_worker, "first")
-    for n, item in enumerate("cde"):
-        assert harness.last_dispatch(f"map[{n}]").body["args"]["item"] == item
-        finish_call(harness, call_worker, f"map[{n}]")
-        finish_call(harness, call_worker, f"behind[{n}]")
+    for item in "cde":
+        assert harness.last_dispatch(f"map[{item}]").body["args"]["item"] == item
+        finish_call(harness, call_worker, f"map[{item}]")
+        finish_call(harness, call_worker, f"behind[{item}]")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
 
@@ -229,16 +229,16 @@ def test_unstarted_map_uses_new_item_list(harness: SchedulerHarness, call_worker
 def test_revised_map_is_rerun_with_new_spec_and_item_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, make_map_workflow("a", "b"), params=PARAMS)
     finish_call(harness, call_worker, "first")
-    finish_call(harness, call_worker, "map[0]")
-    finish_call(harness, call_worker, "map[1]", code=1)
-    finish_call(harness, call_worker, "behind[0]")
+    finish_call(harness, call_worker, "map[a]")
+    finish_call(harness, call_worker, "map[b]", code=1)
+    finish_call(harness, call_worker, "behind[a]")
     assert harness.get_run(run).state == RunState.FAILED
     assert not revise(harness, run, "rerun", make_map_workflow("c", "d", "e", x=2))
     harness.advance(seconds=1)
-    for n, item in enumerate("cde"):
-        assert harness.last_dispatch(f"map[{n}]").body["args"] == {"x": 2, "item": item}
-        finish_call(harness, call_worker, f"map[{n}]")
-        finish_call(harness, call_worker, f"behind[{n}]")
+    for item in "cde":
+        assert harness.last_dispatch(f"map[{item}]").body["args"] == {"x": 2, "item": item}
+        finish_call(harness, call_worker, f"map[{item}]")
+        finish_call(harness, call_worker, f"behind[{item}]")
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
 

@@ -254,7 +254,7 @@ def test_finally_map_recomputes_items_from_run_result(harness: SchedulerHarness,
     for code, state in ((3, "failed"), (0, "succeeded")):
         finish_call(harness, call_worker, "a", code=code)
         harness.advance(seconds=1)
-        assert finish_and_get_args(harness, call_worker, "last[0]") == f"ada: {state}"
+        assert finish_and_get_args(harness, call_worker, f"last[ada: {state}]") == f"ada: {state}"
         send_command(harness, run, "rerun")
 
 

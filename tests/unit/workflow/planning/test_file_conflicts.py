@@ -39,17 +39,22 @@ def test_concurrent_tasks_with_overlapping_outputs_are_rejected(one: str, other:
     assert "at the same time; make one of the two tasks depend on the other" in description
 
 
-@pytest.mark.parametrize("given", ["data", "data/x", "."])
-def test_input_that_concurrent_task_may_write_is_rejected(given: str) -> None:
-    if given == ".":
-        assert problems({"a": job([given])})
-        return
-    assert problems({"a": writes("data"), "b": job([given])}) == [
-        (
-            f"tasks.b.job.inputs: {given}: 'a' may write data at the same time; "
-            "make one of the two tasks depend on the other"
-        )
-    ]
+def test_unordered_tasks_that_update_one_file_are_rejected() -> None:
+    assert "'b' may write sum at the same time" in problems({name: job(["sum"], ["sum"]) for name in "ab"})[0]
+
+
+def test_run_directory_itself_is_rejected_as_input() -> None:
+    assert problems({"a": job(["."])})
+
+
+def test_maps_over_the_same_items_cannot_write_the_same_files() -> None:
+    (description,) = problems({name: writes("{{ item }}.bam", for_each=[1, 2]) for name in "ab"})
+    assert description.startswith("tasks.b.job.outputs: {{ item }}.bam: 'a' may write {{ item }}.bam at the same time")
+    assert not problems({"a": writes("{{ item }}.bam", for_each=[1]), "b": writes("{{ item }}.bam", for_each=[2])})
+
+
+def test_job_and_stage_task_cannot_write_the_same_file() -> None:
+    assert "'a' may write x at the same time" in problems({"a": stages("file:///x", "x"), "b": writes("x")})[0]
 
 
 def test_ordered_tasks_may_share_files() -> None:
