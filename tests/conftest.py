@@ -45,6 +45,7 @@ structlog.configure(
 
 _UNIT_DIR = Path(__file__).with_name("unit")
 os.environ.pop("COLUMNS", None)  # pytest-xdist sets it, and commands would truncate their output lines.
+os.environ["XDG_CONFIG_HOME"] = "/nonexistent"  # The developer's own warrener.toml must not affect the tests.
 os.environ.setdefault("WARRENER_LOAD_THROTTLE", "false")  # Workers must not throttle themselves on a busy test machine.
 
 

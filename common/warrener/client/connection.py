@@ -41,8 +41,10 @@ class GatewayConnection(ABC):
     async def send(self, request: HttpRequest) -> Json:
         """Send a request, with retries, and return the body of the response."""
         retrier = RequestRetrier(request, self._overload_timeout_s)
-        if self._session is not None and self._session.is_automatic and (runs := request.affected_runs) is not None:
-            self._session.keep_running(runs)
+        if self._session is not None and self._session.is_automatic and request.needs_full_server:
+            self._session.require_full_server()
+            if (runs := request.affected_runs) is not None:
+                self._session.keep_running(runs)
         while True:
             try:
                 response = await self._send_once(request.method, request.full_path, request.timeout_s, **request.kwargs)

@@ -6,6 +6,7 @@ This module imports the client only after it has started the server, so that bot
 from __future__ import annotations
 
 import sys
+import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -61,13 +62,14 @@ def connect(
         directory: The directory of the workflow file. The project's state directory is `.warrener` in it, unless the
             setting `state` names another. With `None`, the nearest project in or above the current directory is used.
         profile: The profile of `warrener.toml` to use. The default is `WARRENER_PROFILE`.
-        slots: The least number of slots for each kind of task, if a server is started. A running one is used as it is.
+        slots: The least number of slots for each kind of task, if a server is started. If one is already running on
+            this host with fewer slots, a warning says so.
         keep_running: Whether an embedded server keeps running afterwards, until its runs have finished.
         read_only: Whether the client only reads. A new server then neither resumes runs nor starts scheduled ones.
 
     Raises:
         InvalidSettingsError: If a setting or the state directory cannot be used, or if the server is already running
-            with other settings, such as another batch system.
+            with another batch system or job host.
         WarrenerError: If the embedded server fails to start for another reason.
     """
     configuration = load_configuration(directory, profile)
@@ -81,7 +83,7 @@ def connect(
         from warrener.client.sync_client import Client
         from warrener.config.settings import Settings
 
-        settings = configuration.read_settings(Settings)
+        settings = configuration.read_settings(Settings, **({} if slots is None else {"slots": slots}))
         with Client(build_gateway_address(settings, session=session)) as client:
             if session is None:
                 yield Connection(client, is_embedded=False, state_dir=None, _session=None)
@@ -104,15 +106,18 @@ def _is_second_interrupt(error: BaseException | None) -> bool:
 
 def _check_shared_settings(session: LocalServerSession, settings: Settings) -> None:
     """Raise `InvalidSettingsError` if a server that was already running would not run jobs as the user has asked."""
+    assert session.record is not None
+    server = f"{session.record.description} is already running on {session.state_dir}"
+    remedy = "wait until its runs have finished" if session.is_embedded else "restart it with the new value"
     for name in SHARED_SETTINGS:
-        wanted, actual = getattr(settings, name), session.settings.get(name)
+        wanted, actual, is_set = getattr(settings, name), session.settings[name], name in settings.model_fields_set
+        if name == "slots":
+            if is_set and wanted > actual:
+                message = f"{server} with {actual} slots, so {wanted} jobs cannot run at once; for more, {remedy}"
+                warnings.warn(message, stacklevel=4)
         # `warrener up` was configured on purpose. An embedded server has the settings of whichever command came first.
-        is_required = name in settings.model_fields_set or (session.is_embedded and name != "slots")
-        # The option `--jobs` can have given an embedded server more slots than are configured.
-        is_met = wanted == actual or (name == "slots" and session.is_embedded and wanted < (actual or 0))
-        if session.record is not None and is_required and not is_met:
-            remedy = "wait until its runs have finished" if session.is_embedded else "restart it with the new value"
+        elif wanted != actual and (is_set or session.is_embedded):
             raise InvalidSettingsError(
-                f"{session.record.description} is already running on {session.state_dir} with {name} = {actual!r}, "
-                f"so {name} = {wanted!r} cannot be used; use the same value, or {remedy}"
+                f"{server} with {name} = {actual!r}, so {name} = {wanted!r} cannot be used; use the same value, "
+                f"or {remedy}"
             )

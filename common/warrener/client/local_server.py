@@ -36,7 +36,7 @@ from warrener.config.config_file import Configuration
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
 
 SHARED_SETTINGS = ("slots", "batch_system", "batch_options", "target_url")
-"""The settings that decide where and how jobs run. A client that submits work must agree with its server on them."""
+"""The settings that decide where and how jobs run. A server tells its clients their values."""
 _SERVER_MODULE = "warrener_services.cli.launch.embedded"
 _MAX_STARTS, _START_WINDOW_S = 5, 60.0
 _MAX_LOG_BYTES = 10 * 1024 * 1024
@@ -53,10 +53,10 @@ def is_gateway_configured(configuration: Configuration) -> bool:
     return bool(configuration.get("gateway") or configuration.get("join") or (broker and broker[:7] != "memory:"))
 
 
-def find_state_dir(configuration: Configuration, directory: Path | None = None) -> Path | None:
-    """Return the configured state directory, or else the nearest project's in or above a directory."""
+def find_state_dir(configuration: Configuration) -> Path | None:
+    """Return the configured state directory, or else the nearest project's in or above the current directory."""
     configured = configuration.get("state")
-    return Path(configured).absolute() if configured else states.find_project_state(directory)
+    return Path(configured).absolute() if configured else states.find_project_state()
 
 
 class LocalServerSession:
@@ -118,12 +118,16 @@ class LocalServerSession:
             return None
         return None if poller.poll(0) else self._gateway  # A ready server sends nothing until it fails.
 
+    def require_full_server(self) -> None:
+        """From now on, require a server with a scheduler and workers. A read-only server is replaced by one."""
+        self._read_only = False
+
     def keep_running(self, runs: Sequence[str] = ()) -> None:
         """Require a full server, which keeps running until these runs, or by default all runs, have finished."""
         if tuple(runs) in self._kept:
             return
         with self._lock:
-            self._read_only = False
+            self.require_full_server()
             self._kept.add(tuple(runs))
             if self._connection is not None and self.live_gateway:
                 self._connection.send(keep=runs)
@@ -156,10 +160,10 @@ class LocalServerSession:
             state = find_state_dir(self._configuration)
             # Other commands must not take the directory of a `warrener up` or a fleet that happens to be stopped.
             return state, state is not None and (self._creates_state or os.path.lexists(state / states.SERVER_LOG))
-        found = None if self._directory and self._creates_state else states.find_project_state(self._directory)
-        if found is None and self._creates_state:
-            return (self._directory or Path()).absolute() / states.STATE_DIR_NAME, True
-        return found, True
+        if not self._creates_state:
+            return states.find_project_state(self._directory) or states.find_project_state(), True
+        found = None if self._directory else states.find_project_state()
+        return found or (self._directory or Path()).absolute() / states.STATE_DIR_NAME, True
 
     def get_gateway(self) -> str | None:
         """Wait until a server is ready, and return its gateway's address, or `None` if there is no server to use.

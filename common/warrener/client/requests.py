@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from pydantic import ValidationError
 from pydantic_core import from_json
@@ -38,8 +38,8 @@ DEFAULT_IN_FLIGHT = 1_000
 
 
 _HANDLED_BY_GATEWAY = re.compile(
-    r"/runs/(completions|results)|.*/dry-runs?|/schedules(?!.*/(trigger|backfills)$).*|/sources"
-    r"|/(cache|circuits|code|config|limits|scheduling-policy|subscriptions|suspensions|targets).*"
+    r"/runs/(completions|results)|/plans|/schedules(?!.*/(trigger|backfills)$).*|/sources"
+    r"|/(cache|circuits|code-packages|config|limits|scheduling-policy|subscriptions|suspensions|targets).*"
 )
 """The paths of requests that only read or store something, although their method is not GET."""
 
@@ -67,14 +67,19 @@ class HttpRequest:
         return API_PREFIX + self.path
 
     @property
+    def needs_full_server(self) -> bool:
+        """Whether the request needs a scheduler or a worker, and not only the gateway."""
+        return self.method != "GET" and not _HANDLED_BY_GATEWAY.fullmatch(self.path)
+
+    @property
     def affected_runs(self) -> Sequence[str] | None:
-        """The runs for which this request needs a scheduler: empty if it may be any, and `None` if it needs none."""
-        if self.method == "GET" or _HANDLED_BY_GATEWAY.fullmatch(self.path):
+        """The runs that the request may set to work: empty if it may be any run, and `None` if there are none."""
+        if not self.needs_full_server or self.path == "/dry-runs":
             return None
         if self.path == "/runs/cancel" and isinstance(self.body, dict):
             return list(self.body.get("runs", ()))
         found = re.fullmatch(r"/runs/([^/]+)/.*", self.path)
-        return [found[1]] if found else []
+        return [unquote(found[1])] if found else []
 
     @property
     def kwargs(self) -> dict[str, Any]:

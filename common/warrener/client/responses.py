@@ -74,9 +74,9 @@ def build_unavailable_error(address: GatewayAddress, error: Exception) -> Gatewa
         )
     if address.session is not None and isinstance(error, httpx.ConnectError):
         return GatewayNotRunningError(
-            f"cannot reach the gateway at {address.display_name} ({reason}), and no workflow has been run in this "
-            "directory. Run one with `warrener run FILE`, start a server with `warrener up`, or set WARRENER_GATEWAY "
-            "to a gateway's address"
+            f"cannot reach the gateway at {address.display_name} ({reason}), and found no project here. "
+            "Run a workflow with `warrener run FILE`. To use a server instead: is `warrener up` running? Start it, or "
+            "set WARRENER_GATEWAY to the gateway's address"
         )
     command = "warrener serve gateway" if address.is_distributed else "warrener up"
     return (GatewayNotRunningError if isinstance(error, httpx.ConnectError) else GatewayUnavailableError)(

@@ -227,6 +227,9 @@ class TargetsConfig(SpecModel):
         default={}, max_length=1_000
     )
 
+    allow_any_options: bool = Field(default=False, strict=True)
+    """Whether jobs may set every batch system option that their target does not list, to any value."""
+
     def __bool__(self) -> bool:
         return bool(self.targets or self.applications)
 
@@ -246,15 +249,16 @@ class ActiveTargetsConfig(NamedTuple):
 
 
 NO_ACTIVE_TARGETS = ActiveTargetsConfig()
+"""The value of a cache before the first load. The database may have defaults, which also have version 0."""
 
 
 def load_active_targets(tx: Transaction, cached: ActiveTargetsConfig) -> ActiveTargetsConfig:
     """Return the current targets file, which is usually the cached one. Raise `ValueError` if it is unreadable."""
-    if tx.targets.get_version() == cached.version:
+    if cached is not NO_ACTIVE_TARGETS and tx.targets.get_version() == cached.version:
         return cached
     row = tx.targets.get_latest()
     if row is None:
-        return NO_ACTIVE_TARGETS
+        return ActiveTargetsConfig()
     try:
         return ActiveTargetsConfig(row.version, parse_targets_config(json.loads(row.text), is_applied=True))
     except InvalidWorkflowError as error:  # The file was written by a later release.
@@ -560,7 +564,7 @@ def _resolve_target_settings(
         _get_max_timeout_s(task.policy, target, get_extra_time_s(raw_spec)),
         config=target.config,
     )
-    problems.extend(_validate_options(raw_spec.get("options") or {}, name, target, path))
+    problems.extend(_validate_options(raw_spec.get("options") or {}, name, target, targets_config, path))
     problems.extend(validate_resource_limits(_get_constant_resources(raw_spec.get("resources")), settings, path))
     problems.extend(_validate_growth_limits(task, name, target))
     problems.extend(validate_total_time(raw_spec, settings, path))
@@ -572,14 +576,22 @@ def _format_target_hint(name: str) -> str:
 
 
 def _validate_options(
-    options: Mapping[str, str], name: str, target: TargetSpec, path: JsonPath
+    options: Mapping[str, str], name: str, target: TargetSpec, targets_config: TargetsConfig, path: JsonPath
 ) -> Iterator[ValidationProblem]:
     for option, value in options.items():
         option_path, allowed = (*path, "options", option), target.options.get(option)
         if allowed is None:
+            if targets_config.allow_any_options:
+                continue
             offers = f"it offers {', '.join(target.options)}" if target.options else "it offers no options"
+            remedy = (
+                f"An admin can add `options: {{{option}: [{format_name(value)}]}}` under `targets: {name}:` in the "
+                "targets file, and apply it with `warrener admin targets apply FILE`"
+            )
+            if not targets_config:
+                remedy += '. For your own cluster, set `batch_system = "slurm"` in warrener.toml instead'
             yield ValidationProblem(
-                option_path, f"jobs on {name}{_format_target_hint(name)} cannot set {option}; {offers}"
+                option_path, f"jobs on {name}{_format_target_hint(name)} cannot set {option}; {offers}. {remedy}"
             )
         elif value not in allowed:
             message = (

@@ -74,8 +74,9 @@ async def _run_relay_loop(table: SubmissionOutboxTable, *, once: bool, as_json: 
     from warrener.messages.signing import read_submit_key
     from warrener_plugins.relay.outbox_delivery import deliver_pending
 
-    key, rejected, last_error = read_submit_key(Settings.read().keys_dir), False, ""
-    async with AsyncClient(overload_timeout_s=0) as client:
+    settings = Settings.read()
+    key, rejected, last_error = read_submit_key(settings.keys_dir), False, ""
+    async with AsyncClient(settings.gateway_url, overload_timeout_s=0) as client:
         while True:
             try:
                 async for relayed in deliver_pending(table, client, key):

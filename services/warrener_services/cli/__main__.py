@@ -13,6 +13,7 @@ import typer
 from warrener.core.errors import InvalidRequestError, WarrenerError
 from warrener_services.cli.command_groups import ExtensibleCommandGroup
 from warrener_services.cli.formatting.terminal import print_error
+from warrener_services.cli.options import ProfileOption, select_profile
 
 _EPILOG = "Get started: `warrener workflows init`, or `warrener run FILE`."
 
@@ -85,8 +86,10 @@ def _top(
     version: Annotated[
         bool, typer.Option("--version", help="Show the version.", callback=_print_version, is_eager=True)
     ] = False,
+    profile: ProfileOption = None,
 ) -> None:
-    pass
+    del version  # Its callback handles it.
+    select_profile(profile)
 
 
 def main() -> None:

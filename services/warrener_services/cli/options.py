@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from pathlib import Path
@@ -14,6 +15,7 @@ from warrener.core.errors import InvalidRequestError
 
 if TYPE_CHECKING:
     from warrener.client.sync_client import Client
+    from warrener.config.settings import Settings
 
 RunArgument = Annotated[str, typer.Argument(metavar="RUN", help="A run ID, a unique prefix of one, or `last`.")]
 RunsArgument = Annotated[list[str], typer.Argument(metavar="RUN", help="Run IDs, unique prefixes of them, or `last`.")]
@@ -30,6 +32,7 @@ EnvOption = Annotated[
     str | None, typer.Option("--env", metavar="NAME", help="Select a set of the workflow's `values`, e.g. prod.")
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+ProfileOption = Annotated[str | None, typer.Option(metavar="NAME", help="The profile of warrener.toml to use.")]
 ProjectOption = Annotated[str | None, typer.Option(help="The project.")]
 ReasonOption = Annotated[str, typer.Option(help="A reason to record.")]
 CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many entries to show.")]
@@ -49,13 +52,56 @@ UNVERIFIED_OWNER_NOTE = (
 )
 
 T = TypeVar("T")
+S = TypeVar("S", bound="Settings")
 
 
-def open_client(**options: Any) -> Client:
-    """Create a client for the configured gateway. The client module is imported here to keep `--help` fast."""
+def select_profile(profile: str | None) -> None:
+    """Make the rest of the command use the profile of `--profile`, if one was given."""
+    if profile is not None:
+        os.environ["WARRENER_PROFILE"] = profile
+
+
+def open_client(directory: Path | str | None = None, *, submits: bool = False, **options: Any) -> Client:
+    """Create a client for the configured gateway, or for a server on this host. See `Client` for the `options`.
+
+    Args:
+        directory: The directory of the workflow file, if the command has one.
+        submits: Whether the command will submit a run. This avoids starting a read-only server first.
+        **options: Passed to `Client`.
+    """
+    from warrener.client.gateway_address import resolve_gateway_address  # These imports would slow down `--help`.
     from warrener.client.sync_client import Client
 
-    return Client(**options)
+    address = resolve_gateway_address(None, None, directory=Path(directory) if directory else None)
+    if submits and address.session is not None:
+        address.session.require_full_server()
+    return Client(address, **options)
+
+
+def read_settings(settings_class: type[S], *, opens_state: bool = True) -> S:
+    """Read the settings for a command that works on this host's files. In a project, they refer to its state.
+
+    Args:
+        settings_class: `Settings` or a subclass.
+        opens_state: Whether the command uses the state directory, which then must not be in use on another host.
+
+    Raises:
+        InvalidSettingsError: If a setting is invalid, or if the state directory is in use on another host.
+    """
+    from warrener.client import state_directory as states
+    from warrener.client.local_server import find_state_dir, is_gateway_configured
+    from warrener.config.config_file import load_configuration
+
+    configuration = load_configuration()
+    state = None if is_gateway_configured(configuration) else find_state_dir(configuration)
+    settings = configuration.read_settings(settings_class, **({"state": state} if state else {}))
+    if not opens_state or not os.access(settings.state / states.SERVER_LOCK, os.W_OK):
+        return settings
+    with states.hold_start_lock(settings.state):
+        record, _ = states.connect_to_server(settings.state) or (None, None)
+    sockets = {"listen": states.GATEWAY_SOCKET, "health": states.HEALTH_SOCKET}
+    found = {name: Path(record.socket_dir, file) for name, file in sockets.items()} if record else {}
+    return settings.model_copy(update={name: f"unix:{path}" for name, path in found.items() if path.exists()})
 
 
 def parse_duration_option(option: str, text: str) -> timedelta:

@@ -19,7 +19,7 @@ from warrener.core.caches import TtlCache
 from warrener.core.clock import DatabaseSyncedClock
 from warrener.core.cpu_limit import CpuClock, get_thread_cpu_s
 from warrener.core.errors import BrokerUnavailableError, StoreUnavailableError, UnavailableError
-from warrener.core.ids import new_token
+from warrener.core.ids import AttemptRef, new_token
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.configuration import get_setting_values
 from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
@@ -28,6 +28,7 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import encode
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.heartbeats import HeartbeatRequest
+from warrener.messages.reports import FullLogPage
 from warrener.runtime.db_startup import migrate_when_available
 from warrener.runtime.readiness import notify_ready
 from warrener.workflow.planning.run_admission import RunQuotaTracker
@@ -71,6 +72,7 @@ class EventSourceAndSubscriptionState:
 
 
 T = TypeVar("T")
+FullLogReader = Callable[[AttemptRef, int], FullLogPage | None]
 
 
 log = structlog.get_logger(__name__)
@@ -125,6 +127,8 @@ class GatewayContext:
     """The hosts with private addresses that webhooks are allowed to use."""
     site: SiteLayout | None = None
     """The site of this host. The gateway reads the files of a run itself if the run directory is there."""
+    read_full_log: FullLogReader | None = None
+    """Reads a page of an attempt's full log from a byte offset. Only a gateway that runs without workers has it."""
     cpu_clock: CpuClock = get_thread_cpu_s
     streams: EventSourceAndSubscriptionState = field(default_factory=EventSourceAndSubscriptionState)
     _journal_lock: asyncio.Lock = field(default_factory=asyncio.Lock)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import datetime
 
 from warrener.api.tasks import FullLogChunkView, FullLogPageView
@@ -30,14 +31,17 @@ async def fetch_full_log_page(
         ConflictError: If no job worker at the site responds.
     """
     ref, worker, site = await gateway.read(lambda tx: _locate_attempt(tx, run, name, attempt))
-    chosen_worker = await gateway.read(lambda tx: choose_job_worker(tx, worker, site, gateway.clock.now()))
-    page = None if chosen_worker is None else await _request_page(gateway, chosen_worker, ref, start)
-    if page is None:
-        raise ConflictError(
-            f"the full log of {name} is at site {site or '?'}, but no job worker there is responding; "
-            f"see `warrener workers`. In the meantime, {_STORED_LOG_HINT.format(name)}"
-        )
-    if not page.available:
+    if gateway.read_full_log is not None:
+        page = await asyncio.to_thread(gateway.read_full_log, ref, start)
+    else:
+        chosen_worker = await gateway.read(lambda tx: choose_job_worker(tx, worker, site, gateway.clock.now()))
+        page = None if chosen_worker is None else await _request_page(gateway, chosen_worker, ref, start)
+        if page is None:
+            raise ConflictError(
+                f"the full log of {name} is at site {site or '?'}, but no job worker there is responding; "
+                f"see `warrener workers`. In the meantime, {_STORED_LOG_HINT.format(name)}"
+            )
+    if page is None or not page.available:
         raise NotFoundError(
             f"the site has no fuller log for attempt {ref.attempt} of {name} than the database has; omit --full"
         )

@@ -65,14 +65,25 @@ async def _serve_until_cancelled(gateway: GatewayContext, server: _UvicornServer
     try:
         await asyncio.shield(serving)
     finally:
-        server.should_exit = gateway.streams.closed = True
+        server.stop_requested.set()
+        gateway.streams.closed = True
         gateway.run_watchers.close()
         await serving
     raise RuntimeError("the gateway's HTTP server stopped unexpectedly")
 
 
 class _UvicornServer(uvicorn.Server):
-    """A uvicorn server that leaves signal handling to the service runtime."""
+    """A uvicorn server that leaves signal handling to the service runtime, and stops without waiting for a poll."""
+
+    def __init__(self, config: uvicorn.Config) -> None:
+        super().__init__(config)
+        self.stop_requested = asyncio.Event()
+
+    async def main_loop(self) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            ticking = tasks.create_task(super().main_loop())  # It keeps the Date header up to date.
+            await self.stop_requested.wait()
+            ticking.cancel()
 
     @contextmanager
     def capture_signals(self) -> Iterator[None]:

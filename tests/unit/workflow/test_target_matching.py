@@ -100,7 +100,8 @@ def test_plan_is_unchanged_without_targets_file():
         ),
         (
             {"argv": ["a"], "target": "hpc", "options": {"qos": "high"}},
-            "options.qos: jobs on hpc cannot set qos; it offers partition",
+            ("options.qos: jobs on hpc cannot set qos; it offers partition. An admin can add `options: {qos: [high]}` "
+"under `targets: hpc:` in the targets file, and apply it with `warrener admin targets apply FILE`"),
         ),
         (
             {"argv": ["a"], "target": "hpc", "resources": {"memory": "65GiB"}},
@@ -161,7 +162,10 @@ def test_applications_and_options_are_rejected_without_targets_file():
     (description,) = get_problems(
         {"argv": ["a"], "target": "hpc", "options": {"partition": "gpu"}}, EMPTY_TARGETS_CONFIG
     )
-    assert description == "tasks.t.job.options.partition: jobs on hpc cannot set partition; it offers no options"
+    assert description.startswith(
+        "tasks.t.job.options.partition: jobs on hpc cannot set partition; it offers no options. "
+    )
+    assert "under `targets: hpc:` in the targets file" in description
 
 
 def test_resource_limit_applies_to_parameter_values():

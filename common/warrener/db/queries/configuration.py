@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from datetime import datetime
 from functools import cache
 
 from sqlalchemy import Connection, Executable, Table, func, insert, select
 
+from warrener.core.json_utils import Json, dump_json
 from warrener.db.queries.base import BaseQueries
 from warrener.db.rows.configuration import ConfigFileRow, SettingRow
 from warrener.db.tables import configuration
@@ -61,6 +62,12 @@ class ConfigFileQueries(BaseQueries):
     def get_latest(self) -> ConfigFileRow | None:
         """Return the version that is currently in effect, if there is one."""
         return self._fetch_first(ConfigFileRow, select(self._table).order_by(self._table.c.version.desc()))
+
+    def set_default(self, content: Mapping[str, Json] | None, now: datetime) -> None:
+        """Store or remove version 0, which is in effect until a file is applied. No service may be running."""
+        self._delete(self._table, self._table.c.version == 0)
+        if content is not None:
+            self._connection.execute(insert(self._table), asdict(ConfigFileRow(0, dump_json(content), "default", now)))
 
     def add(self, row: ConfigFileRow) -> None:
         """Store a new version, which takes effect, and delete very old versions.

@@ -58,6 +58,7 @@ from warrener.db.tables import (
     IS_QUEUED,
     IS_TAG,
     attempts,
+    backfills,
     build_creation_key,
     get_field_names,
     package_chunks,
@@ -214,13 +215,26 @@ class RunQueries(BaseQueries):
         )
         return bool(self._connection.scalar(select(exists().where(tasks.c.run.in_(sorted(ids)), is_working))))
 
-    def is_any_unfinished(self, ids: Collection[RunId] | None = None) -> bool:
-        """Return whether any of these runs, or any run at all, is unfinished or has a command that may restart it."""
-        unfinished, commanded = exists().where(runs.c.finished_at.is_(None)), select(run_commands.c.run).exists()
-        if ids is not None:
-            unfinished = unfinished.where(runs.c.id.in_(sorted(ids)))
-            commanded = commanded.where(run_commands.c.run.in_(sorted(ids)))
-        return bool(self._connection.scalar(select(unfinished | commanded)))
+    def is_any_active(self, ids: Collection[RunId] | None = None) -> bool:
+        """Return whether any of these runs, or any run or backfill at all, still needs a scheduler.
+
+        A paused run needs one only while it has an attempt in flight. A finished run that is paused is being reopened.
+        """
+        is_unfinished, is_paused = runs.c.finished_at.is_(None), runs.c.paused_at.is_not(None)
+        is_in_flight = exists().where(tasks.c.run == runs.c.id, tasks.c.state.in_(sorted(IN_FLIGHT_STATES)))
+        queries = [
+            (runs.c.id, select(runs.c.id).where(is_unfinished, ~is_paused | is_in_flight)),
+            (runs.c.id, select(runs.c.id).where(~is_unfinished, is_paused)),
+            (run_commands.c.run, select(run_commands.c.run)),
+        ]
+        if ids is None:
+            backfill = select(backfills.c.id).where(
+                backfills.c.finished_at.is_(None), backfills.c.desired_state != "paused"
+            )
+            conditions = [backfill.exists(), *(query.exists() for _, query in queries)]
+        else:
+            conditions = [query.where(column.in_(sorted(ids))).exists() for column, query in queries]
+        return bool(self._connection.scalar(select(or_(*conditions))))
 
     def count_unfinished_by_owner(self) -> dict[str, int]:
         """Count each owner's unfinished runs, except child runs and restarts that are waiting for the quota."""

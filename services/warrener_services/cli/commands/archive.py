@@ -22,7 +22,7 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
     print_table,
 )
-from warrener_services.cli.options import JsonOption
+from warrener_services.cli.options import JsonOption, read_settings
 
 if TYPE_CHECKING:
     from warrener.core.ids import RunId
@@ -221,7 +221,7 @@ def _restore_runs(runs: Iterable[tuple[str, Sequence[Mapping[str, Any]]]], *, as
     from warrener.db.store import open_store
 
     async def restore_all() -> tuple[int, int, int]:
-        settings, now = Settings.read(), SystemClock().now()
+        settings, now = read_settings(Settings), SystemClock().now()
         restored = existing = rejected = 0
         async with open_store(settings.store_url) as store:
             await store.migrate(shards=settings.shards)
@@ -274,7 +274,7 @@ def _format_archived_age(value: object) -> str:
 def _get_archive_dir(given: Path | None) -> Path:
     from warrener.config.settings import Settings
 
-    return given or Settings.read().archive_dir
+    return given or read_settings(Settings).archive_dir
 
 
 def _open_archive(directory: Path | None) -> RunArchiveReader:

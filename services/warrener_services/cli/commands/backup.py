@@ -9,7 +9,7 @@ import typer
 
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_json, print_line, print_result
-from warrener_services.cli.options import JsonOption
+from warrener_services.cli.options import JsonOption, read_settings
 
 _BACKUP_EPILOG = """
 [bold]Example[/bold]
@@ -40,7 +40,7 @@ def backup(
     from warrener.config.settings import Settings
     from warrener_services.cli.backup import create_backup
 
-    created = asyncio.run(create_backup(Settings.read(), directory.absolute()))
+    created = asyncio.run(create_backup(read_settings(Settings), directory.absolute()))
     print_result(
         {"directory": str(created.directory), "size_bytes": created.size_bytes, **created.manifest},
         (
@@ -73,7 +73,7 @@ def restore(
             as_json=as_json,
         )
         return
-    settings = Settings.read()
+    settings = read_settings(Settings)
     number = asyncio.run(restore_backup(settings, found))
     if as_json:
         print_json(summary | {"restore_number": number})

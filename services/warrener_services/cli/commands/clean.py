@@ -17,7 +17,7 @@ from warrener.core.errors import InvalidRequestError
 from warrener.core.sizes import format_size, parse_size
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import format_one_line, print_line, print_stderr, print_table
-from warrener_services.cli.options import JsonOption, open_client
+from warrener_services.cli.options import JsonOption, open_client, read_settings
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
@@ -71,7 +71,7 @@ def clean(
     from warrener.config.settings import Settings
 
     retention = parse_retention(older_than, keep_free, max_size)
-    clean_site(Settings.read(), retention, on_target=False, dry_run=dry_run, as_json=as_json, yes=yes)
+    clean_site(read_settings(Settings), retention, on_target=False, dry_run=dry_run, as_json=as_json, yes=yes)
 
 
 def clean_site(

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener.config.config_file import Configuration, load_configuration
 from warrener.core.errors import InvalidRequestError, WarrenerError
 from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
@@ -18,7 +19,7 @@ from warrener_services.cli.formatting.terminal import (
     print_result,
     print_table,
 )
-from warrener_services.cli.options import JsonOption, open_client
+from warrener_services.cli.options import JsonOption, open_client, read_settings
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
@@ -38,7 +39,7 @@ _EPILOG = """
   warrener config set log debug    # override it in running services
   warrener config unset log
 
-[bold]Settings are environment variables. The main ones are[/bold]
+[bold]Settings are environment variables, or keys of warrener.toml. The main ones are[/bold]
   WARRENER_STATE                     the directory for all local state
   WARRENER_GATEWAY, WARRENER_TOKEN   the gateway's URL and access token
   WARRENER_BROKER, WARRENER_STORE    RabbitMQ and PostgreSQL, for a cluster
@@ -57,13 +58,13 @@ def show_settings(
     preset: Annotated[str, typer.Option(metavar="NAME", help="Show a preset: laptop, lab or fleet.")] = "",
     as_json: JsonOption = False,
 ) -> None:
-    """Show the settings that a service started on this host would use."""
+    """Show the settings that apply in this directory, and where each comes from."""
     from warrener_services.cli.settings_reference import ALL_SETTINGS
 
     if preset:
         _print_preset(preset, as_json=as_json)
         return
-    settings = ALL_SETTINGS.read()
+    settings = read_settings(ALL_SETTINGS, opens_state=False)
     if name:
         _explain_setting(settings, name.lower().removeprefix("warrener_"), as_json=as_json)
     else:
@@ -87,7 +88,8 @@ def _print_preset(name: str, *, as_json: bool) -> None:
 def _print_settings(settings: Settings, *, as_json: bool) -> None:
     from warrener_services.cli.settings_reference import SETTING_GROUPS, format_value, list_setting_names
 
-    sources = {name: _get_setting_source(settings, name) for name in type(settings).model_fields}
+    configuration = load_configuration()
+    sources = {name: _get_setting_source(settings, name, configuration) for name in type(settings).model_fields}
     values = {name: format_value(name, getattr(settings, name)) for name in sources}
     if as_json:
         print_json({name: {"value": values[name], "from": sources[name]} for name in values})
@@ -97,9 +99,7 @@ def _print_settings(settings: Settings, *, as_json: bool) -> None:
         rows = [(name, values[name], sources[name]) for name in list_setting_names(group)]
         print_table(("SETTING", "VALUE", "SOURCE"), rows)
         print_line()
-    print_line(
-        "Set a value with the environment variable WARRENER_<NAME>. `warrener config show NAME` explains a setting."
-    )
+    print_line("Set a value in warrener.toml, or with WARRENER_<NAME>. `warrener config show NAME` explains a setting.")
     print_line("Overrides (`warrener config list`) take precedence over these values.")
 
 
@@ -112,12 +112,13 @@ def _explain_setting(settings: Settings, name: str, *, as_json: bool) -> None:
     if name not in get_descriptions():
         raise InvalidRequestError(f"there is no setting {name!r}{suggest_name(name, get_descriptions())}")
     value, default = format_value(name, getattr(settings, name)), format_default(name)
+    source = _get_setting_source(settings, name, load_configuration())
     presets = {preset: changes[name] for preset, changes in PRESETS.items() if name in changes}
     if as_json:
         details: Mapping[str, object] = {
             "name": name,
             "value": value,
-            "from": _get_setting_source(settings, name),
+            "from": source,
             "default": default,
             "presets": presets,
             "live": name in DYNAMIC_SETTINGS,
@@ -126,7 +127,7 @@ def _explain_setting(settings: Settings, name: str, *, as_json: bool) -> None:
         }
         print_json(details)
         return
-    print_line(f"WARRENER_{name.upper()} is {value or 'not set'}, from {_get_setting_source(settings, name)}.")
+    print_line(f"WARRENER_{name.upper()} is {value or 'not set'}, from {source}.")
     print_line(get_descriptions()[name])
     print_line(f"Default: {default or 'not set'}." + "".join(f" {preset}: {text}." for preset, text in presets.items()))
     if name in DYNAMIC_SETTINGS:
@@ -150,7 +151,7 @@ def _fetch_dynamic_value(name: str) -> str | None:
         return None
 
 
-def _get_setting_source(settings: Settings, name: str) -> str:
+def _get_setting_source(settings: Settings, name: str, configuration: Configuration) -> str:
     """Describe where a setting's value comes from."""
     from warrener.config.base import PRESETS
     from warrener.config.secret_files import FILE_SUFFIX
@@ -160,6 +161,10 @@ def _get_setting_source(settings: Settings, name: str) -> str:
         return f"the file in {variable}{FILE_SUFFIX}"
     if variable in os.environ:
         return "the environment"
+    if (value := configuration.values.get(name)) is not None:
+        return value.location + (f" (profile {value.profile})" if value.profile else "")
+    if name == "state" and name in settings.model_fields_set:
+        return "the project"
     return f"preset {settings.preset}" if name in PRESETS[settings.preset] else "default"
 
 

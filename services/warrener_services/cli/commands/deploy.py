@@ -61,7 +61,7 @@ def deploy(
     """Register workflows and activate their schedules and triggers."""
     definitions, package = _read_with_code(files, code_dir, env)
     problems, found = list[str](), {}
-    with open_client() as client:
+    with open_client(next(iter(definitions.values())).definition.get("directory")) as client:
         for file, definition in definitions.items():
             with _collect_problems(problems, f"{file}: "):
                 found[file] = client.deploy(definition.definition, project=project, owner=owner, dry_run=True)
@@ -81,6 +81,11 @@ def deploy(
                     f"{view.workflow} {status} version {view.version}. "
                     f"{_describe_triggers(definitions[file], found[file])}"
                 )
+        is_triggered = any(read.definition.keys() & {"schedule", "on"} for read in definitions.values())
+        if is_triggered and client.is_embedded:
+            print_stderr(
+                "warning: schedules and triggers need a server that keeps running; start `warrener up` in this project"
+            )
     if as_json:
         print_json([*found.values()])
 

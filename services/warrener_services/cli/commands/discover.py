@@ -11,7 +11,7 @@ import typer
 from warrener.core.errors import UnavailableError
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_json, print_line
-from warrener_services.cli.options import JsonOption
+from warrener_services.cli.options import JsonOption, read_settings
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
@@ -42,7 +42,7 @@ def discover(
 
     configure_logs("warning")
     try:
-        found = asyncio.run(_discover(Settings.read(), member))
+        found = asyncio.run(_discover(read_settings(Settings), member))
     except TimeoutError:
         raise UnavailableError(
             f"no cluster member answered within {_DISCOVERY_TIMEOUT_S:g} s; check that this member is up, "

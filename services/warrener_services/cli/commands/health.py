@@ -12,7 +12,7 @@ from warrener.core.durations import format_duration
 from warrener.core.errors import InvalidRequestError, UnavailableError
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import now, print_json, print_table, render_state
-from warrener_services.cli.options import JsonOption
+from warrener_services.cli.options import JsonOption, read_settings
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -47,7 +47,7 @@ def health(
         from warrener.config.settings import Settings
 
         raise UnavailableError(
-            f"no health socket found in {Settings.read().health_dir}; start a service, or specify its endpoint"
+            f"no health socket found in {read_settings(Settings).health_dir}; start a service, or specify its endpoint"
         )
     if as_json:
         print_json([_to_json(endpoint, found) for endpoint, found in results])
@@ -61,7 +61,7 @@ def _list_endpoints(address: str | None) -> list[str]:
     """Return the health endpoints to query: `address`, or else `WARRENER_HEALTH`, or else all local health sockets."""
     from warrener.config.settings import Settings
 
-    settings = Settings.read()
+    settings = read_settings(Settings)
     configured = address or settings.health
     if configured == "off":
         raise InvalidRequestError("health endpoints are disabled, because WARRENER_HEALTH is off")

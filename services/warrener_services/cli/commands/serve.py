@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Awaitable, Callable
 from importlib import import_module
 from pathlib import Path
@@ -11,6 +12,7 @@ import typer
 
 from warrener.core.errors import InvalidSettingsError
 from warrener_services.cli.command_groups import command, create_group
+from warrener_services.cli.options import ProfileOption, select_profile
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
@@ -45,17 +47,32 @@ def up(
     ] = None,
     slots: Annotated[int | None, typer.Option(min=1, help="The number of concurrent tasks of each kind.")] = None,
     state: Annotated[
-        Path | None, typer.Option(file_okay=False, help="The state directory. Default: WARRENER_STATE.")
+        Path | None, typer.Option(file_okay=False, help="The state directory. Default: the setting, or the project's.")
     ] = None,
     verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Show the services' logs.")] = False,
+    profile: ProfileOption = None,
 ) -> None:
     """Start all services on this machine, in one process."""
     from warrener_services.cli.launch.up import run_all_in_one
 
+    select_profile(profile)
     raise typer.Exit(run_all_in_one(app or [], slots=slots, state=state, verbose=verbose))
 
 
 serve = create_group("Run one service of a cluster (needs RabbitMQ and a database).", _SERVE_EPILOG, has_default=False)
+
+
+def _read_service_settings() -> Settings:
+    """Read the settings from the environment. `warrener.toml` is read only if a profile is selected explicitly."""
+    from warrener.config.config_file import PROFILE_VARIABLE, load_configuration
+    from warrener.config.settings import Settings
+
+    if os.environ.get(PROFILE_VARIABLE):
+        configuration = load_configuration()
+        configuration.read_settings(Settings)  # Its errors have line numbers.
+        os.environ.update(configuration.variables)  # For plug-ins, and for the workers that an autoscaler starts.
+        del os.environ[PROFILE_VARIABLE]
+    return Settings.read()
 
 
 def read_cluster_settings() -> Settings:
@@ -64,9 +81,7 @@ def read_cluster_settings() -> Settings:
     Raises:
         InvalidSettingsError: If a setting is invalid, or if no broker is configured.
     """
-    from warrener.config.settings import Settings
-
-    settings = Settings.read()
+    settings = _read_service_settings()
     if settings.has_memory_broker and not settings.join:
         raise InvalidSettingsError(
             "WARRENER_BROKER is not set, but separate services need a broker: "
@@ -111,7 +126,6 @@ def agent() -> None:
 
     Example: warrener serve agent
     """
-    from warrener.config.settings import Settings
     from warrener_services.agent.__main__ import prepare_settings, run
 
-    run_service_and_exit("agent", run, prepare_settings(Settings.read()))
+    run_service_and_exit("agent", run, prepare_settings(_read_service_settings()))

@@ -33,6 +33,7 @@ from warrener_services.cli.options import (
     PublicReasonOption,
     open_client,
     parse_duration_option,
+    read_settings,
 )
 
 if TYPE_CHECKING:
@@ -242,7 +243,7 @@ def _load_target_settings(name: str | None) -> Settings:
     from warrener.runtime.logs import configure_logs
 
     configure_logs("error")
-    settings = Settings.read()
+    settings = read_settings(Settings)
     if name not in (None, own := settings.target or LOCAL_TARGET):
         raise InvalidRequestError(
             f"the current settings are for the target {own}, not {format_name(name or '')}; run this on the "

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from warrener.api.admin import GatewayHealthView
 from warrener.client.async_client import AsyncClient
+from warrener.client.state_directory import STATE_DIR_NAME
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
 from warrener.core.errors import InvalidSettingsError, WarrenerError
@@ -47,6 +48,8 @@ async def check_gateway(settings: Settings) -> list[DoctorFinding]:
                     "start it, or correct WARRENER_GATEWAY (or _LISTEN) and WARRENER_TOKEN",
                 )
             ]
+        if settings.state.name == STATE_DIR_NAME:
+            return [skipped(_GATEWAY_SUBJECT, "no server is running in this project; commands start one on demand")]
         if settings.join or not settings.has_memory_broker:
             return [skipped(_GATEWAY_SUBJECT, str(error))]
         return [

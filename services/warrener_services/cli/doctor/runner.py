@@ -26,6 +26,7 @@ from warrener.targets.provider import HOST_SUBJECT
 from warrener_services.cli.doctor import broker_and_database, gateway_and_mail, host, membership, targets
 from warrener_services.cli.doctor.host import DoctorCheck
 from warrener_services.cli.formatting.terminal import print_line, print_rendered_table
+from warrener_services.cli.options import read_settings
 
 _CHECK_TIMEOUT_S = 30.0
 _MAX_MESSAGE_CHARS = 300
@@ -59,7 +60,7 @@ def run_doctor(*, as_json: bool) -> bool:
     Raises:
         InvalidSettingsError: If the settings cannot be read.
     """
-    return report_findings(_run_checks(Settings.read()), as_json=as_json)
+    return report_findings(_run_checks(read_settings(Settings)), as_json=as_json)
 
 
 def report_findings(found: AsyncIterator[DoctorFinding], *, as_json: bool) -> bool:

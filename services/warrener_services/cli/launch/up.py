@@ -28,6 +28,7 @@ from warrener.client.state_directory import ServerClaim
 from warrener.config.config_file import load_configuration
 from warrener.config.settings import Settings
 from warrener.core.errors import (
+    InvalidRequestError,
     InvalidSettingsError,
     StoreRejectedError,
     StoreUnavailableError,
@@ -51,6 +52,8 @@ from warrener_services.cli.launch.control import ControlServer
 
 if TYPE_CHECKING:  # The embedded server does not need these modules, and a user is waiting for it.
     from warrener.client.async_client import AsyncClient
+    from warrener.core.ids import AttemptRef
+    from warrener.messages.reports import FullLogPage
     from warrener.worker.executor import TaskExecutor
     from warrener.worker.functions.worker import Worker
 
@@ -297,10 +300,11 @@ async def _run_services(
 
     async def run_service(name: str) -> None:
         READY_CALLBACK.set(started[name].set)
-        await modules[name].run(without_health)
+        options = {"read_full_log": partial(_read_full_log, settings)} if mode == "read-only" else {}
+        await modules[name].run(without_health, **options)
 
     async with (
-        _open_database(settings) as store,
+        _open_database(settings, mode) as store,
         # This connection keeps the in-process broker alive while services start and stop.
         open_broker(BROKER, name="up") as broker,
         monitor_service(settings, "up", "up", broker=broker, extra_checks={"services": check_ready}),
@@ -336,14 +340,31 @@ async def _run_services(
 
 
 @asynccontextmanager
-async def _open_database(settings: Settings) -> AsyncIterator[Store]:
+async def _open_database(settings: Settings, mode: states.ServerMode) -> AsyncIterator[Store]:
     """Open and migrate the database. The services would wait for one that is unavailable, but a file stays so."""
     async with open_store(settings.store_url) as store:
         try:
             await store.migrate(shards=settings.shards)
         except StoreUnavailableError as error:
             raise StoreRejectedError(f"{error}; check that {settings.state} is writable and has free space") from error
+        except (InvalidRequestError, StoreRejectedError) as error:
+            if settings.state.name != states.STATE_DIR_NAME:
+                raise
+            hint = f"To start afresh, without the earlier runs and the cache, delete {settings.state}"
+            raise InvalidSettingsError(f"{str(error).rstrip('.')}. {hint}") from error
+        # The user's own batch system decides what the user may request there.
+        defaults = {"allow_any_options": True} if settings.batch_system else None
+        if mode != "read-only":
+            await store.transact(lambda tx: tx.targets.set_default(defaults, datetime.now(UTC)))
         yield store
+
+
+def _read_full_log(settings: Settings, ref: AttemptRef, start: int) -> FullLogPage | None:
+    """Read a page of a job's full log for a read-only server, which has no job worker to ask."""
+    from warrener_services.job_submission.logs import FullLogStore
+
+    site = SiteLayout(settings.site, settings.site_dir)
+    return FullLogStore(site.logs_dir, lambda: settings.log_retention).read_page(ref, start)
 
 
 async def _run_plugin_worker(settings: Settings, worker: _PluginWorker) -> None:
@@ -369,12 +390,12 @@ async def _has_unfinished(store: Store, references: Collection[str] | None) -> b
 
     def read(tx: Transaction) -> bool:
         if references is None:
-            return tx.runs.is_any_unfinished()
+            return tx.runs.is_any_active()
         ids = []
         for reference in references:
             with suppress(WarrenerError):  # The client was told that there is no such run.
                 ids.append(find_run(tx, reference).id)
-        return tx.runs.is_any_unfinished(ids)
+        return tx.runs.is_any_active(ids)
 
     try:
         return await store.read(read)

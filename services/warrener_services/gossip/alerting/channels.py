@@ -21,7 +21,7 @@ from warrener_services.gossip.alerting.smtp import (
     NotificationSendResult,
     SendStatus,
     SmtpSender,
-    create_tls_context,
+    prepare_tls_context,
     read_secret_file,
 )
 
@@ -47,7 +47,7 @@ class WebhookSender:
         """Load the TLS settings and check the secret. Raise `InvalidSettingsError` if either is unusable."""
         self._urls = dict(urls)
         self._secret: Path | None = settings.webhook_secret
-        self._tls = create_tls_context(settings.mail_ca)
+        self._get_tls = prepare_tls_context(settings.mail_ca)
         if self._secret is not None:
             read_secret_file(self._secret, "WARRENER_WEBHOOK_SECRET")
 
@@ -62,7 +62,7 @@ class WebhookSender:
         raw = dump_json(body).encode()
         try:
             headers = {"Content-Type": "application/json", **self._build_signature_headers(raw)}
-            async with httpx.AsyncClient(verify=self._tls, timeout=_TIMEOUT_S, trust_env=False) as client:
+            async with httpx.AsyncClient(verify=self._get_tls(), timeout=_TIMEOUT_S, trust_env=False) as client:
                 response = await client.post(url, content=raw, headers=headers)
         except (httpx.HTTPError, httpx.InvalidURL, InvalidSettingsError) as error:
             reason = redact_secrets(to_single_line(str(error).replace(url, name) or type(error).__name__, 200))

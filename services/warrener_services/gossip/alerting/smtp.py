@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from email.message import EmailMessage
+from functools import cache, partial
 from pathlib import Path
 from typing import Literal
 from urllib.parse import unquote, urlsplit
@@ -120,6 +121,14 @@ def create_tls_context(ca: Path | None) -> ssl.SSLContext:
         raise InvalidSettingsError(f"WARRENER_MAIL_CA: {ca} cannot be read as PEM certificates: {error}") from error
 
 
+def prepare_tls_context(ca: Path | None) -> Callable[[], ssl.SSLContext]:
+    """Return a function that returns the TLS context. A CA file is checked now; the system's CAs are loaded later."""
+    get_context = cache(partial(create_tls_context, ca))
+    if ca is not None:
+        get_context()
+    return get_context
+
+
 class SmtpSender:
     """Sends email through the configured SMTP servers, trying the next one if a server fails.
 
@@ -132,7 +141,7 @@ class SmtpSender:
         self._servers = [parse_server_url(text) for text in settings.mail_servers]
         self._unconfirmed: dict[str, SmtpServer] = {}
         self._secret = settings.mail_secret
-        self._tls = create_tls_context(settings.mail_ca)
+        self._get_tls = prepare_tls_context(settings.mail_ca)
         self.sender = settings.mail_from or f"warrener@{settings.host}"
         try:
             validate_email_address(self.sender)
@@ -183,7 +192,7 @@ class SmtpSender:
         progress = _SmtpSessionState()
         client = aiosmtplib.SMTP(
             hostname=server.host, port=server.port, timeout=_STEP_TIMEOUT_S, use_tls=server.scheme == "smtps",
-            start_tls=False, tls_context=self._tls if server.scheme == "smtps" else None,
+            start_tls=False, tls_context=self._get_tls() if server.scheme == "smtps" else None,
         )  # fmt: skip
         try:
             async with asyncio.timeout(timeout_s):
@@ -205,7 +214,7 @@ class SmtpSender:
         await client.connect()
         if server.scheme == "smtp":
             progress.step = "STARTTLS"
-            await client.starttls(tls_context=self._tls, server_hostname=server.host)
+            await client.starttls(tls_context=self._get_tls(), server_hostname=server.host)
         if server.user:
             progress.step = "login"
             assert self._secret is not None
