@@ -3,7 +3,7 @@
 The client keeps a connection to the server's control socket, which the kernel closes even if the client is killed. An
 embedded server stops when its last connection has closed. The messages on that connection are:
 
-    server  {"gateway": URL, "settings": {...}}   the server is ready
+    server  {"gateway": URL, ...}                 the server is ready
     server  {"error": TEXT, "is_invalid": BOOL}   the server has failed
     client  {"keep": [RUN, ...]}                  keep running until these runs, or all if none is given, have finished
     client  {"leave": true}                       the client is done, and waits for a reply or the server's exit
@@ -25,7 +25,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, BinaryIO
@@ -67,6 +67,7 @@ class LocalServerSession:
         record: Describes the server, once there is one.
         settings: The server's values of `SHARED_SETTINGS`, once it is ready.
         is_automatic: Whether each request decides which kind of server is needed, and whether it keeps running.
+        on_interrupted_runs: Called when a read-only server is ready, if some runs are unfinished.
     """
 
     def __init__(
@@ -90,6 +91,7 @@ class LocalServerSession:
         self._configuration, self._directory = configuration, directory
         self._creates_state, self._read_only, self._slots = creates_state, read_only, slots
         self.is_automatic = not creates_state
+        self.on_interrupted_runs: Callable[[], None] = lambda: None
         self.state_dir: Path | None = None
         self.record: ServerRecord | None = None
         self.settings: Mapping[str, Any] = {}
@@ -278,6 +280,8 @@ class LocalServerSession:
             self._gateway, self.settings = str(message["gateway"]), message["settings"]
             for runs in self._kept:
                 self._connection.send(keep=runs)
+            if message["has_interrupted_runs"]:
+                self.on_interrupted_runs()
             return self._gateway
         exit_code = self._process.wait() if self._process is not None else 0
         self._disconnect()

@@ -6,12 +6,14 @@ import json
 import os
 from collections.abc import Callable, Sequence
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.formatting.terminal import print_stderr
 
 if TYPE_CHECKING:
     from warrener.client.sync_client import Client
@@ -51,6 +53,11 @@ UNVERIFIED_OWNER_NOTE = (
     "Shares, quotas and `allow` rely on the owner or project that a client claims. They are not a security boundary."
 )
 
+_INTERRUPTED_NOTE = (
+    "note: this project's unfinished runs were interrupted, and nothing is running them. "
+    "To resume them, repeat `warrener run`, or start `warrener up`."
+)
+
 T = TypeVar("T")
 S = TypeVar("S", bound="Settings")
 
@@ -73,8 +80,10 @@ def open_client(directory: Path | str | None = None, *, submits: bool = False, *
     from warrener.client.sync_client import Client
 
     address = resolve_gateway_address(None, None, directory=Path(directory) if directory else None)
-    if submits and address.session is not None:
-        address.session.require_full_server()
+    if address.session is not None:
+        address.session.on_interrupted_runs = partial(print_stderr, _INTERRUPTED_NOTE)
+        if submits:
+            address.session.require_full_server()
     return Client(address, **options)
 
 

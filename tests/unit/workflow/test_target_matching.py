@@ -117,6 +117,15 @@ def test_request_that_target_cannot_satisfy_is_rejected_with_location(job, descr
     assert get_problems(job) == (f"tasks.t.job.{description}",)
 
 
+def test_any_option_is_accepted_only_where_that_is_allowed():
+    job = {"argv": ["a"], "options": {"partition": "main"}}
+    task = planned(job, parse_targets_config({"allow_any_options": True}))
+    assert JobSpec.model_validate(json.loads(task.spec_json)).options == {"partition": "main"}
+    (problem,) = get_problems(job, EMPTY_TARGETS_CONFIG)
+    assert "`options: {partition: [main]}` under `targets: here:`" in problem
+    assert 'set `batch_system = "slurm"` in warrener.toml' in problem
+
+
 def test_timeout_over_time_limit_of_target_is_rejected():
     description = "tasks.t.timeout: 3d exceeds the time limit on hpc: 2d"
     assert get_problems({"argv": ["a"], "target": "hpc"}, timeout="3d") == (description,)

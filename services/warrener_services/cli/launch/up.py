@@ -300,6 +300,8 @@ async def _run_services(
 
     async def run_service(name: str) -> None:
         READY_CALLBACK.set(started[name].set)
+        if mode == "embedded" and name in _WORKERS:  # Their first reports need the queues that the scheduler declares.
+            await started["scheduler"].wait()
         options = {"read_full_log": partial(_read_full_log, settings)} if mode == "read-only" else {}
         await modules[name].run(without_health, **options)
 
@@ -314,7 +316,7 @@ async def _run_services(
         gc.freeze()
         gc.enable()
         service_tasks = [services.create_task(run_service(name), name=name) for name in service_names]
-        service_tasks.append(services.create_task(_announce_when_ready(settings, control, started)))
+        service_tasks.append(services.create_task(_announce_when_ready(settings, store, control, started)))
         if mode == "up":
             services.create_task(_print_banner_when_ready(settings, apps, plugin_workers, is_ready))
         async with asyncio.TaskGroup() as workers:
@@ -373,7 +375,9 @@ async def _run_plugin_worker(settings: Settings, worker: _PluginWorker) -> None:
     await run_worker(settings, None, worker.executor, apps=(worker.app,))
 
 
-async def _announce_when_ready(settings: Settings, control: ControlServer, started: dict[str, asyncio.Event]) -> None:
+async def _announce_when_ready(
+    settings: Settings, store: Store, control: ControlServer, started: dict[str, asyncio.Event]
+) -> None:
     for name in started.keys() & {"gateway", "scheduler"}:
         await started[name].wait()
     with suppress(TimeoutError):
@@ -381,7 +385,8 @@ async def _announce_when_ready(settings: Settings, control: ControlServer, start
             for name in started.keys() & set(_WORKERS):
                 await started[name].wait()
     shared = {name: getattr(settings, name) for name in SHARED_SETTINGS}
-    control.announce_ready(gateway=settings.listen_url, settings=shared)
+    has_interrupted_runs = "scheduler" not in started and await _has_unfinished(store, None)
+    control.announce_ready(gateway=settings.listen_url, settings=shared, has_interrupted_runs=has_interrupted_runs)
 
 
 async def _has_unfinished(store: Store, references: Collection[str] | None) -> bool:

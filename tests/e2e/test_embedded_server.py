@@ -1,0 +1,156 @@
+"""The embedded server as a real process: how it starts, is shared, restarts and stops."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from threading import Barrier
+
+import pytest
+
+from tests.support.terminal import Terminal
+from tests.support.waiting import wait_until_sync
+from warrener import Client
+from warrener.client.embedded import connect
+from warrener.client.state_directory import read_record
+from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
+
+BLOCKING = """\
+workflow: blocking
+tasks:
+  wait:
+    shell: echo $$ >> "$PROJECT/starts"; seq 300000; until [ -e "$PROJECT/go" ]; do sleep 0.05; done
+"""
+
+
+@pytest.fixture
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """Provide a project whose path is too long for a socket, as the current directory."""
+    (directory := tmp_path / ("a long name " * 10).strip()).mkdir()
+    (directory / "blocking.yaml").write_text(BLOCKING)
+    (directory / "queue.py").write_text("raise SystemExit('the server has imported a file of the project')")
+    monkeypatch.chdir(directory)
+    monkeypatch.delenv("WARRENER_STATE", raising=False)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("PROJECT", str(directory))
+    yield directory
+    if (record := read_record(directory / ".warrener")) is not None and is_running(record.pid):
+        os.kill(record.pid, signal.SIGTERM)
+
+
+def is_running(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
+    except OSError:
+        return False
+
+
+def get_server_pid(project: Path) -> int:
+    record = read_record(project / ".warrener")
+    assert record is not None
+    return record.pid
+
+
+def list_job_pids(project: Path) -> list[int]:
+    return [int(pid) for pid in (project / "starts").read_text().split()] if (project / "starts").exists() else []
+
+
+def test_clients_share_one_server_that_restarts_after_a_crash_and_stops_with_them(project: Path) -> None:
+    barrier = Barrier(2, timeout=90)
+
+    def follow() -> tuple[int, int]:
+        with connect(project, slots=3) as connection:
+            first = get_server_pid(project)
+            run = connection.client.submit("blocking.yaml", key="same")
+            wait_until_sync(lambda: list_job_pids(project))
+            if barrier.wait():
+                with pytest.warns(UserWarning, match="with 3 slots, so 4 jobs"), connect(project, slots=4):
+                    pass
+                os.kill(first, signal.SIGKILL)
+                (project / "go").touch()
+            assert run.wait(timeout=90).state == "succeeded"
+            barrier.wait()
+            return first, get_server_pid(project)
+
+    with ThreadPoolExecutor() as pool:
+        (pids,) = {future.result() for future in [pool.submit(follow), pool.submit(follow)]}
+    assert pids[0] != pids[1]
+    assert not any(map(is_running, pids))
+    assert len(list_job_pids(project)) == 1
+
+
+def test_killed_client_leaves_no_process_and_only_a_writing_client_resumes_its_run(project: Path) -> None:
+    script = (
+        "from warrener.client.embedded import connect\n"
+        "with connect(None) as connection: connection.client.submit('blocking.yaml').wait()"
+    )
+    with subprocess.Popen([sys.executable, "-P", "-c", script]) as process:
+        try:
+            (job,) = wait_until_sync(lambda: list_job_pids(project), timeout_s=90)
+            server = get_server_pid(project)
+        finally:
+            process.kill()
+    wait_until_sync(lambda: not is_running(job))  # The next client may meet a server that is stopping.
+    (project / "below").mkdir()
+    os.chdir(project / "below")
+    with Client() as client:
+        assert [run.state for run in client.list_runs().runs] == ["running"]
+        assert not is_running(server)
+        record = read_record(project / ".warrener")
+        assert record is not None
+        assert record.mode == "read-only"
+        client.submit({"workflow": "other", "tasks": {"a": {"argv": ["true"]}}})
+        server = get_server_pid(project)
+    wait_until_sync(lambda: list_job_pids(project)[1:])
+    assert is_running(server)
+    (project / "go").touch()
+    wait_until_sync(lambda: not is_running(server))
+
+
+def test_failed_start_gives_the_reason(project: Path) -> None:
+    (project / ".warrener").mkdir()
+    (project / ".warrener/warrener.db").write_text("not a database" * 100)
+    with pytest.raises(InvalidSettingsError, match=r"is corrupt.*delete .*\.warrener$"), connect(project):
+        pass
+    assert read_record(project / ".warrener") is None
+
+
+@pytest.mark.slow
+def test_commands_work_in_a_project_that_was_moved(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (project / "go").touch()
+    with connect(project) as connection:
+        connection.client.submit("blocking.yaml").result(timeout=90)
+    moved = Path(shutil.move(project, project.with_name("moved")))
+    monkeypatch.setenv("PROJECT", str(moved))
+    terminal = Terminal(moved, dict(os.environ))
+    assert "\n150000\n" in terminal.check_output("logs", "last", "wait", "--full")
+    terminal.check_output("rerun", "last", "--from", "wait")
+    wait_until_sync(lambda: read_record(moved / ".warrener") is None)
+    assert len(list_job_pids(moved)) == 2
+    (moved / "nightly.yaml").write_text(f"{BLOCKING}schedule: {{cron: '0 2 * * *'}}\n")
+    assert "start `warrener up`" in terminal.run("deploy", "nightly.yaml").stderr
+    with terminal.run_up() as banner:
+        assert f"{moved}/.warrener" in banner
+        assert "run on this machine" in banner
+        assert "succeeded" in terminal.check_output("runs")
+        assert terminal.run("admin", "health").returncode == 0
+
+
+@pytest.mark.slow
+def test_profile_with_batch_system_allows_options_and_is_not_mixed_with_another(project: Path) -> None:
+    (project / "warrener.toml").write_text("[profiles.hpc]\nbatch_system = 'slurm'")
+    workflow = {"workflow": "w", "tasks": {"a": {"argv": ["true"], "options": {"partition": "main"}}}}
+    with connect(project, profile="hpc") as connection:
+        run = connection.client.submit(workflow)
+        wait_until_sync(lambda: run.status().tasks)  # The scheduler has accepted the option too.
+        with pytest.raises(InvalidSettingsError, match="with batch_system = 'slurm'"), connect(project):
+            pass
+        run.cancel()
+    with connect(project) as connection, pytest.raises(InvalidWorkflowError, match="cannot set partition"):
+        connection.client.submit(workflow)
