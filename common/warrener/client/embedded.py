@@ -5,17 +5,19 @@ This module imports the client only after it has started the server, so that bot
 
 from __future__ import annotations
 
+import os
 import sys
 import warnings
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from warrener.client.local_server import SHARED_SETTINGS, LocalServerSession, is_gateway_configured
+from warrener.client.state_directory import SERVER_LOG, STATE_DIR_NAME
 from warrener.config.config_file import load_configuration
-from warrener.core.errors import InvalidSettingsError
+from warrener.core.errors import InvalidSettingsError, WarrenerError
 
 if TYPE_CHECKING:
     from warrener.client.sync_client import Client
@@ -102,6 +104,27 @@ def connect(
 def _is_second_interrupt(error: BaseException | None) -> bool:
     """Return whether the user pressed Ctrl-C while an earlier Ctrl-C was being handled, and so wants to exit now."""
     return isinstance(error, KeyboardInterrupt) and isinstance(error.__context__, KeyboardInterrupt)
+
+
+@contextmanager
+def start_early(directory: Path, *, profile: str | None = None, slots: int | None = None) -> Iterator[None]:
+    """Let a project's embedded server start while the caller prepares to `connect` with the same arguments.
+
+    Nothing is started in a directory without state, so that an invalid workflow leaves nothing behind. Problems are
+    left for `connect` to report.
+    """
+    session = None
+    with suppress(WarrenerError):
+        configuration = load_configuration(directory, profile)
+        state = Path(configuration.get("state") or directory / STATE_DIR_NAME)
+        if not is_gateway_configured(configuration) and os.path.lexists(state / SERVER_LOG):
+            session = LocalServerSession(configuration, directory, creates_state=True, read_only=False, slots=slots)
+            session.connect()
+    try:
+        yield
+    finally:
+        if session is not None:
+            session.close()
 
 
 def _check_shared_settings(session: LocalServerSession, settings: Settings) -> None:

@@ -6,13 +6,14 @@ import errno
 import io
 import os
 import sys
+import warnings
 from typing import Annotated, Any
 
 import typer
 
 from warrener.core.errors import InvalidRequestError, WarrenerError
 from warrener_services.cli.command_groups import ExtensibleCommandGroup
-from warrener_services.cli.formatting.terminal import print_error
+from warrener_services.cli.formatting.terminal import print_error, print_stderr
 from warrener_services.cli.options import ProfileOption, select_profile
 
 _EPILOG = "Get started: `warrener workflows init`, or `warrener run FILE`."
@@ -92,6 +93,10 @@ def _top(
     select_profile(profile)
 
 
+def _show_warning(message: Warning | str, *_: object, **__: object) -> None:
+    print_stderr(f"warning: {message}")
+
+
 def main() -> None:
     """Run a command. Expected errors are printed to stderr without a traceback, and set the exit code."""
     for stream in (sys.stdout, sys.stderr):
@@ -99,6 +104,7 @@ def main() -> None:
             # Flush every line, so that the reader of a pipe sees it immediately. Escape the bytes in paths that are not
             # valid text.
             stream.reconfigure(line_buffering=True, errors="backslashreplace")
+    warnings.showwarning = _show_warning
     try:
         app()
     except WarrenerError as error:

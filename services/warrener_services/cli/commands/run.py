@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -21,7 +22,7 @@ from warrener_services.cli.commands.submit import (
     print_submitted_run,
 )
 from warrener_services.cli.formatting.terminal import print_json
-from warrener_services.cli.options import CodeDirOption, EnvOption, JsonOption, ParamOption
+from warrener_services.cli.options import CodeDirOption, EnvOption, JsonOption, ParamOption, ProfileOption
 
 if TYPE_CHECKING:
     from warrener.client.workflow_files import LoadedWorkflow
@@ -46,6 +47,7 @@ The exit code is 0 if the run succeeds, 1 if it fails, 2 if the workflow or an o
 
 @command(_EPILOG)
 def run(
+    ctx: typer.Context,
     file: WorkflowFileArgument,
     *,
     param: ParamOption = None,
@@ -56,7 +58,7 @@ def run(
     dry_run: Annotated[bool, typer.Option("--dry-run", "-n", help="Only show which tasks would run, and why.")] = False,
     force: Annotated[bool, typer.Option("--force", help="Start a new run, and ignore cached results.")] = False,
     detach: Annotated[bool, typer.Option("--detach", "-d", help="Print the run's ID, and do not wait.")] = False,
-    profile: Annotated[str | None, typer.Option(help="Use this profile of warrener.toml.")] = None,
+    profile: ProfileOption = None,
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Show neither progress nor the tasks' output.")] = False,
     as_json: JsonOption = False,
     env: EnvOption = None,
@@ -74,6 +76,10 @@ def run(
 
     A task whose outputs are up to date does not run again. Ctrl-C stops the tasks; the same command resumes the run.
     """
+    from warrener.client.embedded import start_early
+
+    if (path := Path(file)).is_file():  # The server loads its modules while this process loads the workflow.
+        ctx.with_resource(start_early(path.absolute().parent, profile=profile, slots=jobs))
     from warrener.client.requests import build_run_request
     from warrener_services.cli.input_parsing import parse_datetime, read_workflow
 

@@ -172,7 +172,7 @@ def submit_loaded_workflow(
     """
     from warrener.client.resuming import submit_workflow
 
-    with open_client(definition.definition.get("directory"), submits=True, on_busy=OverloadRetryPrinter()) as client:
+    with open_client(workflow.directory, submits=True, on_busy=OverloadRetryPrinter()) as client:
         run = submit_workflow(client, workflow, **options)
         for warning in run.note.splitlines() if run.new else ():
             print_stderr(f"warning: {warning}")
