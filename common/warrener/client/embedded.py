@@ -124,7 +124,7 @@ def start_early(directory: Path, *, profile: str | None = None, slots: int | Non
         yield
     finally:
         if session is not None:
-            session.close()
+            session.close(wait=not _is_second_interrupt(sys.exception()))
 
 
 def _check_shared_settings(session: LocalServerSession, settings: Settings) -> None:

@@ -6,6 +6,7 @@ other tasks is fetched, and output and explanations are fetched for a few tasks.
 
 from __future__ import annotations
 
+import re
 import shlex
 import sys
 import time
@@ -44,6 +45,8 @@ _EXPLAIN_AFTER_S, _EXPLAIN_EVERY_S = 3.0, 5.0
 _MAX_EXPLAINED = 5
 _COUNTS_EVERY_S = 10.0
 """How often plain output repeats the counts of a map or a large run, if they have changed."""
+_ADVICE = re.compile(r"[;.] .*", re.DOTALL)
+"""The part of an error after its first clause. Its advice on starting a server does not apply during an outage."""
 _UNSTARTED_STATES = (TaskState.READY, TaskState.DISPATCHED, TaskState.UNREACHABLE)
 
 
@@ -181,7 +184,7 @@ class RunFollower:
             try:
                 return request()
             except UnavailableError as error:
-                problem = self._check_server() or f"The server is unavailable: {str(error).partition('; is `')[0]}."
+                problem = self._check_server() or f"The server is unavailable: {_ADVICE.sub('', str(error))}."
                 self._on_progress(RunProgress(problem=f"{problem} Retrying."))
                 time.sleep(_POLL_S)
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import reprlib
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from warrener.core.errors import InvalidRequestError
+from warrener.core.errors import InvalidRequestError, WarrenerError
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.commands.submit import (
     ClassOption,
@@ -21,10 +22,11 @@ from warrener_services.cli.commands.submit import (
     print_schedule_hint,
     print_submitted_run,
 )
-from warrener_services.cli.formatting.terminal import print_json
+from warrener_services.cli.formatting.terminal import format_one_line, print_json
 from warrener_services.cli.options import CodeDirOption, EnvOption, JsonOption, ParamOption, ProfileOption
 
 if TYPE_CHECKING:
+    from warrener.client.runner import FinishedRun
     from warrener.client.workflow_files import LoadedWorkflow
 
 _EPILOG = """
@@ -120,20 +122,39 @@ def _show_dry_run(workflow: LoadedWorkflow, profile: str | None, options: dict[s
 
 
 def _run_to_end(workflow: LoadedWorkflow, options: dict[str, Any], *, as_json: bool, quiet: bool) -> int:
+    """Run a workflow and return the exit code. Typer turns a `KeyboardInterrupt` into the exit code 130."""
     from warrener.client.runner import run_to_end
-    from warrener_services.cli.formatting.live_view import EXIT_INTERRUPTED, display_progress, print_summary
+    from warrener_services.cli.formatting.live_view import display_progress, print_summary
 
+    with (
+        display_progress("Ctrl-C stops the run; the same command resumes it", as_json=as_json, quiet=quiet) as show,
+        run_to_end(workflow, on_progress=show, show_output=not (quiet or as_json), check=False, **options) as done,
+    ):
+        return print_summary(
+            done.client,
+            done.summary,
+            as_json=as_json,
+            state_dir=done.connection.state_dir,
+            values=None if as_json else _format_return_value(done, workflow),
+            retry_hint="To try again, repeat the command. Cached results are reused.",
+        )
+
+
+def _format_return_value(done: FinishedRun, workflow: LoadedWorkflow) -> dict[str, str] | None:
+    """Return what the summary shows of a Python workflow's result, or `None` for any other workflow."""
+    from warrener.client.results import load_run_result
+    from warrener.sdk.encoding import SerializationError
+
+    definition = workflow.definition.definition
+    if "returns" not in definition:
+        return None
     try:
-        with (
-            display_progress("Ctrl-C stops the run; the same command resumes it", as_json=as_json, quiet=quiet) as show,
-            run_to_end(workflow, on_progress=show, show_output=not (quiet or as_json), check=False, **options) as done,
-        ):
-            return print_summary(
-                done.client,
-                done.summary,
-                as_json=as_json,
-                state_dir=done.connection.state_dir,
-                retry_hint="To try again, repeat the command. Cached results are reused.",
-            )
-    except KeyboardInterrupt:
-        return EXIT_INTERRUPTED
+        value = (
+            load_run_result(done.client, done.id, definition, workflow.package) if done.summary.has_succeeded else None
+        )
+    except (SerializationError, WarrenerError) as error:  # The run has succeeded nevertheless.
+        return {"Returned": f"a value that cannot be shown ({format_one_line(str(error), 400)})"}
+    short = reprlib.Repr()
+    short.maxstring = short.maxother = 400
+    short.maxlist = short.maxtuple = short.maxdict = short.maxset = 20
+    return {} if value is None else {"Returned": format_one_line(short.repr(value), 1_000)}
