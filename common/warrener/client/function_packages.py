@@ -15,6 +15,7 @@ import inspect
 import io
 import json
 import os
+import re
 import socket
 import sys
 import sysconfig
@@ -57,6 +58,7 @@ _SECRET_PATTERNS = (
 )
 _DYNAMIC_LOOKUPS = frozenset({"globals", "vars", "eval", "exec", "modules", "__globals__", "import_module"})
 """Code that uses one of these names may call any function of its module."""
+_DYNAMIC_IMPORT_PATTERN = re.compile(rb"import_module|__import__|pkgutil|entry_points")
 _FUNCTION_NODES = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 
@@ -94,9 +96,8 @@ def build_function_package(
     try:
         modules = find_modules(start, locate, [name for _, used in pickles.values() for name in used])
         data = dict(_iter_package_files(modules, directory))
-        others = {name[:-3].replace("/", ".").removesuffix(".__init__") for name in data if name.endswith(".py")}
-        modules = find_modules(start, locate, [*modules, *others])
-        files = {name: path.read_bytes() for name, path in data.items() if not name.endswith(".py")}
+        paths = {_get_archive_name(name, module): module for name, module in modules.items()}
+        files = {name: path.read_bytes() for name, path in data.items() if name not in paths}
     except OSError as error:
         raise InvalidRequestError(f"{error.filename} cannot be packaged: {error.strerror}") from error
     for name, module in modules.items():
@@ -110,8 +111,10 @@ def build_function_package(
         digest = hashlib.sha256(content).hexdigest()
         files[f"{PICKLED_MODULE}/f{digest}"] = content
         job_fields[key] = {"function": f"{PICKLED_MODULE}:f{digest}", "fingerprint": fingerprints.for_imports(used)}
-    paths = {_get_archive_name(name, module): module for name, module in modules.items()}
-    origins = {name: os.path.relpath(module.path, directory) for name, module in sorted(paths.items())}
+    sources = {name: path for name, path in data.items() if name.endswith(".py")} | {
+        n: m.path for n, m in paths.items()
+    }
+    origins = {name: os.path.relpath(path, directory) for name, path in sorted(sources.items())}
     files |= {name: module.source for name, module in paths.items()} | {ORIGINS_FILE: json.dumps(origins).encode()}
     files |= (constants.files if constants else {}) | (_read_cloudpickle() if pickles else {})
     interpreter = f"{socket.gethostname()}:{sys.executable}"
@@ -262,11 +265,12 @@ def _pickle(function: Function) -> tuple[bytes, set[str]]:
                 used.update(item.co_names)  # These include the modules that the function imports itself.
             elif isinstance(item, types.ModuleType):
                 used.add(item.__name__)
-            elif isinstance(item, (type, types.FunctionType)):
-                used.add(item.__module__ or "")
-                if isinstance(item, type) and item.__module__ == "__main__" != script and "<" not in item.__qualname__:
-                    return find_object, (f"{script}:{item.__qualname__}",)
-            return super().reducer_override(item)
+            elif isinstance(item, type) and item.__module__ == "__main__" != script and "<" not in item.__qualname__:
+                return find_object, (f"{script}:{item.__qualname__}",)
+            reduced = super().reducer_override(item)
+            if reduced is NotImplemented and isinstance(item, (type, types.FunctionType)):
+                used.add(item.__module__ or "")  # It is pickled by reference.
+            return reduced
 
     def dump(value: Any) -> bytes:
         Pickler(buffer := io.BytesIO()).dump(value)
@@ -308,7 +312,13 @@ class _Fingerprints:
         self._modules = modules
         self._trees = {name: parse_source(module.source) for name, module in modules.items()}
         self._dump = cache(ast.dump)
-        self._data = [(name, hashlib.sha256(content).hexdigest()) for name, content in sorted(data_files.items())]
+        # The files include the modules of a package that nothing imports by name.
+        is_dynamic = any(_DYNAMIC_IMPORT_PATTERN.search(module.source) for module in modules.values())
+        self._data = [
+            (name, hashlib.sha256(content).hexdigest())
+            for name, content in sorted(data_files.items())
+            if is_dynamic or not name.endswith(".py")
+        ]
 
     def for_name(self, function: str) -> str:
         """Return the fingerprint of the function `module:qualname`."""

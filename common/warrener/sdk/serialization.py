@@ -108,7 +108,7 @@ class Encoder:
             raise SerializationError(f"{name}{''.join(reversed(error.place))} {error.reason}") from None
         except RecursionError:
             raise SerializationError(f"{name} contains itself, or is nested too deeply; flatten it") from None
-        if limit <= INLINE_BYTES and _is_too_deep(node) and not self._has_placeholder(node):
+        if limit <= INLINE_BYTES and is_too_deep(node) and not self._has_placeholder(node):
             return self._store_node(node)[0]
         return node
 
@@ -306,7 +306,8 @@ def _get_sort_key(item: Any) -> tuple[str, Any]:
     return type(item).__name__, item if is_ordered else repr(item)
 
 
-def _is_too_deep(node: Any) -> bool:
+def is_too_deep(node: Any) -> bool:
+    """Return whether an encoded value is nested too deeply to be part of a message."""
     level = [node]
     for _ in range(_MAX_INLINE_DEPTH):
         containers = (

@@ -41,6 +41,7 @@ from warrener.transfers.local_access import LocalAccess
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflow.glob_items import list_glob_items
 from warrener.workflow.planning.map_items import ReadItemFileSpec, get_glob_page, read_item_page
+from warrener.workflow.planning.stored_items import read_stored_page
 from warrener.workflow.spec.task_kinds import StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.input_cache import InputCache
@@ -246,9 +247,12 @@ def _read_items_page(spec: ReadItemFileSpec, run: RunDirectoryTransfer) -> Json:
     assert spec.read is not None
     try:
         with os.fdopen(open_source(run.resolve(spec.read)), "rb") as file:
+            if spec.inline_bytes is not None:
+                return read_stored_page(file, spec, run.directory.path).model_dump()
             return read_item_page(file, spec.cursor, is_json=spec.is_json).model_dump()
     except OSError as error:
-        hint = f"the made_by task must write this file to {run.directory}"
+        writer = "the made_by task" if spec.inline_bytes is None else "the function that returned the list"
+        hint = f"{writer} must write this file to {run.directory}"
         raise TaskFailedError(FailureCause.ERROR, f"{format_name(spec.read)}: {error.strerror}; {hint}") from error
     except ValueError as error:
         raise TaskFailedError(FailureCause.ERROR, f"{format_name(spec.read)}: {error}") from error

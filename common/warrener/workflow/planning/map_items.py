@@ -14,6 +14,7 @@ import os
 import re
 from codecs import BOM_UTF8
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, BinaryIO
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -28,6 +29,7 @@ from warrener.workflow.spec.task_kinds import RelativePath, TaskKindSpec, Workfl
 from warrener.workflow.templates.compiler import compile_expression, render_value
 from warrener.workflow.templates.filters import (
     ITEM_COST,
+    StoredList,
     TemplateCostBudget,
     TemplateError,
     TemplateOutputBudget,
@@ -94,6 +96,18 @@ def resolve_items(fields: Mapping[str, Json], context: Mapping[str, Json], budge
     if "key" in fields:
         _validate_unique_keys(fields, items, context, budget.eval_budget)
     return items
+
+
+def find_stored_list(
+    fields: Mapping[str, Json], context: Mapping[str, Json], budget: TemplateOutputBudget
+) -> StoredList | None:
+    """Return the reference to a map's items, if they are a function's result that a worker has to read from a file."""
+    if not isinstance(over := fields.get("over"), str) or "elements" not in over:
+        return None
+    with suppress(TemplateError):  # `resolve_items` reports the error.
+        if isinstance(found := compile_expression(over).render(context, budget), StoredList):
+            return found
+    return None
 
 
 def _render_lists(
@@ -261,7 +275,7 @@ class ItemFileCursor(BaseModel):
 
     model_config = ConfigDict(frozen=True)
 
-    start_bytes: int = Field(default=0, ge=0, le=MAX_ITEM_FILE_BYTES)
+    start_bytes: int = Field(default=0, ge=0, le=2**50)
     line: Count = 1
     version: ShortString | None = None
     after: str = Field(default="", max_length=8_192)
@@ -299,6 +313,8 @@ class ReadItemFileSpec(TaskKindSpec):
     is_json: bool = False
     max_items: Count = MAX_ITEM_FILE_LINES
     cursor: ItemFileCursor = ItemFileCursor()
+    inline_bytes: Count | None = None
+    """If the file is a stored list, the size above which an item is passed by reference; see `stored_items.py`."""
     item_count: Count = 0
     item_bytes: Count = 0
     is_complete: bool = False

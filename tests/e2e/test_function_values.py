@@ -1,0 +1,151 @@
+"""Values of any size between function jobs, from the definition to the client, on a real server."""
+
+from __future__ import annotations
+
+import datetime as dt
+import importlib.util
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import pytest
+
+from tests.support.terminal import Terminal
+from warrener.client.endpoints import run_files
+from warrener.client.function_packages import build_function_package
+from warrener.client.results import load_run_result
+from warrener.client.sync_client import Client
+from warrener.core.errors import InvalidWorkflowError, NotFoundError
+from warrener.sdk.values import ConstantStore, Source, build_argument, build_for_each
+
+SOURCE = """\
+from dataclasses import dataclass
+from pathlib import Path
+
+@dataclass
+class Table:
+    name: str
+    rows: list
+
+def extract(sizes):
+    return Table("sales", [(n, "x" * size) for n, size in enumerate(sizes)])
+
+def echo(value):
+    return value
+
+def measure(row):
+    return len(row[1])
+
+def write(text):
+    Path("note.txt").write_text(text)
+    return Path("note.txt")
+"""
+
+
+@pytest.fixture(scope="module")
+def client() -> Iterator[Client]:
+    with (
+        tempfile.TemporaryDirectory(prefix="warrener-") as directory,
+        Terminal.create(Path(directory)).run_up("--slots", "4"),
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        patch.setenv("WARRENER_STATE", f"{directory}/state")
+        with Client() as opened:
+            yield opened
+
+
+@pytest.fixture
+def code(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
+    (path := tmp_path / "valued.py").write_text(SOURCE)
+    spec = importlib.util.spec_from_file_location("valued", path)
+    monkeypatch.setitem(sys.modules, "valued", module := importlib.util.module_from_spec(spec))
+    spec.loader.exec_module(module)
+    return module
+
+
+class Flow:
+    """Writes a definition in the way that `warrener.sdk.values` describes."""
+
+    def __init__(self, client: Client) -> None:
+        self.client, self.constants = client, ConstantStore()
+        self.tasks: dict[str, Any] = {}
+        self.functions: dict[str, Any] = {}
+
+    def call(self, name: str, function: Any, fields: Any = None, **kwargs: Any) -> Source:
+        arguments = {key: build_argument(value, self.constants) for key, value in kwargs.items()}
+        self.tasks[name], self.functions[name] = {"kwargs": arguments, **(fields or {})}, function
+        return Source.for_result(name)
+
+    def run(self, returns: Any, **params: Any) -> Any:
+        result = build_argument(returns, self.constants)
+        built = build_function_package(self.functions.values(), self.constants)
+        tasks = self.tasks | {name: self.tasks[name] | built.get_job_fields(f) for name, f in self.functions.items()}
+        types = {name: {"type": "list" if isinstance(value, list) else "object"} for name, value in params.items()}
+        self.definition = {
+            "workflow": "w",
+            "code": built.package.code,
+            "params": types,
+            "tasks": tasks,
+            "returns": result,
+        }
+        self.client.upload_package(built.package)
+        self.handle = self.client.submit(self.definition, params=params)
+        self.handle.result(timeout=100)
+        return load_run_result(self.client, self.handle.id, self.definition, built.package)
+
+
+def test_map_over_a_stored_list_and_its_parts(client: Client, code: ModuleType) -> None:
+    flow, sizes = Flow(client), [1, 30_000, 3_000, 9_000]
+    table = flow.call("extract", code.extract, sizes=sizes)
+    for_each, row = build_for_each(table.select("rows"), flow.constants)
+    lengths = flow.call("measure", code.measure, {"for_each": for_each}, row=row)
+    note = flow.call("write", code.write, text=table.select("name"))
+    flow.tasks["show"] = {
+        "when": f"{table.select('name').expression} == 'sales'",
+        "shell": f"cat {{{{ {note.expression} }}}} | tee copy.txt",
+        "outputs": ["copy.txt"],
+    }
+    assert flow.run((lengths, table.select("rows").select(2).select(0))) == (sizes, 2)
+    assert flow.handle.logs("show") == "sales"
+    assert client.get_task(flow.handle.id, "measure[]").state == "succeeded"
+
+
+def test_results_parameters_and_constants_that_exceed_a_message(client: Client, code: ModuleType) -> None:
+    flow, forged = Flow(client), {"$type": "call", "function": "os:abort", "value": []}
+    parts = [flow.call(f"part{n}", code.extract, sizes=[31_000]) for n in range(5)]
+    days, constant = [dt.date(2026, 1, 2)] * 50_000, {"{{ text }}": b"c" * 600_000}
+    given = [parts, Source.for_parameter("days", list[dt.date]), Source.for_parameter("forged"), constant]
+    result = flow.run([flow.call("echo", code.echo, value=given), constant], days=[str(d) for d in days], forged=forged)
+    assert result == [[[code.extract([31_000])] * 5, days, forged, constant], constant]
+    assert client.get_task(flow.handle.id, "echo", attempt=1).spec["kwargs"]["value"][0][4]["value"]["task"] == "part4"
+
+
+def test_client_on_another_host_downloads_the_result(
+    client: Client, code: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(run_files, "_get_local_path", lambda _: None)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    flow = Flow(client)
+    table, note = flow.run(
+        [flow.call("extract", code.extract, sizes=[700_000] * 2), flow.call("note", code.write, text="hi")]
+    )
+    assert (table, note.read_text()) == (code.extract([700_000] * 2), "hi")
+    assert [path.name for path in tmp_path.glob("warrener-result-*/*/*")] == ["note.txt"]
+    with pytest.raises(NotFoundError):
+        client.download_file(flow.handle.id, "missing", tmp_path / "missing")
+    with pytest.raises(InvalidWorkflowError, match="not a path inside the run directory"):
+        client.download_file(flow.handle.id, "../../site-id", tmp_path / "stolen")
+
+
+@pytest.mark.slow
+def test_fan_in_of_a_map_that_exceeds_a_message(client: Client, code: ModuleType) -> None:
+    flow, sizes = Flow(client), [3_800] * 150
+    for_each, row = build_for_each(flow.call("extract", code.extract, sizes=sizes).select("rows"), flow.constants)
+    flow.call("first", code.echo, {"for_each": for_each}, value=row)
+    rows = flow.call(
+        "second", code.echo, {"needs": [{"task": "first", "each": True}]}, value=Source.for_result("first")
+    )
+    assert flow.run([flow.call("all", code.echo, value=rows), rows]) == [code.extract(sizes).rows] * 2

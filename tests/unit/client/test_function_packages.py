@@ -1,0 +1,132 @@
+"""What the code package of a Python workflow contains, and when the fingerprints of its functions change."""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+
+from warrener.client.function_packages import FunctionPackage, build_function_package
+from warrener.core.errors import InvalidRequestError
+from warrener.fs.code_package import list_package_files
+
+ETL = """\
+import json, pytest
+from lab.model import fit
+LIMIT = 1
+
+def scale(x):
+    return x * LIMIT
+
+def used(x):
+    import lazy
+    return fit(scale(x))
+
+def unrelated():
+    return 1
+
+if __name__ == "__main__":
+    print(1)
+"""
+PROJECT = {
+    "etl.py": ETL,
+    "lazy.py": "import importlib\nimportlib.import_module('space.dynamic')\n",
+    "space/dynamic.py": "",
+    "space/table.csv": "",
+    "never_imported.py": "",
+    "data/big.csv": "",
+    "results/out.txt": "",
+    "src/lab/__init__.py": "",
+    "src/lab/model.py": "from .maths import fit\n",
+    "src/lab/maths.py": "def fit(x):\n    return x\n",
+    "src/lab/templates/report.html": "<p>",
+    "src/lab/.env": "",
+    "src/lab/credentials.json": "",
+    "src/lab/.warrener/state.db": "",
+    "src/lab/results/out.txt": "",
+}
+Loader = Callable[..., ModuleType]
+
+
+@pytest.fixture
+def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Loader]:
+    """Provide a function that writes the project, with one text replaced in one file, and imports it afresh."""
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path / "src")
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+
+    def forget() -> None:
+        for name in [name for name in sys.modules if name.partition(".")[0] in ("etl", "lab")]:
+            del sys.modules[name]
+
+    def load_project(file: str = "", old: str = "", new: str = "") -> ModuleType:
+        for name, text in PROJECT.items():
+            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / name).write_text(text.replace(old, new) if name == file else text)
+        forget()
+        importlib.invalidate_caches()
+        return importlib.import_module("etl")
+
+    yield load_project
+    forget()
+
+
+def build(module: ModuleType) -> FunctionPackage:
+    return build_function_package([module.used], entry=Path(module.__file__))
+
+
+def test_package_has_the_local_imports_and_nothing_else(load: Loader) -> None:
+    package = build(load()).package
+    assert {file.name for file in list_package_files(package.content)} == {
+        ".origins.json", "etl.py", "lazy.py", "space/dynamic.py", "lab/__init__.py", "lab/model.py", "lab/maths.py",
+        "lab/templates/report.html",
+    }  # fmt: skip
+    assert build(load()).package.digest == package.digest
+
+
+@pytest.mark.parametrize(
+    ("file", "old", "new", "changes"),
+    [
+        ("etl.py", "fit(scale(x))", "fit(scale(-x))", True),
+        ("etl.py", "x * LIMIT", "x + LIMIT", True),
+        ("etl.py", "LIMIT = 1", "LIMIT = 2", True),
+        ("src/lab/maths.py", "return x", "return -x", True),
+        ("lazy.py", "import importlib", "import importlib, os", True),
+        ("src/lab/templates/report.html", "p", "b", True),
+        ("etl.py", "return 1", "return 2", False),
+        ("etl.py", "print(1)", "print(2)", False),
+        ("etl.py", "LIMIT = 1", "\n\nLIMIT = 1  # A comment.", False),
+    ],
+)
+def test_fingerprint_follows_the_code_that_a_function_uses(
+    load: Loader, file: str, old: str, new: str, changes: bool
+) -> None:
+    before, after = (build(m := load(*edit)).get_job_fields(m.used) for edit in ((), (file, old, new)))
+    assert before["function"] == after["function"] == "etl:used"
+    assert (before["fingerprint"] != after["fingerprint"]) == changes
+
+
+def test_module_that_was_edited_after_its_import_is_rejected(load: Loader, tmp_path: Path) -> None:
+    module = load()
+    (tmp_path / "src/lab/maths.py").write_text("def fit(x):\n    return -x\n")
+    with pytest.raises(InvalidRequestError, match=r"maths\.py:1: fit has been edited since it was imported"):
+        build(module)
+
+
+def test_function_that_cannot_be_imported_is_pickled_with_its_modules(load: Loader) -> None:
+    fit = load().fit
+
+    def inner(x):
+        return fit(x)
+
+    built = build_function_package([inner])
+    names = {file.name for file in list_package_files(built.package.content)}
+    assert {
+        built.get_job_fields(inner)["function"].replace(":", "/"),
+        "cloudpickle/__init__.py",
+        "lab/maths.py",
+    } <= names
