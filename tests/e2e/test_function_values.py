@@ -110,7 +110,7 @@ def test_map_over_a_stored_list_and_its_parts(client: Client, code: ModuleType) 
     }
     assert flow.run((lengths, table.select("rows").select(2).select(0))) == (sizes, 2)
     assert flow.handle.logs("show") == "sales"
-    assert client.get_task(flow.handle.id, "measure[]").state == "succeeded"
+    assert client.get_output(flow.handle.id, "extract")["value"]["rows"]["format"] == "lines"
 
 
 def test_results_parameters_and_constants_that_exceed_a_message(client: Client, code: ModuleType) -> None:
