@@ -834,6 +834,26 @@ components:
         amqp:
           messageType: full-log/1
           bindingVersion: 0.3.0
+    run-file-request:
+      name: run-file-request/1
+      summary: A gateway's request to a worker for one page of a file, or of a directory listing, in a run directory.
+      contentType: application/json
+      payload:
+        $ref: '#/components/schemas/RunFileRequest'
+      bindings:
+        amqp:
+          messageType: run-file-request/1
+          bindingVersion: 0.3.0
+    run-file:
+      name: run-file/1
+      summary: One page of a file or of a directory listing. `next` is the start of the following page, if there is one.
+      contentType: application/json
+      payload:
+        $ref: '#/components/schemas/RunFilePage'
+      bindings:
+        amqp:
+          messageType: run-file/1
+          bindingVersion: 0.3.0
     sensor-checks:
       name: sensor-checks/1
       summary: A batch of sensor checks, sent directly to the control queue of one worker instance.
@@ -3073,6 +3093,143 @@ components:
       required:
       - run
       title: RunCompletionStatus
+      type: object
+    RunFilePage:
+      description: One page of a file or of a directory listing. `next` is the start of the following page, if there is
+        one.
+      properties:
+        to:
+          default: ''
+          maxLength: 255
+          title: To
+          type: string
+        expires_at:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Expires At
+        kid:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Kid
+          type: string
+        project:
+          default: default
+          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          title: Project
+          type: string
+        kind:
+          const: run-file/1
+          default: run-file/1
+          title: Kind
+          type: string
+        error:
+          default: ''
+          maxLength: 1000
+          title: Error
+          type: string
+        content:
+          default: ''
+          maxLength: 1048576
+          title: Content
+          type: string
+        entries:
+          anyOf:
+          - items:
+              maxLength: 255
+              type: string
+            maxItems: 500
+            type: array
+          - type: 'null'
+          default: null
+          title: Entries
+        size_bytes:
+          default: 0
+          maximum: 4611686018427387904
+          minimum: 0
+          title: Size Bytes
+          type: integer
+        version:
+          default: ''
+          maxLength: 100
+          title: Version
+          type: string
+        next:
+          anyOf:
+          - maximum: 1125899906842624
+            minimum: 0
+            type: integer
+          - type: 'null'
+          default: null
+          title: Next
+      title: RunFilePage
+      type: object
+      required:
+      - kind
+    RunFileRequest:
+      description: 'A gateway''s request to a worker for one page of a file, or of a directory listing, in a run directory.
+
+
+        The response is published to the topic `run-file.<token>`.'
+      properties:
+        to:
+          default: ''
+          maxLength: 255
+          title: To
+          type: string
+        expires_at:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Expires At
+        kid:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Kid
+          type: string
+        project:
+          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          title: Project
+          type: string
+        kind:
+          const: run-file-request/1
+          default: run-file-request/1
+          title: Kind
+          type: string
+        worker:
+          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          title: Worker
+          type: string
+        run:
+          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+          title: Run
+          type: string
+        path:
+          maxLength: 4096
+          title: Path
+          type: string
+        start:
+          maximum: 1125899906842624
+          minimum: 0
+          title: Start
+          type: integer
+        token:
+          pattern: ^[0-9a-z]{1,32}$
+          title: Token
+          type: string
+      required:
+      - kind
+      - path
+      - project
+      - run
+      - start
+      - token
+      - worker
+      title: RunFileRequest
       type: object
     RunSite:
       description: The site that holds a run's directory. It is sent to a job that runs at a different site.

@@ -12,7 +12,6 @@ that a task wrote. `"nested": true` means that the content has references of its
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import io
 import json
 import os
@@ -50,7 +49,7 @@ class ConstantStore:
         """Store what `writer` writes to the file that it is given, and return the digest."""
         buffer = io.BytesIO()
         writer(buffer)
-        digest = hashlib.sha256(buffer.getbuffer()).hexdigest()
+        digest = _sha256(buffer.getbuffer()).hexdigest()
         self.files[f"{VALUES_DIR}/{digest}/{CONTENT_FILE}"] = buffer.getvalue()
         return digest
 
@@ -168,7 +167,7 @@ def find_nested_references(lines: Iterable[bytes]) -> list[dict[str, Any]]:
 
 def hash_file(path: str) -> str:
     """Return the SHA-256 digest of a file."""
-    digest = hashlib.sha256()
+    digest = _sha256()
     with open(path, "rb") as file:
         while chunk := file.read(CHUNK_BYTES):
             digest.update(chunk)
@@ -186,7 +185,7 @@ def hash_tree(path: str) -> str:
     """Return a digest of the names and the content of a file or a directory tree."""
     paths = {name: os.path.join(os.path.dirname(path), name) for name in list_tree(path)}
     entries = [(name, hash_file(entry) if os.path.isfile(entry) else "") for name, entry in paths.items()]
-    return hashlib.sha256(json.dumps(entries).encode()).hexdigest()
+    return _sha256(json.dumps(entries).encode()).hexdigest()
 
 
 def copy_tree(source: str, target: str, *, link: bool) -> None:
@@ -211,6 +210,12 @@ def copy_tree(source: str, target: str, *, link: bool) -> None:
     except OSError:
         shutil.copyfile(source, target)
     shutil.copymode(source, target)
+
+
+def _sha256(data: bytes | memoryview = b"") -> Any:
+    import hashlib  # It loads OpenSSL, which a job with only small values does not need.
+
+    return hashlib.sha256(data)
 
 
 def _sync(path: str) -> None:

@@ -1,0 +1,59 @@
+"""A gateway that has no access to a run directory reads its files through a worker, and never leaves that directory."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from pathlib import Path
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.worker_harness import FakeScheduler, WorkerHarness
+from warrener.broker.memory import MemoryBroker
+from warrener.core.clock import DatabaseSyncedClock, SystemClock
+from warrener.core.errors import InvalidRequestError, NotFoundError
+from warrener.core.ids import WorkerName
+from warrener.fs.site_layout import SiteLayout
+from warrener.messages.run_files import PAGE_BYTES
+from warrener.targets.local import LocalTarget
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.routes import run_files
+from warrener_services.job_submission.executor import JobExecutor
+
+RUN = SimpleNamespace(id="0123456789abcdef", project="default", site="s1")
+
+
+async def test_file_is_streamed_through_a_worker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    site, content = SiteLayout("s1", tmp_path), os.urandom(2 * PAGE_BYTES + 1)
+    (directory := site.get_run_dir(RUN.id) / "out").mkdir(parents=True)
+    (directory / "big").write_bytes(content)
+    (tmp_path / "secret").write_text("secret")
+    (directory / "link").symlink_to(tmp_path / "secret")
+    (directory / "up").symlink_to(tmp_path)
+    os.mkfifo(directory / "pipe")
+
+    async def read_without_store(_gateway, function):
+        return function(None)
+
+    monkeypatch.setattr(GatewayContext, "read", read_without_store)
+    monkeypatch.setattr(run_files, "find_run", lambda *_: RUN)
+    monkeypatch.setattr(run_files, "choose_job_worker", lambda *_: "w1")
+    scheduler = FakeScheduler()
+    await scheduler.listen()
+    executor = JobExecutor(LocalTarget(site.attempts_dir), tmp_path, site=site, worker=WorkerName("w1"))
+    clock = DatabaseSyncedClock(SystemClock(), None)
+    gateway = GatewayContext(None, MemoryBroker(scheduler.broker.node), clock, Random(2), "gateway-1")
+    async with asyncio.timeout(100), WorkerHarness(scheduler, executor, site, clock=SystemClock()):
+        response = await run_files.download_file(RUN.id, "out/big", gateway)
+        assert b"".join([part async for part in response.body_iterator]) == content
+        listing = await run_files.get_file_page(RUN.id, "out", gateway)
+        assert (listing.entries, listing.local_path) == (["big", "link", "pipe", "up"], None)
+        for path in ("out/link", "out/up/secret", "out/pipe", "missing"):
+            with pytest.raises(NotFoundError):
+                await run_files.download_file(RUN.id, path, gateway)
+        for path in ("../../secret", str(tmp_path / "secret")):
+            with pytest.raises(InvalidRequestError):
+                await run_files.download_file(RUN.id, path, gateway)
+    await scheduler.close()
