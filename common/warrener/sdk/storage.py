@@ -17,9 +17,12 @@ import json
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING, Any
 
 from warrener.sdk.encoding import CONTENT_FILE, TAG, VALUE, VALUES_DIR, SerializationError, get_digest, iter_references
+
+if TYPE_CHECKING:
+    from hashlib import _Hash
 
 CHUNK_BYTES = 1024 * 1024
 _REFERENCE_PATTERN = re.compile(rb'\{"\$type": ?"stored",[^{}]*\}')
@@ -212,7 +215,7 @@ def copy_tree(source: str, target: str, *, link: bool) -> None:
     shutil.copymode(source, target)
 
 
-def _sha256(data: bytes | memoryview = b"") -> Any:
+def _sha256(data: bytes | memoryview = b"") -> _Hash:
     import hashlib  # It loads OpenSSL, which a job with only small values does not need.
 
     return hashlib.sha256(data)

@@ -91,3 +91,19 @@ async def test_log_is_resent_with_report_after_worker_restart() -> None:
     async with WorkerHarness(scheduler, ScriptedExecutor(), SITE, spool=instance.spool):
         again = await collect_log_until_report(scheduler)
     assert again["stderr"].endswith("the reason")
+
+
+@virtual_time
+async def test_log_of_a_failed_call_ends_with_its_traceback() -> None:
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
+
+    async def fail(_assignment: AssignedAttempt) -> None:
+        raise ValueError("bad row")
+
+    executor.actions = {0: fail}
+    async with WorkerHarness(scheduler, executor, SITE):
+        dispatch = scheduler.make_dispatch(0, kind=TaskKind.CALL, app="app")
+        await scheduler.send_dispatches(dispatch, task_queue="call.app", claim=False)
+        text = await collect_log_until_report(scheduler)
+    assert text["stderr"].startswith("Traceback (most recent call last):\n")
+    assert text["stderr"].endswith('in fail\n    raise ValueError("bad row")\nValueError: bad row\n')
