@@ -15,6 +15,7 @@ from warrener.broker import topology as messages_topology
 from warrener.broker.base import QueueDeclaration
 from warrener.broker.rabbitmq import topology
 from warrener.messages.base import MessageBody
+from warrener.messages.cache import CacheProbeRequest, CacheProbeResponse
 from warrener.messages.control import (
     AutoscalerStatus,
     MembershipUpdate,
@@ -160,6 +161,24 @@ _ROUTES = (
         "worker",
         (RunFilePage,),
         "One page of a file or directory, in response to a request.",
+    ),
+    _Route(
+        "cache-probe-requests",
+        "",
+        "control.{worker}.{instance_id}",
+        messages_topology.get_worker_control_queue("{worker}", "{instance_id}"),
+        "gateway",
+        (CacheProbeRequest,),
+        "A gateway asks one job worker about files for a dry run.",
+    ),
+    _Route(
+        "cache-probe-responses",
+        messages_topology.CONTROL_EXCHANGE,
+        "cache-probe.{token}",
+        messages_topology.get_control_queue("{who}", "cache-probe.{token}"),
+        "worker",
+        (CacheProbeResponse,),
+        "A job worker's answer to a question of a dry run.",
     ),
     _Route(
         "run-completion-requests",

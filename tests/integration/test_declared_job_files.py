@@ -113,7 +113,7 @@ async def test_cache_key_describes_inputs_that_next_attempt_sees(tmp_path):
     worker = JobExecutorHarness(tmp_path)
     worker.run_dir.mkdir(parents=True)
     (worker.run_dir / "count").write_text("")
-    digest_request = {"digest": ["count"], "fast": False}
+    digest_request = {"job": {"argv": ["x"], "inputs": ["count"]}}
     before = await worker.executor.execute(worker.make_assignment(cache_attempt=digest_request))
     await worker.executor.execute(
         worker.make_assignment("echo x >>count", inputs=["count"], outputs=["count"], attempt=2)

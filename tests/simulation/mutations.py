@@ -11,6 +11,7 @@ from tests.simulation.broker import SimSubscription
 from tests.simulation.loop import CURRENT_PROCESS
 from warrener.core.errors import StoreUnavailableError
 from warrener.core.task_states import LEASED_STATES, TaskState, TaskTransition
+from warrener.events.cache_keys import CacheKey
 from warrener.events.journal import EventJournal
 from warrener.messages.reports import ReportBatch
 from warrener.scheduling.run_throttle import RunThrottle
@@ -182,7 +183,11 @@ def _ignore_skip_commands() -> Sequence[Patch]:
 def _disable_single_flight() -> Sequence[Patch]:
     """Give each run its own cache keys, so that runs never share an execution."""
     return [
-        (waits, "compute_cache_key", lambda packed, body, context, run, **_: run.id + packed["data"]["cache"]["key"])
+        (
+            waits,
+            "compute_cache_key",
+            lambda packed, body, results, run, **_: CacheKey(run.id + packed["data"]["cache"]["key"], "", {}),
+        )
     ]
 
 

@@ -167,6 +167,9 @@ class LogPage(ResponseModel):
     chunks: ResponseList[LogChunkView]
     next: Int64
     open: bool
+    cached_from: LongString | None = Field(
+        default=None, description="If the task got a cached result, the run that computed it and printed this log."
+    )
 
 
 class FullLogChunkView(ResponseModel):

@@ -11,7 +11,7 @@ warrener.events        topic   runs, tasks                                any qu
 warrener.control       topic   heartbeat, heartbeat-request, wake,        the control queue of each scheduler, worker,
                                demand, member, autoscaler,                gossip service, gateway and autoscaler
                                full-log, full-log.<token>,
-                               run-file, run-file.<token>,
+                               run-file, run-file.<token>, cache-probe.<token>,
                                run-completions, run-completions.<token>,
                                sensor-results.<worker>.<token>
 warrener.dead-letters  fanout                                             dead-letters

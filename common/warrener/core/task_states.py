@@ -65,6 +65,8 @@ class TaskFlag(IntFlag):
     APPROVED = 8  # The task was approved, so its further attempts need no approval. A rerun clears this flag.
     CACHE_HIT = 16  # The task succeeded with a cached result.
     HAS_NOTE = 32  # The task succeeded, but its message is a warning, such as a failed data quality check.
+    CACHE_ATTEMPT = 64  # The latest attempt only hashes inputs or restores cached outputs. Users do not see it.
+    FORCED = 128  # A user has rerun the task, so it does not take a cached result. Nor do its items or its child run.
 
 
 class DeferredWaitType(StrEnum):

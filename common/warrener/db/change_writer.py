@@ -228,7 +228,7 @@ _RUN_EDITS = (
             ("paused_at",),
             _RUN_RULE_COLUMNS,
             ("groups", "max_parallel"),
-            ("force",),
+            ("force", "is_triggered"),
             ("parent", "parent_n"),
             _SUBMISSION_COLUMNS,
             _TIMER_COLUMNS,
@@ -285,13 +285,15 @@ _TASK_CHANGES = (
     "wait_type",
     "wait_state",
     "child_run",
+    "cache_attempts",
+    "cache_miss",
 )
 _WORKER_COLUMNS = ("worker", "instance_id")
 _RESULT_COLUMNS = ("started_at", "finished_at", "output")
 _FAILURE_COLUMNS = ("cause", "message", "exit_code")
 _BRANCH_COLUMNS = ("join_verdicts", "excused", "first_attempt")
 _FLAG_COLUMNS = ("flags", "base_urgency")
-_WAIT_COLUMNS = ("wait_type", "wait_state", "child_run")
+_WAIT_COLUMNS = ("wait_type", "wait_state", "child_run", "cache_attempts", "cache_miss")
 _SPEC_COLUMNS = (
     "spec", "templated", "kind", "policy", "groups", "priority", "slots", "deadline_at", "fanout", "minus_path_s",
 )  # fmt: skip

@@ -395,6 +395,8 @@ tasks = Table(
     Column("wait_type", Text),  # The `DeferredWaitType` of a deferred task.
     Column("wait_state", Text),  # A `TaskWaitState` as JSON, for a task with `awaits`, `cache` or `defer`.
     Column("child_run", Text),  # The child run for which a deferred task is waiting.
+    Column("cache_attempts", Integer),  # How many of its attempts only hashed or restored files. NULL means none.
+    Column("cache_miss", Text),  # Why the task got no cached result.
     Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
     Column("owner", Text, nullable=False),  # Copied from the run.
     PrimaryKeyConstraint("run", "n"),
@@ -675,7 +677,9 @@ pending_batches = _build_event_table("pending_batches", events.PendingEventBatch
 waits = _build_event_table("waits", events.TaskWaitRow, 1, "run", "due_at")
 interests = _build_event_table("interests", events.TaskWaitTopicRow, 3, "wait")
 inherited_urgencies = _build_event_table("inherited_urgencies", events.InheritedUrgencyRow, 1)
-results = _build_event_table("results", events.ResultCacheEntryRow, 1, "root", "due_at")
+results = _build_event_table(
+    "results", events.ResultCacheEntryRow, 1, "root", "due_at", "task_id used_at", "holder_run"
+)
 cache_stats = _build_event_table("cache_stats", events.ResultCacheStatsRow, 1)
 circuits = _build_event_table("circuits", Circuit, 1)
 subscriptions = _build_event_table("subscriptions", events.EventSubscriptionRow, 1)

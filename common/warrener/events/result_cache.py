@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from datetime import timedelta
+import json
+from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
+from warrener.db.base import Transaction
 from warrener.db.rows.events import DatasetVersionRow, ResultCacheEntryRow, TaskWaitRow
+from warrener.events.cache_keys import describe_key_change
 from warrener.events.journal import EventJournal
 from warrener.events.topics import CACHE_TOPIC
 from warrener.events.wait_conditions import (
@@ -19,6 +22,29 @@ from warrener.events.wait_conditions import (
 
 _MIN_RETENTION = timedelta(hours=1)
 """The minimum time a result is kept, so that the tasks already waiting for it get it however short its `ttl` is."""
+
+
+FORCED_REASON, NO_RESULT_REASON = "it is forced to run", "no earlier result"
+
+
+def find_miss_reason(
+    tx: Transaction, entry: ResultCacheEntryRow | None, task_id: str, parts: Mapping[str, str], *,
+    ttl: timedelta | None, now: datetime,
+) -> str | None:  # fmt: skip
+    """Return why a lookup is a miss, or None if it is a hit.
+
+    Args:
+        tx: The transaction.
+        entry: The computed result that is stored under the key, if any.
+        task_id: The `task_id` of the key.
+        parts: The `parts` of the key.
+        ttl: The maximum age of a result that the task accepts.
+        now: The time of the lookup.
+    """
+    if entry is not None:
+        return None if ttl is None or now - entry.at < ttl else "its cached result has expired"
+    previous = tx.events.get_latest_result(task_id)
+    return NO_RESULT_REASON if previous is None else describe_key_change(json.loads(previous.parts), parts)
 
 
 def finish_leader(journal: EventJournal, wait: TaskWaitRow, output: str | None = None, attempt: int = 0) -> None:
@@ -41,8 +67,23 @@ def finish_leader(journal: EventJournal, wait: TaskWaitRow, output: str | None =
     if output is None or result.is_invalidated:
         journal.rows.results.delete([result.key])
     else:
-        due_at = journal.now + max(condition.ttl, _MIN_RETENTION)
-        journal.rows.results.put(result._replace(output=output, attempt=attempt, at=journal.now, due_at=due_at))
+        due_at = None if condition.ttl is None else journal.now + max(condition.ttl, _MIN_RETENTION)
+        computed = result._replace(output=output, attempt=attempt, at=journal.now, due_at=due_at)
+        _save_holder(journal, computed, wait, attempt)
+
+
+def record_hit(journal: EventJournal, wait: TaskWaitRow, ticket: str, attempt: int) -> None:
+    """Make a task that has succeeded with a cached result its holder, so that the result outlives earlier runs."""
+    condition = load_only_condition(wait, CacheCondition)
+    result = journal.rows.results.get_one(condition.key)
+    if result is not None and result.ticket == ticket and result.output is not None:
+        _save_holder(journal, result._replace(task_id=condition.task_id), wait, attempt)
+
+
+def _save_holder(journal: EventJournal, result: ResultCacheEntryRow, wait: TaskWaitRow, attempt: int) -> None:
+    journal.rows.results.put(
+        result._replace(used_at=journal.now, holder_run=wait.run, holder_n=wait.n, holder_attempt=attempt)
+    )
 
 
 def release_leader(journal: EventJournal, wait: TaskWaitRow) -> TaskWaitRow:

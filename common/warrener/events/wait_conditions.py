@@ -227,19 +227,26 @@ class CacheCondition(BaseWaitCondition):
     The task that computes the entry is the key's *leader*.
 
     Attributes:
+        task_id: See `CacheKey`, which also describes `parts`.
+        force: Whether the task must compute the result even if it is cached.
         queue_digest: A value that is equal for tasks that need the same workers and limits.
         missing_ticket: The ticket of a cached result whose files are missing.
+        missing_reason: What is wrong with these files.
         counted: How an earlier wait of the task for this key was counted in the statistics.
         handovers: The number of times that the task has given up leadership.
     """
 
     type: Literal["cache"] = "cache"
     key: str
-    ttl: timedelta
+    task_id: str = ""
+    parts: dict[str, str] = field(default_factory=dict)
+    force: bool = False
+    ttl: timedelta | None = None
     workflow: str
     task: str
     queue_digest: str
     missing_ticket: str | None = None
+    missing_reason: str = ""
     counted: CacheOutcome | None = None
     handovers: int = 0
     progress: CacheWaitState = field(default_factory=CacheWaitState)

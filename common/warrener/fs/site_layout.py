@@ -10,6 +10,8 @@
 <root>/out/<run>-<n>-<attempt>/       where a job may write its result
 <root>/work/<run>-<n>-<attempt>/      the private working directory of a job that declares its files
 <root>/replaced/<run>/<n>/            inputs that a job overwrote with outputs, kept for its next attempt
+<root>/replaced/<run>/<n>-<attempt>.cached  the digests of the outputs that an attempt cached or restored
+<root>/digests/<inode>-<size>         the remembered digest of a large file
 <root>/logs/<run>-<n>-<attempt>       the full text of a long log, kept for a limited time
 <root>/inputs/<sha256>                the cache of staged files, shared between runs
 <root>/packages/<sha256>              the cache of code packages, shared between runs
@@ -73,6 +75,10 @@ class SiteLayout:
     @property
     def input_cache_dir(self) -> Path:
         return self.root / "inputs"
+
+    @property
+    def digests_dir(self) -> Path:
+        return self.root / "digests"
 
     @property
     def packages_dir(self) -> Path:

@@ -129,6 +129,11 @@ class AttemptWorkDirectory:
         """Whether the attempt has started to move its outputs into the run directory."""
         return _read_manifest(self.directory) is not None
 
+    def list_committed(self) -> Sequence[str]:
+        """Return the paths of the files and directories that the attempt has moved into the run directory."""
+        manifest = _read_manifest(self.directory)
+        return () if manifest is None else manifest.names
+
     def commit_outputs(
         self, names: Sequence[str], run_dir: Path, on_moved: Callable[[], None] = lambda: None, *,
         inputs: Sequence[str] = (), iteration: int = 1,

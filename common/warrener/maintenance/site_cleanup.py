@@ -120,7 +120,7 @@ REMOVAL_BATCH_SIZE = 50
 _UNKNOWN_RUN_RETENTION_S = 7 * 86_400.0
 """How long to keep an item whose run is unknown, because it belongs to another database or its use was not recorded."""
 _REMOVAL_MARKER_RETENTION_S = 90 * 86_400.0
-"""How long a site keeps the marker that records the removal of a run's files."""
+"""How long a site keeps the marker that records the removal of a run's files, and an unused file digest."""
 
 
 class CleanupStoppedError(Exception):
@@ -338,14 +338,15 @@ class LocalSiteCleaner:
                 result.errors.append(message)
 
     def _delete_stale_markers(self) -> None:
-        """Delete outdated environment usage markers and removal markers."""
+        """Delete outdated environment usage markers, removal markers and file digests."""
         for directory, name in self._stale_markers:
             with suppress(OSError), open_directory(directory) as uses:
                 os.unlink(name, dir_fd=uses)
-        with suppress(OSError), open_directory(self._site.removed_runs_dir) as removed, os.scandir(removed) as markers:
-            for marker in markers:
-                if self._scanned_at_s - marker.stat(follow_symlinks=False).st_mtime > _REMOVAL_MARKER_RETENTION_S:
-                    os.unlink(marker.name, dir_fd=removed)
+        for directory in (self._site.removed_runs_dir, self._site.digests_dir):
+            with suppress(OSError), open_directory(directory) as dir_fd, os.scandir(dir_fd) as markers:
+                for marker in markers:
+                    if self._scanned_at_s - marker.stat(follow_symlinks=False).st_mtime > _REMOVAL_MARKER_RETENTION_S:
+                        os.unlink(marker.name, dir_fd=dir_fd)
 
 
 def fetch_run_statuses(get_statuses: RunStatusLookup, runs: Collection[RunId]) -> dict[RunId, RunStatusLike]:

@@ -53,6 +53,18 @@ class CodePackageDownloadLink(MessageModel):
     """The signature for `…/DIGEST/run-values`, if a function's arguments refer to outputs or parameters by name."""
 
 
+class CachedJobOptions(MessageModel):
+    """What a worker needs to know about a job whose result will be cached, or is being restored from the cache."""
+
+    inputs_stamp: ShortString | None = None
+    """The `InputDigests.stamp` that the inputs must still have when the job ends, if they were hashed."""
+    is_fast: bool = False
+    """Whether the size and modification time of a source file stand for its content."""
+    may_link: bool = False
+    """Whether this run's large outputs may be hard links that other runs share, because none of its jobs can reach them
+    for writing."""
+
+
 class Dispatch(AttemptScopedModel):
     """An instruction to a worker to run one attempt of a task.
 
@@ -87,6 +99,9 @@ class Dispatch(AttemptScopedModel):
 
     Each tuple holds the first and last task number of a range, and the last stale attempt of those tasks.
     """
+    cache_attempts: Count = 0
+    """How many attempts of the task have only hashed or restored files. Users do not count these."""
+    cache: CachedJobOptions | None = None
     code_address: CodePackageDownloadLink | None = None
     """The download address for a job with `code`, if the database contains that code package."""
     run_site: RunSite | None = None

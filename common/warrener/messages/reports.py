@@ -76,6 +76,8 @@ class AttemptReport(AttemptScopedModel):
     """Whether the host caused the failure, for example because its disk is full or it cannot start processes."""
     usage: ResourceUsage | None = None
     progress: ProgressReport | None = None
+    is_uncacheable: bool = False
+    """Whether the result must not be cached, for example because an input has changed since it was hashed."""
     started: bool = True
     """Whether the attempt started. It is false if the grant arrived too late, so that the attempt had no effect."""
 

@@ -22,6 +22,7 @@ from warrener.core.backoff import Backoff
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, UnroutableError
 from warrener.core.ids import new_token
 from warrener.messages.base import MessageBody, decode, encode
+from warrener.messages.cache import CacheProbeRequest
 from warrener.messages.control import RunCompletionRequest
 from warrener.messages.events import AlertMessage
 from warrener.messages.reports import FullLogRequest
@@ -96,7 +97,7 @@ async def request_reply(
     broker: Broker,
     requester: str,
     topic: str,
-    request: RunCompletionRequest | FullLogRequest | RunFileRequest | SensorCheckRequest,
+    request: RunCompletionRequest | FullLogRequest | RunFileRequest | CacheProbeRequest | SensorCheckRequest,
     parse_reply: Callable[[BrokerDelivery], T | None],
     *,
     timeout_s: float,

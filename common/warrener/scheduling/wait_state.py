@@ -4,7 +4,7 @@ A task passes these steps in order, and skips those that its workflow does not u
 
 1. It waits until its `awaits` conditions are met.
 2. If its cache key depends on input files, a cache attempt hashes them.
-3. It looks up its cache key. On a hit, it succeeds, after a cache attempt has copied the output files if there are any.
+3. It looks up its cache key. On a hit, it succeeds, after a cache attempt has restored its output files, if any.
    Otherwise it follows the task that is already computing the result, or becomes the leader that computes it.
 4. It runs. If it has `defer`, it may then wait for a callback or for an external job.
 
@@ -25,6 +25,8 @@ from warrener.core.json_utils import Json
 
 CacheOutcome = Literal["hits", "waited", "executed"]
 """The counter in the cache statistics under which a lookup is counted."""
+CHECKING_CACHE = "checking the cache"
+"""The status message of a task during steps 2 and 3."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +51,7 @@ class CacheHit:
     Attributes:
         output: The cached output, as JSON.
         producer: The `run`, `n` and `attempt` that computed the result.
+        holder: The `run`, `n` and `attempt` that have its files.
         ticket: The ticket under which the result is stored.
         counted: The outcome under which the lookup was counted in the cache statistics.
         message: The status message that the task gets when it succeeds.
@@ -56,6 +59,7 @@ class CacheHit:
 
     output: str
     producer: dict[str, Json]
+    holder: dict[str, Json]
     ticket: str
     counted: CacheOutcome
     message: str
@@ -72,15 +76,17 @@ class TaskWaitState:
         conditions_met: Whether the task has passed its `awaits` conditions. Each iteration of a loop checks them again.
         last_await: The latest wait for those conditions. It survives a revision of the task.
         awaited: The values that met the conditions, as JSON. They also survive a revision.
-        inputs_digest: The digest of the input files, which is part of the cache key.
+        input_digests: The digests of the input files, which are parts of the cache key.
+        inputs_stamp: The value by which the worker detects that an input has changed since it was hashed.
+        is_uncacheable: Whether the inputs could not be hashed or have changed since, so that no result is stored.
         cache_key: The key that the task has looked up.
-        cache_outputs: The output files to copy after a cache hit.
-        first_lookup_at: When the task first looked up its key.
+        has_output_files: Whether a cache hit has files to restore.
+        first_lookup_at: When the task began to check the cache.
         leader_ticket: The ticket under which the task is the leader that computes the result.
         released_ticket: The ticket under which it has just given up that role.
         handovers: How often it has given up that role.
-        cache_hit: The result whose files are being copied, or could not be copied.
-        cache_attempt: The request for the worker, if the next attempt only hashes inputs or copies cached files.
+        cache_hit: The cached result that the task has found, even if its files could not be restored.
+        cache_attempt: What the next attempt does, if it only hashes inputs or restores cached files.
         defer_tokens: The callback tokens of the task's recent tries, oldest first.
         token_tries: The value of the task's `tries` when it got the last token.
         external_job_id: The ID of the external job that the task has launched.
@@ -90,15 +96,17 @@ class TaskWaitState:
     conditions_met: bool = False
     last_await: LastAwaitRecord | None = None
     awaited: str | None = None
-    inputs_digest: str | None = None
+    input_digests: dict[str, str] | None = None
+    inputs_stamp: str | None = None
+    is_uncacheable: bool = False
     cache_key: str | None = None
-    cache_outputs: tuple[str, ...] = ()
+    has_output_files: bool = False
     first_lookup_at: datetime | None = None
     leader_ticket: str | None = None
     released_ticket: str | None = None
     handovers: int = 0
     cache_hit: CacheHit | None = None
-    cache_attempt: dict[str, Json] | None = None
+    cache_attempt: Literal["hash", "restore"] | None = None
     defer_tokens: tuple[str, ...] = ()
     token_tries: int | None = None
     external_job_id: str | None = None

@@ -184,6 +184,8 @@ def _finalize(attempt: ActiveAttempt) -> None:
             attempt.result = results.add_usage(
                 attempt.result, assignment.usage, to_progress_report(assignment.progress)
             )
+        if assignment.is_uncacheable:
+            attempt.result = attempt.result._replace(is_uncacheable=True)
         if assignment.failure_note:
             attempt.result = results.append_note(attempt.result, assignment.failure_note)
         if assignment.redact is not None:

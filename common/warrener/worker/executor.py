@@ -27,6 +27,7 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import format_error_detail
 from warrener.fs.site_layout import SiteLayout
+from warrener.messages.cache import CacheProbeRequest, CacheProbeResponse
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import FullLogPage
 from warrener.messages.run_files import RunFilePage, RunFileRequest
@@ -77,6 +78,8 @@ class AssignedAttempt:
     """A user-facing summary of how the attempt's steps ended, if it has several. It is reported for every outcome."""
     failure_note: str = ""
     """A user-facing note about how the attempt was run. It is reported only if the attempt fails."""
+    is_uncacheable: bool = False
+    """Whether the result must not be cached, although the dispatch asks for that."""
     usage: ResourceUsage | None = None
     """The resource usage, if the executor measured it."""
     progress: AttemptProgressSample | None = None
@@ -115,6 +118,15 @@ class LogRetainingExecutor(Protocol):
 
     async def read_full_log(self, ref: AttemptRef, start: int) -> FullLogPage | None:
         """Return the page of an attempt's full log that begins at `start`, or `None` if the log is no longer kept."""
+        ...
+
+
+@runtime_checkable
+class CacheProbingExecutor(Protocol):
+    """An executor that examines files for dry runs."""
+
+    async def probe_cache(self, request: CacheProbeRequest) -> CacheProbeResponse:
+        """Hash a job's inputs or check cached outputs, without changing anything."""
         ...
 
 

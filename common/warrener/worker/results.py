@@ -50,12 +50,13 @@ class AttemptResult(NamedTuple):
     """An upper bound on the size of the report as JSON."""
     usage: ResourceUsage | None = None
     progress: ProgressReport | None = None
+    is_uncacheable: bool = False
 
     def to_report(self, ref: AttemptRef, token: str) -> AttemptReport:
         report = AttemptReport(
             run=ref.run, n=ref.n, attempt=ref.attempt, token=token, outcome=self.outcome, cause=self.cause,
             message=self.message, output=self.output, exit_code=self.exit_code, seconds=self.seconds,
-            blames_host=self.blames_host,
+            blames_host=self.blames_host, is_uncacheable=self.is_uncacheable,
         )  # fmt: skip
         if self.usage is None and self.progress is None:
             return report

@@ -19,7 +19,7 @@ from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.config_sync import apply_dynamic_config
 from warrener.runtime.service import run_service
 from warrener_services.gateway.cluster_status import GossipMemberRegistry
-from warrener_services.gateway.context import FullLogReader, GatewayContext
+from warrener_services.gateway.context import CacheProbeHandler, FullLogReader, GatewayContext
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.connection_limits import open_listen_socket
 from warrener_services.gateway.service import serve
@@ -28,8 +28,14 @@ from warrener_services.gateway.submissions.writer import RunBacklogLimiter
 log = structlog.get_logger(__name__)
 
 
-async def run(settings: Settings, broker: Broker | None = None, *, read_full_log: FullLogReader | None = None) -> None:
-    """Run the gateway until cancelled. With `read_full_log`, it reads full logs itself instead of asking a worker."""
+async def run(
+    settings: Settings,
+    broker: Broker | None = None,
+    *,
+    read_full_log: FullLogReader | None = None,
+    probe_cache: CacheProbeHandler | None = None,
+) -> None:
+    """Run the gateway until cancelled. With `read_full_log` or `probe_cache`, it does not ask a worker for these."""
     rng = SystemRandom()
     name = f"gateway-{settings.host}-{new_token(rng)[:6]}"
     tokens = TokenAuthenticator(settings.token)
@@ -54,6 +60,7 @@ async def run(settings: Settings, broker: Broker | None = None, *, read_full_log
                 hosts=settings.stage_hosts,
                 site=SiteLayout(settings.site, settings.site_dir),
                 read_full_log=read_full_log,
+                probe_cache=probe_cache,
             )
             async with monitor_service(settings, "gateway", f"gateway-{settings.host}", broker=connection, store=store):
                 await serve(gateway, sock, tokens=tokens, shards=settings.shards, stop_timeout=settings.stop_timeout)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -26,6 +26,7 @@ from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
 from warrener.events.journal import EventJournal, open_journal
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import encode
+from warrener.messages.cache import CacheProbeRequest, CacheProbeResponse
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import FullLogPage
@@ -73,6 +74,7 @@ class EventSourceAndSubscriptionState:
 
 T = TypeVar("T")
 FullLogReader = Callable[[AttemptRef, int], FullLogPage | None]
+CacheProbeHandler = Callable[[CacheProbeRequest], Awaitable[CacheProbeResponse]]
 
 
 log = structlog.get_logger(__name__)
@@ -129,6 +131,8 @@ class GatewayContext:
     """The site of this host. The gateway reads the files of a run itself if the run directory is there."""
     read_full_log: FullLogReader | None = None
     """Reads a page of an attempt's full log from a byte offset. Only a gateway that runs without workers has it."""
+    probe_cache: CacheProbeHandler | None = None
+    """Answers the questions of dry runs about files, if the site is in this process. Otherwise a worker is asked."""
     cpu_clock: CpuClock = get_thread_cpu_s
     streams: EventSourceAndSubscriptionState = field(default_factory=EventSourceAndSubscriptionState)
     _journal_lock: asyncio.Lock = field(default_factory=asyncio.Lock)

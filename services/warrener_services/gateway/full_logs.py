@@ -8,14 +8,14 @@ from datetime import datetime
 from warrener.api.tasks import FullLogChunkView, FullLogPageView
 from warrener.broker.base import BrokerDelivery
 from warrener.core.errors import BrokerUnavailableError, ConflictError, InvalidMessageError, NotFoundError
-from warrener.core.ids import AttemptRef, TaskRef, WorkerName, new_token
+from warrener.core.ids import AttemptRef, WorkerName, new_token
 from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Transaction
 from warrener.messages.base import decode
 from warrener.messages.reports import FullLogPage, FullLogRequest
 from warrener.runtime.messaging import request_reply
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.queries.runs import find_task
+from warrener_services.gateway.queries.runs import LogSource, find_log_source, find_task
 
 REPLY_TIMEOUT_S = 10.0
 _STORED_LOG_HINT = "omit --full to see the start and the end of the log of {}"
@@ -30,7 +30,7 @@ async def fetch_full_log_page(
         NotFoundError: If the site keeps no more of the log than the database does.
         ConflictError: If no job worker at the site responds.
     """
-    ref, worker, site = await gateway.read(lambda tx: _locate_attempt(tx, run, name, attempt))
+    (ref, number, _), worker, site = await gateway.read(lambda tx: _locate_attempt(tx, run, name, attempt))
     if gateway.read_full_log is not None:
         page = await asyncio.to_thread(gateway.read_full_log, ref, start)
     else:
@@ -43,23 +43,23 @@ async def fetch_full_log_page(
             )
     if page is None or not page.available:
         raise NotFoundError(
-            f"the site has no fuller log for attempt {ref.attempt} of {name} than the database has; omit --full"
+            f"the site has no fuller log for attempt {number} of {name} than the database has; omit --full"
         )
     chunks = [FullLogChunkView.from_row(chunk) for chunk in page.chunks]
-    return FullLogPageView(attempt=ref.attempt, chunks=chunks, next=page.next)
+    return FullLogPageView(attempt=number, chunks=chunks, next=page.next)
 
 
-def _locate_attempt(tx: Transaction, run: str, name: str, attempt: int | None) -> tuple[AttemptRef, str | None, str]:
-    """Return the attempt's reference, the worker that ran it, and its site."""
+def _locate_attempt(tx: Transaction, run: str, name: str, attempt: int | None) -> tuple[LogSource, str | None, str]:
+    """Return the attempt, the worker that ran it, and its site."""
     row, task = find_task(tx, run, name)
     if task.kind != TaskKind.JOB:
         raise NotFoundError(
             f"{name} is not a job, and full logs are kept only for jobs; {_STORED_LOG_HINT.format('this task')}"
         )
-    number = attempt or max(task.attempt, 1)
-    earlier = {item.attempt: item.worker for item in tx.tasks.list_attempts(TaskRef(task.run, task.n))}
-    worker = task.worker if number == task.attempt else earlier.get(number)
-    return AttemptRef(task.run, task.n, number), worker, row.site or ""
+    source = find_log_source(tx, task, attempt)
+    earlier = {item.attempt: item.worker for item in tx.tasks.list_attempts(task.ref)}
+    worker = task.worker if source.is_cached or source.ref.attempt == task.attempt else earlier.get(source.ref.attempt)
+    return source, worker, row.site or ""
 
 
 def choose_job_worker(tx: Transaction, worker: str | None, site: str, now: datetime) -> WorkerName | None:

@@ -1,125 +1,262 @@
-"""Attempts that serve the result cache: they hash a job's inputs, or copy the outputs that another run produced.
+"""The work of a job worker for the result cache: cache attempts, the end of a cached job, and probes for dry runs.
 
-A cached job leaves a digest of its outputs in its run directory. If a copy has a different digest, it counts as a cache
-miss, because a later task may have modified the outputs. Each attempt has its own digest file, because a rerun may
-write different outputs under a different key.
+A hit restores a large output as a hard link if neither run has a job that works directly in its run directory. The file
+then becomes read-only, so that no run can change it for the others. All other outputs are cloned or copied.
+
+A job that runs at a different site than its run's directory cannot see these files, so it is never cached.
 """
 
 from __future__ import annotations
 
-import hashlib
 import os
-import secrets
-from collections.abc import Sequence
+import tempfile
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path, PurePosixPath
 
+from pydantic import ValidationError
+
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.fs.job_files import (
-    JobFile,
-    StatSignature,
-    collect_inputs,
-    expand_glob,
-    hash_file,
-    open_parent,
-)
-from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
+from warrener.fs.job_files import JobFile, filter_by_names, open_parent, set_mode
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
-from warrener.messages.dispatches import Dispatch
-from warrener_services.job_submission.file_stager import copy_in_thread
+from warrener.messages.cache import (
+    CACHE_ATTEMPT_FIELD,
+    MAX_DRY_RUN_TASKS,
+    CacheAttemptRequest,
+    CacheProbeRequest,
+    CacheProbeResponse,
+)
+from warrener.messages.dispatches import CachedJobOptions, CodePackageDownloadLink, Dispatch
+from warrener.sdk.encoding import iter_references
+from warrener.transfers.local_access import LocalAccess
+from warrener.workflow.glob_items import list_glob_items
+from warrener.workflow.planning.map_items import GlobListingSpec
+from warrener.workflow.spec.globs import to_star_pattern
+from warrener.workflow.spec.task_kinds import JobSpec
+from warrener_services.job_submission.cached_files import (
+    CachedFileStore,
+    OutputRecord,
+    build_modified_error,
+    create_placeholder,
+    explain_damage,
+)
+from warrener_services.job_submission.code_fetcher import CodePackageFetcher
+from warrener_services.job_submission.file_stager import JobFileStager, copy_in_thread
+from warrener_services.job_submission.functions import get_staging_spec, list_value_paths, restore_values
+
+_MIN_LINKED_BYTES = 1024 * 1024
+"""Smaller outputs are always copied, so that they stay writable."""
+_MAX_PROBLEM_LENGTH = 500
 
 
 class ResultCacheFileHandler:
-    """Does the file work for the result cache: hashes a job's inputs, or copies the cached outputs of another run.
+    """Hashes the inputs of cached jobs, records their outputs, and restores the outputs that another run has."""
 
-    A job that runs at a different site than its run's directory cannot see these files, so it never gets a cache hit.
-    """
-
-    def __init__(self, site: SiteLayout) -> None:
-        self._site = site
-        self._digests: dict[StatSignature, str] = {}
+    def __init__(self, site: SiteLayout, stager: JobFileStager) -> None:
+        self._site, self._stager = site, stager
+        self._files = CachedFileStore(site, stager.access)
 
     async def run(self, dispatch: Dispatch) -> Json:
-        """Hash a job's inputs and return the digest, or copy cached outputs and return `None`, as `dispatch` asks.
+        """Run a cache attempt. Return the digests of the job's inputs, or `None` after restoring its outputs.
 
         Raises:
             TaskFailedError: If an input is missing, or if the cached outputs are gone or have changed.
         """
-        request = dispatch.body["cache_attempt"]
-        if dispatch.run_site is not None and "digest" in request:
-            return secrets.token_hex(16)
+        request = CacheAttemptRequest.model_validate(dispatch.body[CACHE_ATTEMPT_FIELD])
         if dispatch.run_site is not None:
-            raise TaskFailedError(FailureCause.ERROR, "the run directory is at another site")
-        if "digest" in request:
-            # The digest must describe the inputs that the job will see, so earlier outputs are rolled back first.
-            await run_in_thread(
-                AttemptWorkDirectory(self._site.work_dir, dispatch.ref).prepare,
-                self._get_run_dir(dispatch),
-                dispatch.iteration,
-            )
-            return await run_in_thread(
-                lambda: self._compute_digest(self._get_run_dir(dispatch), request["digest"], fast=request["fast"])
-            )
-        try:
-            await self._copy_cached_outputs(dispatch, request)
-        except (OSError, TaskFailedError) as error:
-            raise TaskFailedError(
-                FailureCause.ERROR, f"the cached outputs of run {request['run']} are missing or have changed"
-            ) from error
+            raise TaskFailedError(FailureCause.ERROR, "it runs at another site than its run directory")
+        dispatch = dispatch.model_copy(update={"body": request.job})
+        # The digests must describe the inputs that the job will see, so earlier outputs are rolled back first.
+        await run_in_thread(self._get_work_dir(dispatch).prepare, self._get_run_dir(dispatch), dispatch.iteration)
+        if request.restore is None:
+            return await self._hash_inputs(dispatch)
+        record = await run_in_thread(self._files.load_record, request.restore.ref)
+        await self._restore(dispatch, self._site.get_run_dir(request.restore.run, dispatch.project), record)
         return None
 
-    async def record_output_digest(self, dispatch: Dispatch, outputs: Sequence[str]) -> None:
-        """Save a digest of a job's output files in its run directory, so that other runs can verify and reuse them."""
+    async def are_inputs_unchanged(self, dispatch: Dispatch) -> bool:
+        """Return whether a finished job has read the inputs that are in its cache key. Call this before the commit."""
+        if dispatch.cache is None or dispatch.run_site is not None:
+            return False
+        try:
+            stamp = dispatch.cache.inputs_stamp
+            return stamp is None or (await self._hash_inputs(dispatch))["stamp"] == stamp
+        except TaskFailedError:
+            return False
 
-        def write(directory: Path) -> None:
-            with suppress(OSError, TaskFailedError), open_directory(directory) as dir_fd:
-                write_atomically(
-                    dir_fd,
-                    _get_digest_path(directory, dispatch.n, dispatch.attempt).name,
-                    self._compute_digest(directory, outputs).encode(),
-                )
+    async def record_outputs(self, dispatch: Dispatch, output: Json) -> bool:
+        """Record the digests of a job's committed outputs and stored values, and return whether that worked."""
 
-        await run_in_thread(write, self._get_run_dir(dispatch))
+        def record() -> None:
+            names = self._get_work_dir(dispatch).list_committed()
+            run_dir, references = (
+                self._get_run_dir(dispatch),
+                [*iter_references(output)] if "function" in dispatch.body else [],
+            )
+            files = self._files.hash_outputs(run_dir, names)
+            values = self._files.hash_outputs(run_dir, list_value_paths(run_dir, references))
+            may_link = _get_options(dispatch).may_link
+            self._files.save_record(dispatch.ref, OutputRecord(names, files, may_link, references, values))
 
-    async def _copy_cached_outputs(self, dispatch: Dispatch, request: Json) -> None:
-        work_dir, names = AttemptWorkDirectory(self._site.work_dir, dispatch.ref), request["fetch"]
-        source_dir = self._site.get_run_dir(request["run"], dispatch.project)
-        expected = await run_in_thread(
-            read_regular_file, _get_digest_path(source_dir, request["n"], request["attempt"]), 100
-        )
-        await run_in_thread(work_dir.prepare, self._get_run_dir(dispatch), dispatch.iteration)
-        await copy_in_thread(source_dir, await run_in_thread(collect_inputs, source_dir, names), work_dir.files_dir)
-        if (await run_in_thread(self._compute_digest, work_dir.files_dir, names)).encode() != expected:
-            raise OSError("its digest differs")
-        run = self._get_run_dir(dispatch)
-        # The message does not name the job's inputs, so treat every file that is replaced as a possible input.
-        replaced = await run_in_thread(lambda: [name for name in names if expand_glob(run, name)])
-        await run_in_thread(partial(work_dir.commit_outputs, names, run, inputs=replaced, iteration=dispatch.iteration))
+        try:
+            await run_in_thread(record)
+        except (OSError, TaskFailedError):
+            return False
+        return True
+
+    async def _hash_inputs(self, dispatch: Dispatch) -> dict[str, Json]:
+        spec, run_dir = _parse_job(dispatch.body), self._get_run_dir(dispatch)
+        code_files = await _install_code(self._stager.code_fetcher, spec, dispatch.code_address, run_dir)
+        is_fast = _get_options(dispatch).is_fast
+        return (
+            await run_in_thread(partial(self._files.hash_inputs, spec, run_dir, code_files, is_fast=is_fast))
+        ).model_dump()
+
+    async def _restore(self, dispatch: Dispatch, source_dir: Path, record: OutputRecord) -> None:
+        files_dir, run_dir = self._get_work_dir(dispatch).files_dir, self._get_run_dir(dispatch)
+        may_link = _get_options(dispatch).may_link
+        originals = await run_in_thread(self._files.verify_outputs, source_dir, record.all_files)
+        linked = []
+        for file in record.files:
+            with explain_damage(file):
+                is_shared = may_link and record.may_link and file.size_bytes >= _MIN_LINKED_BYTES
+                if is_shared and await run_in_thread(_try_link, source_dir, file.name, files_dir, run_dir):
+                    linked.append(file.name)
+                else:
+                    await copy_in_thread(source_dir, [file], files_dir)
+                if file.kind == "file":
+                    await run_in_thread(_finish_copy, source_dir, file, originals[file.name], files_dir)
+        try:
+            await run_in_thread(restore_values, source_dir, run_dir, [*record.references])
+        except OSError as error:
+            raise TaskFailedError(FailureCause.ERROR, f"its cached result cannot be restored: {error}") from error
+        if record.names:
+            await self._stager.commit_outputs(dispatch, record.names)
+        await run_in_thread(self._adopt, dispatch, record._replace(may_link=may_link), originals, linked)
+
+    def _adopt(
+        self, dispatch: Dispatch, record: OutputRecord, originals: dict[str, os.stat_result], linked: Collection[str]
+    ) -> None:
+        """Record the restored outputs for this run, so that neither it nor a later run has to read them again."""
+        run_dir = self._get_run_dir(dispatch)
+        with suppress(OSError):  # Without the record, the next lookup is a miss.
+            for file in (file for file in record.all_files if file.kind == "file"):
+                if file.name in linked:
+                    set_mode(run_dir, file._replace(mode=file.mode & ~0o222))
+                stats, original = _stat(run_dir, file.name), originals[file.name]
+                if (stats.st_size, stats.st_mtime_ns) == (original.st_size, original.st_mtime_ns):
+                    self._files.digests.remember(stats, file.sha256)
+            self._files.save_record(dispatch.ref, record)
 
     def _get_run_dir(self, dispatch: Dispatch) -> Path:
         return self._site.get_run_dir(dispatch.run, dispatch.project)
 
-    def _compute_digest(self, directory: Path, names: Sequence[str], *, fast: bool = False) -> str:
-        digest = hashlib.sha256()
-        for file in collect_inputs(directory, names):
-            content = (
-                _get_file_stamp(directory, file)
-                if fast and file.kind == "file"
-                else hash_file(directory, file, self._digests).sha256
+    def _get_work_dir(self, dispatch: Dispatch) -> AttemptWorkDirectory:
+        return AttemptWorkDirectory(self._site.work_dir, dispatch.ref)
+
+
+class CacheProber:
+    """Answers the questions of dry runs about files, with the same code as cache attempts."""
+
+    def __init__(self, site: SiteLayout, access: LocalAccess, code_fetcher: CodePackageFetcher) -> None:
+        self._site, self._access, self._code_fetcher = site, access, code_fetcher
+        self._files = CachedFileStore(site, access, is_read_only=True)
+
+    async def probe(self, request: CacheProbeRequest) -> CacheProbeResponse:
+        """Hash a job's inputs, list the items of a glob, or check cached outputs, as `request` asks."""
+        try:
+            records = [await run_in_thread(self._files.load_record, holder.ref) for holder in request.holders]
+            if request.job is not None:
+                return await self._hash_inputs(request, _parse_job(request.job), records)
+            if request.glob is not None:
+                return await run_in_thread(self._list_items, GlobListingSpec.model_validate(request.glob), records)
+            for holder, record in zip(request.holders, records, strict=True):
+                directory = self._site.get_run_dir(holder.run, request.project)
+                await run_in_thread(self._files.verify_outputs, directory, record.all_files)
+        except (TaskFailedError, OSError, ValidationError) as error:
+            return CacheProbeResponse(problem=str(error)[:_MAX_PROBLEM_LENGTH])
+        return CacheProbeResponse()
+
+    async def _hash_inputs(
+        self, request: CacheProbeRequest, spec: JobSpec, records: Sequence[OutputRecord]
+    ) -> CacheProbeResponse:
+        """Hash a job's inputs in a temporary run directory, where empty files stand in for the upstream outputs."""
+
+        def hash_inputs(run_dir: Path, code_files: Sequence[str]) -> CacheProbeResponse:
+            placeholders = _create_placeholders(run_dir, records, spec.inputs)
+            inputs = self._files.hash_inputs(
+                spec, run_dir, code_files, is_fast=request.is_fast, placeholders=placeholders
             )
-            digest.update(ascii((file.name, file.kind, file.link, content)).encode())
-        return digest.hexdigest()
+            return CacheProbeResponse(inputs=inputs)
+
+        with tempfile.TemporaryDirectory(prefix="warrener-dry-run-") as directory:
+            installed = await _install_code(self._code_fetcher, spec, request.code_address, Path(directory))
+            return await run_in_thread(hash_inputs, Path(directory), installed)
+
+    def _list_items(self, spec: GlobListingSpec, records: Sequence[OutputRecord]) -> CacheProbeResponse:
+        with tempfile.TemporaryDirectory(prefix="warrener-dry-run-") as directory:
+            _create_placeholders(Path(directory), records, [to_star_pattern(spec.pattern)])
+            items = list_glob_items(spec, Path(directory), self._access)
+        return CacheProbeResponse(items=[*items.values()][: MAX_DRY_RUN_TASKS + 1])
 
 
-def _get_digest_path(run: Path, n: int, attempt: int) -> Path:
-    return run / f".cached-{n}-{attempt}"
+def _create_placeholders(run_dir: Path, records: Sequence[OutputRecord], names: Sequence[str]) -> dict[str, JobFile]:
+    """Create a placeholder for each recorded output that matches one of `names`, and return these outputs by name."""
+    outputs = filter_by_names((file for record in records for file in record.files), names)
+    for file in outputs:
+        create_placeholder(run_dir, file)
+    return {file.name: file for file in outputs}
 
 
-def _get_file_stamp(directory: Path, file: JobFile) -> str:
-    with open_parent(directory, file.name) as parent_fd:
-        found = os.stat(PurePosixPath(file.name).name, dir_fd=parent_fd, follow_symlinks=False)
-    return f"{found.st_size} {found.st_mtime_ns}"
+def _parse_job(body: Mapping[str, Json]) -> JobSpec:
+    """Return a job as staging sees it, but without the stored values that a command names by their digests."""
+    spec = JobSpec.model_validate(body)
+    return spec if spec.function is None else get_staging_spec(spec)
+
+
+async def _install_code(
+    fetcher: CodePackageFetcher, spec: JobSpec, address: CodePackageDownloadLink | None, run_dir: Path
+) -> Sequence[str]:
+    """Install the code package of a command in its run directory, and return the package's files."""
+    if spec.code is None:
+        return ()
+    return await fetcher.install(spec.code, address, lambda _: None, run_dir)
+
+
+def _get_options(dispatch: Dispatch) -> CachedJobOptions:
+    return dispatch.cache or CachedJobOptions()
+
+
+def _try_link(source_dir: Path, name: str, files_dir: Path, run_dir: Path) -> bool:
+    """Create a hard link to a cached output in an attempt's directory, and return whether that was possible."""
+    # The output of a replaced map item is removed later if it has not changed, so its successor needs another inode.
+    with suppress(OSError):
+        if os.path.samestat(_stat(run_dir, name), _stat(source_dir, name)):
+            return False
+    base = PurePosixPath(name).name
+    with open_parent(source_dir, name) as source_fd, open_parent(files_dir, name, create=True) as target_fd:
+        try:
+            os.link(base, base, src_dir_fd=source_fd, dst_dir_fd=target_fd, follow_symlinks=False)
+        except OSError:
+            return False
+    return True
+
+
+def _finish_copy(source_dir: Path, file: JobFile, original: os.stat_result, files_dir: Path) -> None:
+    """Give a restored file its recorded mode and time. Raise `TaskFailedError` if the original has changed since."""
+    now = _stat(source_dir, file.name)
+    if (now.st_ino, now.st_size, now.st_mtime_ns) != (original.st_ino, original.st_size, original.st_mtime_ns):
+        raise build_modified_error(file)
+    set_mode(files_dir, file)
+    with open_parent(files_dir, file.name) as parent_fd:
+        times = (original.st_atime_ns, original.st_mtime_ns)
+        os.utime(PurePosixPath(file.name).name, ns=times, dir_fd=parent_fd, follow_symlinks=False)
+
+
+def _stat(directory: Path, name: str) -> os.stat_result:
+    with open_parent(directory, name) as parent_fd:
+        return os.stat(PurePosixPath(name).name, dir_fd=parent_fd, follow_symlinks=False)

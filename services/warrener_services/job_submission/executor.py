@@ -20,6 +20,7 @@ from warrener.core.ids import AttemptRef, InstanceId, WorkerName
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
+from warrener.messages.cache import CACHE_ATTEMPT_FIELD, CacheProbeRequest, CacheProbeResponse
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import FullLogPage
 from warrener.messages.run_files import RunFilePage, RunFileRequest, read_run_file
@@ -41,9 +42,8 @@ from warrener.targets.base import (
 from warrener.targets.host_checks import get_base_env
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
-from warrener.workflow.spec.data_fields import CACHED_ENV_VAR
 from warrener.workflow.spec.task_kinds import JobSpec
-from warrener_services.job_submission.cache_attempts import ResultCacheFileHandler
+from warrener_services.job_submission.cache_attempts import CacheProber, ResultCacheFileHandler
 from warrener_services.job_submission.file_stager import JobFileStager
 from warrener_services.job_submission.functions import FunctionJobs, get_staging_spec
 from warrener_services.job_submission.job_builder import build_job, extract_setup_error
@@ -116,7 +116,8 @@ class JobExecutor:
         remote_site = self._stager.remote_site
         self._secrets_dir = secrets_dir
         self._site, self._remote_site = site, remote_site
-        self._worker, self._cache_attempts = worker, ResultCacheFileHandler(site)
+        self._worker, self._cache_attempts = worker, ResultCacheFileHandler(site, self._stager)
+        self._cache_prober = CacheProber(site, self._stager.access, self._stager.code_fetcher)
         self._base_env = get_base_env(inherit_all=inherit_env) if remote_site is None else {}
         self._functions = FunctionJobs(self._stager, site, remote_python)
         self._handles: dict[AttemptRef, JobHandle] = {}
@@ -129,7 +130,8 @@ class JobExecutor:
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
         try:
-            if "cache_attempt" in assignment.dispatch.body:
+            if CACHE_ATTEMPT_FIELD in assignment.dispatch.body:
+                assignment.timeout_start_s = float("inf")  # The timeout is meant for the job itself.
                 return await self._cache_attempts.run(assignment.dispatch)
             return await self._execute_job(assignment)
         except BaseException as error:
@@ -202,10 +204,17 @@ class JobExecutor:
             raise
         assignment.timeout_start_s = float("inf")
         await _shield_from_stop(assignment, self._stager.check_inputs(assignment.ref))
+        dispatch = assignment.dispatch
+        is_cacheable = dispatch.cache is not None and await _shield_from_stop(
+            assignment, self._cache_attempts.are_inputs_unchanged(dispatch)
+        )
         values = await self._functions.collect_values(assignment.dispatch, output) if spec.function else ()
         if spec.declares_files or values:
             await _shield_from_stop(assignment, self._stager.detach_outputs(assignment.dispatch, spec))
             await self._publish_outputs(assignment, (*spec.outputs, *values))
+        if is_cacheable and (spec.outputs or spec.function):
+            is_cacheable = await _shield_from_stop(assignment, self._cache_attempts.record_outputs(dispatch, output))
+        assignment.is_uncacheable = dispatch.cache is not None and not is_cacheable
         return output
 
     async def _publish_outputs(self, assignment: AssignedAttempt, outputs: Sequence[str]) -> None:
@@ -213,8 +222,6 @@ class JobExecutor:
         await self._stager.download_outputs(dispatch, outputs)
         if dispatch.run_site is None:
             await _await_uninterrupted(self._stager.commit_outputs(dispatch, outputs))
-            if outputs and CACHED_ENV_VAR in dispatch.body.get("env", ()):
-                await self._cache_attempts.record_output_digest(dispatch, outputs)
         elif outputs:
             # Check now, because no second stop request would come to interrupt the wait for the other site.
             _raise_if_stopped(assignment)
@@ -262,6 +269,9 @@ class JobExecutor:
         if start == 0 and handle is not None and ref in self._redactors:
             await self._save_full_log(handle)  # Save the log so far, because the job may still be running.
         return await asyncio.to_thread(self._full_logs.read_page, ref, start)
+
+    async def probe_cache(self, request: CacheProbeRequest) -> CacheProbeResponse:
+        return await self._cache_prober.probe(request)
 
     async def read_run_file(self, request: RunFileRequest) -> RunFilePage:
         run_dir = self._site.get_run_dir(request.run, request.project)

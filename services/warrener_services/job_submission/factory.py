@@ -14,6 +14,8 @@ from warrener.targets.base import Target
 from warrener.targets.provider import TARGET_PROVIDERS, CrossSiteStager, TargetProvider, get_target_type
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.startup import get_site, get_worker_name
+from warrener_services.job_submission.cache_attempts import CacheProber
+from warrener_services.job_submission.code_fetcher import CodePackageFetcher
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.file_stager import JobFileStager
 
@@ -43,6 +45,14 @@ def open_cross_site_stager(provider: TargetProvider) -> AbstractAsyncContextMana
     if url is None:
         return nullcontext()
     return TARGET_PROVIDERS.load(urlsplit(url).scheme).create_cross_site_stager(provider.settings, provider.worker)
+
+
+def create_cache_prober(settings: Settings) -> CacheProber:
+    """Return the object that examines a site's files for dry runs, for a process that runs no job worker."""
+    site = get_site(settings)
+    return CacheProber(
+        site, LocalAccess.from_settings(settings), CodePackageFetcher(site.packages_dir, settings.gateway_url)
+    )
 
 
 @asynccontextmanager

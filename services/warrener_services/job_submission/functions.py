@@ -204,6 +204,15 @@ def get_staging_spec(spec: JobSpec) -> JobSpec:
     return spec.model_copy(update=update) if named else spec
 
 
+def list_value_paths(run_dir: Path, references: Json) -> list[str]:
+    """Return the directories of the stored values that references lead to. Raise `OSError` if one cannot be read."""
+    try:
+        found = iter_all_references(references, lambda reference: _open_value(run_dir, reference))
+        return list(dict.fromkeys(f"{VALUES_DIR}/{get_digest(reference)}" for reference in found))
+    except SerializationError as error:
+        raise OSError(str(error)) from error
+
+
 def restore_values(source_dir: Path, run_dir: Path, references: Json) -> None:
     """Link the stored values of a cached result from the run that computed it into another run.
 

@@ -77,7 +77,7 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
     task_env = {
         "WARRENER_RUN": dispatch.run,
         "WARRENER_TASK": dispatch.task_name,
-        "WARRENER_ATTEMPT": str(dispatch.attempt),
+        "WARRENER_ATTEMPT": str(dispatch.attempt - dispatch.cache_attempts),
     }
     if dispatch.gpus is not None:
         task_env |= {"CUDA_VISIBLE_DEVICES": ",".join(dispatch.gpus), "CUDA_DEVICE_ORDER": "PCI_BUS_ID"}

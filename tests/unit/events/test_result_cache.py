@@ -251,28 +251,29 @@ def test_two_calls_of_sub_workflow_share_only_workflow_scoped_key(
     assert len(square_all(events_harness, tasks, {"workflows": {"inner": inner}})) == computed
 
 
-def test_rerun_with_changed_upstream_output_is_miss(events_harness: EventsHarness) -> None:
+def test_rerun_computes_again_and_stores_the_result_under_its_new_key(events_harness: EventsHarness) -> None:
     run = events_harness.start_run({"a": call(), "b": call(cache=True, args={"n": "{{ tasks.a.output }}"})})
-    for upstream, result in ((1, "of 1"), (2, "of 2"), (1, None)):
+    for upstream, result in ((1, "old"), (2, "of 2"), (1, "of 1")):
+        if result != "old":
+            events_harness.send_command(run, "rerun", tasks=["a"])
         events_harness.finish_attempts(output=upstream)
-        assert bool(events_harness.list_in_flight()) == (result is not None)
         events_harness.finish_attempts(output=result)
-        assert events_harness.get_task(run, 1).output == f'"of {upstream}"'
-        events_harness.send_command(run, "rerun", tasks=["a"])
+    assert [events_harness.get_task(submit_cached(events_harness, n)).output for n in (1, 2)] == ['"of 1"', '"of 2"']
 
 
 def test_hit_names_attempt_whose_files_it_fetches(events_harness: EventsHarness) -> None:
     events_harness.add_workers(make_job_worker("j"))
     job = {"argv": ["x", "{{ tasks.a.output }}"], "outputs": ["f"]}
-    run = events_harness.start_run({"a": call(), "b": {"cache": True, "job": job}})
-    for upstream in (1, 2):
-        events_harness.finish_attempts(output=upstream)
-        events_harness.finish_attempts()
-        events_harness.send_command(run, "rerun", tasks=["a"])
+    tasks = {"a": call(), "b": {"cache": True, "job": job}}
+    run = events_harness.start_run(tasks)
     events_harness.finish_attempts(output=1)
-    assert events_harness.list_in_flight()[0].body == {
-        "cache_attempt": {"fetch": ["f"], "run": run, "n": 1, "attempt": 1}
-    }
+    events_harness.finish_attempts()
+    events_harness.send_command(run, "rerun", tasks=["a"])
+    events_harness.finish_attempts(output=2)
+    events_harness.finish_attempts()
+    events_harness.start_run(tasks)
+    events_harness.finish_attempts(output=1)
+    assert events_harness.list_in_flight()[0].body["cache_attempt"]["restore"] == {"run": run, "n": 1, "attempt": 1}
 
 
 def test_equal_map_items_share_one_attempt_and_approval_is_requested_once(events_harness: EventsHarness) -> None:

@@ -13,10 +13,12 @@ STATE = TaskWaitState(
     ticket="t",
     last_await=LastAwaitRecord("digest", NOW, is_met=True),
     awaited='[{"n":1}]',
-    cache_outputs=("out/\udc80",),
+    input_digests={"in/\udc80": "0"},
     first_lookup_at=NOW,
-    cache_hit=CacheHit("null", {"run": "r", "n": 0, "attempt": 1}, "u", "hits", "cache hit"),
-    cache_attempt={"digest": ["in"], "fast": False},
+    cache_hit=CacheHit(
+        "null", {"run": "r", "n": 0, "attempt": 1}, {"run": "s", "n": 0, "attempt": 2}, "u", "hits", "cache hit"
+    ),
+    cache_attempt="hash",
     defer_tokens=("old", "new"),
     token_tries=0,
 )

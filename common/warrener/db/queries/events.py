@@ -76,6 +76,7 @@ from warrener.db.tables import (
     interests,
     journal,
     metadata,
+    results,
     run_commands,
     run_outcomes,
     runs,
@@ -269,6 +270,11 @@ class EventQueries(BaseQueries):
         if self._dialect == "postgresql":
             self._connection.execute(_FORCE_INDEX_SCANS)
         return int(self._connection.execute(_LOCK_JOURNAL).scalar_one())
+
+    def get_latest_result(self, task_id: str) -> ResultCacheEntryRow | None:
+        """Return the cache entry that a task has computed or used most recently, in any run."""
+        query = select(results).where(results.c.task_id == task_id, results.c.output.is_not(None))
+        return self._fetch_first(ResultCacheEntryRow, query.order_by(results.c.used_at.desc(), results.c.key))
 
     def set_offset(self, offset: int) -> None:
         self._connection.execute(update(journal), {"offset": offset})

@@ -4,18 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from sqlalchemy import and_, exists, func, select
+from sqlalchemy import Text, and_, exists, func, literal_column, select
 
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState
 from warrener.db.queries.base import BaseQueries, build_task_refs_parameter
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
+from warrener.db.rows.tasks import WORK_STATES
 from warrener.db.tables import IS_OPEN, items, maps, tasks
 
 IS_REPLACED = (
     exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, maps.c.first > tasks.c.n).correlate(tasks)
 )
 """The condition that a task is an item from a map's earlier list. Each new list gets higher task numbers."""
+VISIBLE_STATE = literal_column(
+    f"CASE WHEN tasks.wait_type = '{DeferredWaitType.CACHE}' OR ((tasks.flags & {TaskFlag.CACHE_ATTEMPT.value}) > 0 "
+    f"AND tasks.state IN ({', '.join(repr(state.value) for state in sorted(WORK_STATES))})) "
+    f"THEN '{TaskState.WAITING}' ELSE tasks.state END",
+    Text,
+)
+"""`TaskRow.visible_state` in SQL. It has no bound parameters, so that PostgreSQL accepts it in GROUP BY."""
 
 
 class MapTaskQueries(BaseQueries):
@@ -64,9 +72,12 @@ class MapTaskQueries(BaseQueries):
         """
         present = tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1)
         condition = (maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, present)
-        group = (maps.c.n, maps.c.size, tasks.c.state)
+        group = (maps.c.n, maps.c.size, VISIBLE_STATE)
         query = (
-            select(*group, func.count()).outerjoin(tasks, and_(*condition)).where(maps.c.run == run, maps.c.size > 0)
+            select(*group, func.count())
+            .select_from(maps)
+            .outerjoin(tasks, and_(*condition))
+            .where(maps.c.run == run, maps.c.size > 0)
         )
         if only is not None:
             query = query.where(maps.c.n == only)

@@ -30,6 +30,7 @@ from warrener.db.tables import (
     needs,
     notifications,
     occurrences,
+    results,
     run_annotations,
     run_outcomes,
     runs,
@@ -132,6 +133,9 @@ class RunRetentionQueries(BaseQueries):
         run_ids = [row.run for row in rows if row.table == runs.name and row.run in finished]
         self._update_occurrences(run_ids)
         self._save_outcomes(run_ids)
+        if run_ids:  # A cached result without a `ttl` lasts as long as the last run that used it.
+            is_held = self._is_in(results.c.holder_run, run_ids)
+            self._connection.execute(delete(results).where(is_held, results.c.due_at.is_(None)))
         for name, table in _TABLES.items():
             keys = [_get_primary_key(table, row) for row in rows if row.table == name and row.run in finished]
             if keys:

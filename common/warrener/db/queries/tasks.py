@@ -45,7 +45,7 @@ from warrener.db.queries.base import (
     build_text_parameter,
     to_shard_tuple,
 )
-from warrener.db.queries.map_tasks import IS_REPLACED
+from warrener.db.queries.map_tasks import IS_REPLACED, VISIBLE_STATE
 from warrener.db.rows.runs import RunExclusionFilter
 from warrener.db.rows.tasks import (
     LARGE_COLUMNS,
@@ -196,7 +196,7 @@ class TaskQueries(BaseQueries):
 
     def count_by_state(self, run: RunId) -> dict[str, int]:
         """Return the number of a run's tasks in each state."""
-        query = select(tasks.c.state, func.count()).where(tasks.c.run == run, _IS_LISTED).group_by(tasks.c.state)
+        query = select(VISIBLE_STATE, func.count()).where(tasks.c.run == run, _IS_LISTED).group_by(VISIBLE_STATE)
         return self._fetch_dict(query)
 
     def count_cache_hits(self, run: RunId) -> dict[int | None, int]:
@@ -211,7 +211,7 @@ class TaskQueries(BaseQueries):
         A group's list may have several entries for the same state. The group `""` contains all tasks, and the items of
         a map form a group with the map's name.
         """
-        group_columns = (tasks.c.parent, tasks.c.groups, tasks.c.state)
+        group_columns = (tasks.c.parent, tasks.c.groups, VISIBLE_STATE)
         query = select(*group_columns, func.count(), func.min(tasks.c.started_at), func.max(tasks.c.finished_at))
         query = query.where(tasks.c.run == run, _IS_LISTED).group_by(*group_columns).order_by(func.min(tasks.c.n))
         names = {row.n: row.name for row in self._connection.execute(_select_maps(run))}
@@ -230,7 +230,7 @@ class TaskQueries(BaseQueries):
         if criteria.group:
             query = query.where(self._build_group_condition(run, criteria.group))
         if criteria.states:
-            query = query.where(tasks.c.state.in_(sorted(criteria.states)))
+            query = query.where(VISIBLE_STATE.in_(sorted(criteria.states)))
         if criteria.after is not None:
             query = query.where(tasks.c.n > criteria.after)
         if criteria.since is not None:

@@ -13,7 +13,8 @@ from datetime import datetime
 from enum import StrEnum
 from typing import NamedTuple
 
-from warrener.core.ids import RunId, get_creation_key
+from warrener.core.field_types import MIN_DATETIME
+from warrener.core.ids import AttemptRef, RunId, get_creation_key
 
 EVENT_PROCESSOR_SHARD = 0
 """The leader of this shard runs the event processor."""
@@ -31,6 +32,7 @@ class EventProcessorInboxType(StrEnum):
     STOP = "stop"  # A task was cancelled, and its external job must be stopped.
     TASK_ENDED = "task_ended"  # A task has ended or is restarting.
     RESULT_COMPUTED = "result_computed"  # A task has computed a result that other tasks are waiting for.
+    RESULT_USED = "result_used"  # A task has succeeded with a cached result.
     RELEASED = "released"  # A task is no longer the leader for its cache key.
     PROMISE = "promise"  # A task will produce datasets.
     PRODUCED = "produced"  # A task has produced datasets.
@@ -275,7 +277,8 @@ class InheritedUrgencyRow(NamedTuple):
 class ResultCacheEntryRow(NamedTuple):
     """An entry in the result cache, which names the task that has computed or is computing the result.
 
-    `output` is set once the result is computed, and is valid until `due_at`.
+    `output` is set once the result is computed, and is valid until `due_at`. An entry without `due_at` is deleted
+    together with its holder's run.
     """
 
     key: str
@@ -293,6 +296,19 @@ class ResultCacheEntryRow(NamedTuple):
     """Whether the entry was invalidated while its result was being computed."""
     attempt: int = 0
     """The attempt that computed the result. A rerun of the task may overwrite its files with those for another key."""
+    task_id: str = ""
+    """The `CacheKey.task_id` of the task that last computed or used the result, which was at `used_at`."""
+    used_at: datetime = MIN_DATETIME
+    parts: str = "{}"
+    """The `CacheKey.parts`, as JSON."""
+    holder_run: RunId | None = None
+    holder_n: int = 0
+    holder_attempt: int = 0
+
+    @property
+    def holder(self) -> AttemptRef:
+        """The attempt that last computed or restored the result. The next hit takes the files from its run."""
+        return AttemptRef(self.holder_run or self.run, self.holder_n, self.holder_attempt)
 
 
 class ResultCacheStatsRow(NamedTuple):

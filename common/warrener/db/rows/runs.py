@@ -110,6 +110,8 @@ class RunRow:
     """The class that provides the default `retry` instead of `task_class`. If empty, each task's own class does."""
     force: bool | None = None
     """Whether the run's tasks run even if their results are cached."""
+    is_triggered: bool | None = None
+    """Whether a data set or an event has started the run."""
     revised: bool = field(default=False, init=False)
     """Whether the run's definition, parameters, priority or limits have changed since the row was read."""
 

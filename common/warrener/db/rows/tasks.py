@@ -27,12 +27,14 @@ from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.ordering import TaskSortKey, TaskUrgency
 from warrener.scheduling.retries import FailureNames, get_failure_names
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.scheduling.task_policy import TaskPolicy
+from warrener.scheduling.task_policy import OnLost, TaskPolicy
 from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, TaskWaitState
 
 DependencyEdge = tuple[RunId, int, int, EdgeCondition | None]
 """A dependency, as the run ID, the upstream task's number, the downstream task's number, and the condition."""
 URGENCY_ADAPTER = TypeAdapter(TaskUrgency)
+WORK_STATES = IN_FLIGHT_STATES - {TaskState.CANCELLING}
+"""The states in which an attempt is in flight and is meant to finish."""
 
 
 @dataclass(slots=True, eq=False)
@@ -84,6 +86,8 @@ class TaskRow:
     wait_type: DeferredWaitType | None = None
     wait_state: TaskWaitState = INITIAL_WAIT_STATE
     child_run: RunId | None = None
+    cache_attempts: int | None = None
+    cache_miss: str | None = None
     message: str | None = None
     output: str | None = None
     ref: TaskRef = field(init=False, repr=False)
@@ -158,6 +162,27 @@ class TaskRow:
     def attempt_ref(self) -> AttemptRef:
         return AttemptRef(self.run, self.n, self.attempt)
 
+    @property
+    def is_cache_attempt(self) -> bool:
+        """Whether the latest attempt only hashes inputs or restores cached outputs."""
+        return TaskFlag.CACHE_ATTEMPT in self.flags
+
+    @property
+    def visible_attempt(self) -> int:
+        """The number of the latest attempt as users see it, which does not count cache attempts."""
+        return self.attempt - (self.cache_attempts or 0)
+
+    @property
+    def visible_state(self) -> TaskState:
+        """The state that users see. A task is `waiting` while it checks the cache. `VISIBLE_STATE` is the SQL form."""
+        is_checking = self.wait_type is DeferredWaitType.CACHE or (self.is_cache_attempt and self.state in WORK_STATES)
+        return TaskState.WAITING if is_checking else self.state
+
+    @property
+    def on_lost(self) -> OnLost:
+        """What happens if the worker of the current attempt is lost. A cache attempt can always be repeated."""
+        return "retry" if self.is_cache_attempt else self.policy.on_lost
+
 
 _ACTIVE_STATES = IN_FLIGHT_STATES | {TaskState.READY}
 
@@ -212,6 +237,26 @@ class EndedAttemptRow:
     exit_code: int | None = None
     was_circuit_open: bool = False
     """Whether the attempt found its target down while the target was already known to be down for all tasks."""
+    is_cache_attempt: bool = False
+    """Whether the attempt only hashed inputs or restored cached outputs."""
+
+
+def list_cache_attempts(row: TaskRow, attempts: Sequence[EndedAttemptRow]) -> list[int]:
+    """Return the numbers of a task's cache attempts in ascending order, given its ended attempts."""
+    numbers = {attempt.attempt for attempt in attempts if attempt.is_cache_attempt}
+    return sorted(numbers | {row.attempt} if row.is_cache_attempt else numbers)
+
+
+def to_visible_attempt(attempt: int, cache_attempts: Sequence[int]) -> int:
+    """Return the number that users see for an attempt, given the result of `list_cache_attempts`."""
+    return attempt - sum(number <= attempt for number in cache_attempts)
+
+
+def from_visible_attempt(visible: int, cache_attempts: Sequence[int]) -> int:
+    """Return the stored number of the attempt that users see as `visible`. This inverts `to_visible_attempt`."""
+    for number in cache_attempts:
+        visible += number <= visible
+    return visible
 
 
 def list_failed_tries(row: TaskRow, attempts: Sequence[EndedAttemptRow]) -> Sequence[FailureNames]:

@@ -34,6 +34,7 @@ from warrener.scheduling.joins import ON_EACH
 from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflow.planning.cleanup_tasks import add_cleanup_edges, find_cache_conflicts
+from warrener.workflow.planning.default_cache import apply_default_cache
 from warrener.workflow.planning.file_conflicts import find_file_conflicts
 from warrener.workflow.planning.file_dependencies import FileDependencies, TaskFileDependencies, infer_file_dependencies
 from warrener.workflow.planning.graph import (
@@ -144,12 +145,13 @@ class WorkflowDefinition:
     """The task classes that its tasks and sub-workflows use."""
     concurrency: fields.RunConcurrencySpec | None
     uses_cache: bool
-    """Whether any of its tasks has `cache`, including the tasks of sub-workflows."""
+    """Whether any of its tasks requests `cache`, including the tasks of sub-workflows."""
     unbounded_groups: frozenset[str]
     """The groups without a `max` that its tasks belong to, including the tasks of sub-workflows."""
     _tasks: tuple[ParsedTask, ...] = field(repr=False)
     _graph: _DeclaredGraph | None = field(repr=False)
     """What is needed to infer the dependencies from files again, if they can depend on the parameters of a run."""
+    _uncached_tasks: frozenset[str] = field(repr=False)
 
     @classmethod
     def parse(
@@ -272,7 +274,13 @@ class WorkflowDefinition:
             return resolve_limit(use, context, eval_budget, ("tasks", task, "limits"))
 
         raw_task = self.definition["tasks"].get(task, {})
-        inner = apply_inheritance(self.definition, raw_task, self.children[workflow].definition, resolve)
+        inner = apply_inheritance(
+            self.definition,
+            raw_task,
+            self.children[workflow].definition,
+            resolve,
+            is_uncached=task in self._uncached_tasks,
+        )
         return WorkflowDefinition.load_stored(dump_json(inner))
 
     def get_concurrency_key(
@@ -385,6 +393,7 @@ def _parse_definition(
         unbounded_groups=unbounded_groups.union(*(child.unbounded_groups for child in children.values())),
         _tasks=tasks,
         _graph=graph if graph is not None and graph.files.needs_params else None,
+        _uncached_tasks=frozenset(task.plan.name for task in tasks if task.plan.uncached_reason),
     )
 
 
@@ -577,12 +586,13 @@ def _link_tasks(graph: _DeclaredGraph, problems: list[ValidationProblem]) -> tup
         return ()
     edges = [make_generator_edge_neutral(task, own, graph.numbers) for task, own in zip(tasks, edges, strict=True)]
     writers = {n: inferred.writers for n, inferred in files.items()}
+    tasks = apply_default_cache(replace(graph.workflow, tasks=tuple(tasks)), edges, graph.references, writers)
     tasks, all_edges = add_cleanup_edges(tasks, edges, writers, problems)
     owners = _find_list_owners(files)
     parsed = _map_by_spec(
         tasks, lambda n: _parse_task(n, tasks[n], graph, _parse_for_each(n, graph, owners), problems), problems
     )
-    return tuple(_bind_task(shared, n, graph, all_edges[n]) for n, shared in enumerate(parsed))
+    return tuple(_bind_task(shared, n, tasks[n], graph, all_edges[n]) for n, shared in enumerate(parsed))
 
 
 def _add_produced(graph: _DeclaredGraph) -> Sequence[TaskSpec]:
@@ -631,10 +641,17 @@ def _map_by_spec(tasks: Sequence[TaskSpec], build: Callable[[int], T], problems:
     return found
 
 
-def _bind_task(shared: ParsedTask, n: int, graph: _DeclaredGraph, edges: TaskEdges) -> ParsedTask:
+def _bind_task(shared: ParsedTask, n: int, task: TaskSpec, graph: _DeclaredGraph, edges: TaskEdges) -> ParsedTask:
     """Return a copy of a parsed task with its own number, name and dependencies. The spec remains shared."""
     conditions = {need: condition for need, condition in edges.items() if condition is not None}
-    plan = replace(shared.plan, n=n, name=graph.workflow.tasks[n].name, needs=tuple(edges), conditions=conditions)
+    plan = replace(
+        shared.plan,
+        n=n,
+        name=task.name,
+        needs=tuple(edges),
+        conditions=conditions,
+        uncached_reason=task.uncached_reason,
+    )
     if (files := graph.files.by_task.get(n)) is not None:
         inferred = frozenset(files.edges.keys() - graph.edges[n].keys())
         plan = replace(plan, file_needs=frozenset(files.writers), inferred_needs=inferred)

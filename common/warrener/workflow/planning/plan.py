@@ -103,7 +103,8 @@ class TaskPlan:
     explicit_fields: frozenset[str] = frozenset()
     templated_limits: tuple[LimitUse, ...] = ()
     is_short_form: bool = False
-    """See `TaskSpec` for `explicit_fields`, `templated_limits` and `is_short_form`."""
+    uncached_reason: str = ""
+    """See `TaskSpec` for `explicit_fields`, `templated_limits`, `is_short_form` and `uncached_reason`."""
     file_needs: frozenset[int] = frozenset()
     """The earlier tasks that may write a file that this task reads. Some of them may be indirect dependencies."""
     inferred_needs: frozenset[int] = frozenset()

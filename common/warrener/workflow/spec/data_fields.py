@@ -254,7 +254,7 @@ AwaitsField = Annotated[Any, JsonSchemaTypeHint(_Condition | list[_Condition] | 
 DEFER_TOKEN_ENV_VAR = "WARRENER_DEFER_TOKEN"  # noqa: S105 - a variable name, not a secret
 CACHED_ENV_VAR = "WARRENER_CACHED"
 _DATA_ENV_VARS = {"defer": (DEFER_TOKEN_ENV_VAR, "{{ defer_token }}"), "cache": (CACHED_ENV_VAR, "1")}
-_ATTEMPT_ENV_VAR_PATTERN = re.compile(r"WARRENER_(?:RUN|TASK|ATTEMPT|CPUS|MEMORY|GPUS|WORKER)[A-Z_]*")
+_ATTEMPT_ENV_VAR_PATTERN = re.compile(r"WARRENER_(?:RUN|TASK|ATTEMPT|WORKER)[A-Z_]*")
 
 
 class ProducedDatasetSpec(ShortFormModel):
@@ -280,19 +280,22 @@ class ResultCacheSpec(SpecModel):
     key: ShortText = "auto"
     """A template that identifies the work. `auto` derives the key from the task and its inputs."""
     scope: Literal["task", "workflow", "owner", "project"] = "project"
-    """Who shares the result. The default is `project` for the automatic key, and `task` for an explicit key."""
-    ttl: PositiveDuration = timedelta(days=30)
-    """How long the result may be reused."""
+    """Who shares the result. The default is `project` if a task requests the automatic key, and otherwise `task`."""
+    ttl: PositiveDuration | None = None
+    """How long the result may be reused. By default, it does not expire."""
     version: int = Field(default=1, ge=0, le=2**31, strict=True)
     """A number to increase in order to ignore earlier results."""
     inputs: Literal["digest", "fast"] = "digest"
-    """Whether input files are compared by content (`digest`), or by size and modification time (`fast`)."""
+    """Whether source files are compared by content (`digest`), or by size and modification time (`fast`)."""
 
     @model_validator(mode="before")
     @classmethod
     def _narrow_explicit_key(cls, fields: Json) -> Json:
         is_explicit = isinstance(fields, dict) and fields.get("key", "auto") != "auto"
         return {"scope": "task", **fields} if is_explicit else fields
+
+
+CacheField = Annotated[ResultCacheSpec | None, accept_boolean(ResultCacheSpec, "{ttl: 7d}")]
 
 
 class DeferredCompletionSpec(SpecModel):
@@ -347,8 +350,8 @@ class TaskDataFieldsSpec(SpecModel):
         Annotated[tuple[ProducedDatasetSpec, ...], Field(max_length=MAX_PRODUCED_DATASETS), OneOrMany()] | None
     ) = None
     """The data set partitions that the task announces when it succeeds."""
-    cache: Annotated[ResultCacheSpec | None, accept_boolean(ResultCacheSpec, "{ttl: 7d}")] = None
-    """Reuses the result of identical work."""
+    cache: CacheField = None
+    """Reuses the result of identical work. This is the default for a command that declares `outputs`."""
     defer: Annotated[DeferredCompletionSpec | None, accept_boolean(DeferredCompletionSpec, "{timeout: 7d}")] = None
     """Lets an external system complete the task later."""
 
@@ -381,9 +384,15 @@ def _find_conflicts(data: Mapping[str, Json], fields: Mapping[str, Json], kind: 
             yield name, "allowed only for a job or a call, and not together with repeat, generates_tasks or abort_on"
     if "produces" in data and kind in (TaskKind.SWITCH, TaskKind.APPROVE):
         yield "produces", "a switch or approval task cannot produce data"
-    if "cache" in data and (found := _ATTEMPT_ENV_VAR_PATTERN.search(dump_json(fields.get(kind)))):
-        reason = f"the task uses {found[0][:40]}, which is not part of the cache key"
+    if "cache" in data and (variable := find_attempt_variable(fields.get(kind))):
+        reason = f"the task uses {variable}, which is not part of the cache key"
         yield "cache", f"{reason}, so another run could get a wrong result"
+
+
+def find_attempt_variable(spec: Json) -> str | None:
+    """Return an environment variable that a task spec mentions, and whose value differs between runs or attempts."""
+    found = _ATTEMPT_ENV_VAR_PATTERN.search(dump_json(spec))
+    return None if found is None else found[0][:40]
 
 
 def apply_data_settings(spec: dict[str, Json], kind: TaskKind, data: Mapping[str, Json]) -> dict[str, Json]:

@@ -51,6 +51,15 @@ def get_job_section(raw_task: Json) -> dict[str, Any] | None:
     return dict(section) if isinstance(section, Mapping) else None
 
 
+def may_work_in_run_dir(definition: Mapping[str, Any]) -> bool:
+    """Return whether a valid workflow has a job that declares no files, or can generate one."""
+    tasks = definition["tasks"].values()
+    jobs = filter(None, map(get_job_section, tasks))
+    return any(task.get("generates_tasks") for task in tasks) or not all(
+        any(map(job.get, (*FILE_FIELDS, "function"))) for job in jobs
+    )
+
+
 def to_long_form(raw_task: Mapping[str, Json]) -> dict[str, Json]:
     """Return a copy of a task with its job fields under `job`. Tasks in any other form are copied unchanged."""
     if not is_short_form(raw_task):

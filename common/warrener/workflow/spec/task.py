@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, ConfigDict, Field, PlainValidator
+from pydantic import AfterValidator, ConfigDict, Field, PlainValidator, field_validator
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import is_valid_name
@@ -58,7 +58,7 @@ from warrener.scheduling.task_policy import (
 )
 from warrener.workflow.spec.base import SpecModel
 from warrener.workflow.spec.control_flow import Dependency, DependencySpec, ForEachSpec, RepeatSpec
-from warrener.workflow.spec.data_fields import TaskDataFieldsSpec
+from warrener.workflow.spec.data_fields import CacheField, TaskDataFieldsSpec
 from warrener.workflow.spec.external_jobs import EXTERNAL_FIELD, TOKEN_ARGUMENT, ExternalJobSpec
 from warrener.workflow.spec.params import ParamDeclarations
 from warrener.workflow.spec.placement import AffinitySpec, PreferenceList, RequirementList, SpreadSpec
@@ -192,6 +192,20 @@ class TaskDefaultsSpec(SpecModel):
     """Affinity: runs the task where other tasks of its run ran."""
 
 
+class WorkflowDefaultsSpec(TaskDefaultsSpec):
+    """Default values for the fields of all tasks."""
+
+    cache: CacheField = None
+    """`false` turns caching off. `true`, or options without `key`, cache every job and call that can be cached."""
+
+    @field_validator("cache")
+    @classmethod
+    def _reject_key(cls, cache: CacheField) -> CacheField:
+        if cache is not None and cache.key != "auto":
+            raise ValueError("a key identifies the work of one task; move it to that task")
+        return cache
+
+
 def _validate_condition(value: Json) -> str | bool:
     if not isinstance(value, (str, bool)):
         raise ValueError(f"expected an expression such as params.size > 10, got {describe_value(value)}")  # noqa: TRY004
@@ -319,6 +333,8 @@ class TaskSpec:
     """The task's data fields, as returned by `parse_task_data`."""
     generated_by: str | None = None
     """The name of the task that generated this task."""
+    uncached_reason: str = ""
+    """Why the task is not cached, if the default would otherwise apply to it or to the tasks of its sub-workflow."""
     is_short_form: bool = False
     """Whether the task is a job whose fields are written directly on the task."""
 
@@ -369,10 +385,17 @@ class InheritedSettingsSpec(SpecModel):
     requires: RequirementList = ()
     zone: str | None = Field(default=None, max_length=100)
     """The time zone of the outermost workflow's schedule."""
+    is_uncached: bool = False
+    """Whether only the tasks that request it are cached, because the calling task is not cacheable."""
 
 
 def apply_inheritance(
-    outer: Mapping[str, Any], task: Mapping[str, Any], inner: Mapping[str, Any], resolve: Callable[[LimitUse], LimitUse]
+    outer: Mapping[str, Any],
+    task: Mapping[str, Any],
+    inner: Mapping[str, Any],
+    resolve: Callable[[LimitUse], LimitUse],
+    *,
+    is_uncached: bool = False,
 ) -> dict[str, Json]:
     """Return the definition of a child run, including the inherited settings.
 
@@ -381,6 +404,7 @@ def apply_inheritance(
         task: The calling task, as written.
         inner: The validated definition of the sub-workflow.
         resolve: Renders the templates in a limit name with the parameters of the parent run.
+        is_uncached: Whether the calling task is not cacheable.
     """
     outer_defaults, outer_inherited = outer.get("defaults", {}), outer.get(INHERITED_FIELD, {})
 
@@ -390,7 +414,9 @@ def apply_inheritance(
         return [use._asdict() for use in uses]
 
     defaults = {
-        name: outer_defaults[name] for name in (*_WORKER_FIELDS, *_DEFAULTS_ONLY_FIELDS) if name in outer_defaults
+        name: outer_defaults[name]
+        for name in (*_WORKER_FIELDS, *_DEFAULTS_ONLY_FIELDS, "cache")
+        if name in outer_defaults
     }
     defaults |= {name: task[name] for name in _WORKER_FIELDS if name in task}
     if "limits" in outer_defaults and "limits" not in task:
@@ -410,6 +436,7 @@ def apply_inheritance(
             *dict.fromkeys((*ensure_list(outer_inherited.get("requires", [])), *ensure_list(task.get("requires", []))))
         ],
         "zone": schedule.get("zone") if isinstance(schedule, dict) else outer_inherited.get("zone"),
+        "is_uncached": is_uncached,
     }
     result = {**inner, INHERITED_FIELD: {name: value for name, value in inherited.items() if value}}
     if defaults:

@@ -46,9 +46,9 @@ from warrener.workflow.spec.params import parse_params
 from warrener.workflow.spec.task import (
     KIND_FIELDS,
     InheritedSettingsSpec,
-    TaskDefaultsSpec,
     TaskFieldsSpec,
     TaskSpec,
+    WorkflowDefaultsSpec,
     find_unsupported_fields,
     merge_defaults,
     should_retry_whole_run,
@@ -218,7 +218,7 @@ def parse_defaults(fields: Mapping[str, Json], problems: list[ValidationProblem]
     supported = reject_unsupported_fields(fields, "task", ("defaults",), problems)
     if supported.pop("site", None) is not None:
         problems.append(ValidationProblem(("defaults", "site"), "set the run's site at the top level, next to tasks:"))
-    return supported if validate_model(TaskDefaultsSpec, supported, ("defaults",), problems) else {}
+    return supported if validate_model(WorkflowDefaultsSpec, supported, ("defaults",), problems) else {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -384,6 +384,7 @@ class TaskParser:
             explicit_fields=frozenset(task.model_fields_set & {"priority", "retry"}),
             data=data,
             generated_by=task.generated_by,
+            uncached_reason="it has cache: false" if fields.get("cache") is False else "",
             templated_limits=tuple(use for use in limits if TEMPLATE_OPEN in use.name),
             is_short_form=is_short,
         )

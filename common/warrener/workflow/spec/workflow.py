@@ -34,9 +34,9 @@ from warrener.workflow.spec.task import (
     ClassName,
     InheritedSettingsSpec,
     SiteName,
-    TaskDefaultsSpec,
     TaskFieldsSpec,
     TaskSpec,
+    WorkflowDefaultsSpec,
     validate_submit_time_template,
 )
 from warrener.workflow.spec.task_parser import TASK_NAME_RULE, TaskParser, assign_sites, parse_defaults
@@ -173,7 +173,7 @@ class WorkflowFieldsSpec(SpecModel):
     """Freshness requirements for data sets, by name."""
     calendars: Annotated[dict[str, Any], JsonSchemaTypeHint(Calendars)] = Field(default={})
     """Named sets of days, for use in the schedule's `except`."""
-    defaults: Annotated[dict[str, Any], JsonSchemaTypeHint(TaskDefaultsSpec)] = Field(default={})
+    defaults: Annotated[dict[str, Any], JsonSchemaTypeHint(WorkflowDefaultsSpec)] = Field(default={})
     """Default values for all tasks."""
     tasks: Annotated[dict[str, Any], JsonSchemaTypeHint(_TaskDeclarations)]
     """The tasks by name."""
@@ -202,6 +202,10 @@ class WorkflowSpec:
     on_failure: str | None = None
     groups: Mapping[str, int] = field(default_factory=dict)
     concurrency: RunConcurrencySpec | None = None
+    default_cache: Json = None
+    """The value of `defaults.cache`, as written."""
+    is_caller_uncached: bool = False
+    """Whether this is the sub-workflow of a task that is not cacheable."""
 
 
 def parse_workflow_spec(definition: Mapping[str, Json], problems: list[ValidationProblem]) -> WorkflowSpec | None:
@@ -229,6 +233,7 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     if header.max_parallel is not None:
         groups[""] = header.max_parallel
     defaults = parse_defaults(({"class": header.task_class} if header.task_class else {}) | header.defaults, problems)
+    default_cache = defaults.pop("cache", None)  # It applies only to some tasks; see `default_cache.py`.
     parser = TaskParser(defaults, header.tasks, problems, frozenset(header.finally_tasks), groups, inherited)
     tasks = assign_sites(tuple(parser.parse(name) for name in header.tasks), header.site, header.tasks, problems)
     tasks = _apply_workflow_settings(header, tasks, inherited.zone, problems)
@@ -246,8 +251,9 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     on_failure = None if header.on_failure == "continue" else header.on_failure
     groups = groups | parser.map_groups
     return WorkflowSpec(
-        header.workflow, header.version, params, tasks, header.finally_tasks, on_failure, groups, header.concurrency
-    )
+        header.workflow, header.version, params, tasks, header.finally_tasks, on_failure, groups, header.concurrency,
+        default_cache=default_cache, is_caller_uncached=inherited.is_uncached,
+    )  # fmt: skip
 
 
 def _apply_workflow_settings(

@@ -32,6 +32,7 @@ class _AttemptLogReader:
     next: int = 0
     printed_offset: int = 0
     open: bool = True
+    cached_from: str | None = None
     chunks: deque[LogChunkView] = field(default_factory=deque)
 
     def read(self, client: Client, run: str, task: str, attempt: int | None) -> int:
@@ -40,6 +41,7 @@ class _AttemptLogReader:
             page = client.get_log_page(run, task, stream=self.name, attempt=attempt, start=self.next)
             attempt, self.next, self.open = page.attempt, page.next, page.open
             self.chunks += page.chunks
+            self.cached_from = page.cached_from
             if not page.chunks:
                 return attempt
 
@@ -88,7 +90,9 @@ def print_logs(
         if not more:
             break
         time.sleep(_POLL_INTERVAL_S)
-    if not any(reader.printed_offset for reader in readers):
+    if (producer := readers[0].cached_from) is not None:
+        print_stderr(f"{format_one_line(task)} was cached. Its log is from run {producer}, which computed the result.")
+    elif not any(reader.printed_offset for reader in readers):
         print_stderr(_explain_empty_log(client.get_task(run, task), attempt))
 
 

@@ -116,7 +116,7 @@ def print_tasks(tasks: Sequence[TaskView]) -> None:
         ("TASK", "KIND", "STATE", "ATTEMPT", "WORKER", "TOOK", ""),
         [
             (
-                task.name, task.kind, render_state(task.state, sign=True), str(task.attempt or ""),
+                task.name, task.kind, _render_task_state(task), str(task.attempt or ""),
                 task.worker or "", format_elapsed(task.started_at, task.finished_at),
                 format_task_note(task) if inline_notes else "",
             )
@@ -126,6 +126,11 @@ def print_tasks(tasks: Sequence[TaskView]) -> None:
     for task in () if inline_notes else tasks:
         if note := format_task_note(task):
             print_line(f"{task.name}: {note}")
+
+
+def _render_task_state(task: TaskView) -> Text:
+    state = render_state(task.state, sign=True)
+    return Text(state.plain.replace(task.state, "cached"), style=state.style) if task.cache_hit else state
 
 
 def print_graph(run: RunDetailView, needs: list[DependencyView]) -> None:
@@ -157,7 +162,7 @@ def _render_graph_label(
         yield ", ".join(f"{number} {state}" for state, number in states.items())
     for name in row.tasks if len(row.tasks) == 1 else ():
         yield f"{format_one_line(name)}  "
-        yield render_state(tasks[name].state, sign=True)
+        yield _render_task_state(tasks[name])
         if note := format_task_note(tasks[name]):
             yield f"  {note}"
         if conditions.get(name):
@@ -230,6 +235,8 @@ def format_task_note(task: TaskView) -> str:
         return format_attempt_progress(task.progress)
     note = task.message or ("" if task.state in IN_FLIGHT_STATES else task.cause) or ""
     is_plain = task.state is TaskState.SUCCEEDED and not (task.cache_hit or task.has_note)
+    if task.cache_miss and (is_plain or not note):
+        note, is_plain = f"cache miss: {task.cache_miss}", False
     return "" if is_plain or note == task.state else format_failure_line(note, get_max_width(_MAX_MESSAGE_CHARS))
 
 
@@ -271,7 +278,7 @@ def _suggest_log_command(run: RunDetailView, failed: Sequence[TaskView]) -> str:
 def print_task(task: TaskDetailView) -> None:
     """Print a task with its attempt history and output."""
     line = Text.assemble(
-        (f"{task.run}/{format_one_line(task.name)}", "bold"), f"  {task.kind}  ", render_state(task.state, sign=True)
+        (f"{task.run}/{format_one_line(task.name)}", "bold"), f"  {task.kind}  ", _render_task_state(task)
     )
     create_console().print(line)
     for name, value in _list_task_fields(task):
@@ -311,6 +318,7 @@ def _list_task_fields(task: TaskDetailView) -> list[tuple[str, str]]:
     return [
         ("needs", ", ".join(task.needs)),
         ("items", format_map_progress(task.items) if task.items else ""),
+        ("cache", f"miss: {format_one_line(task.cache_miss, 500)}" if task.cache_miss else ""),
         ("worker", task.worker or ""),
         ("attempt", str(task.attempt) if task.attempt else ""),
         ("started", format_age(task.started_at)),

@@ -14,7 +14,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
-from functools import partial
+from functools import cache, partial
 from importlib import import_module
 from importlib.metadata import version
 from pathlib import Path
@@ -56,6 +56,7 @@ if TYPE_CHECKING:  # The embedded server does not need these modules, and a user
     from warrener.messages.reports import FullLogPage
     from warrener.worker.executor import TaskExecutor
     from warrener.worker.functions.worker import Worker
+    from warrener_services.gateway.context import CacheProbeHandler
 
 _MAX_LISTED_ATTEMPTS = 5
 
@@ -302,7 +303,9 @@ async def _run_services(
         READY_CALLBACK.set(started[name].set)
         if mode == "embedded" and name in _WORKERS:  # Their first reports need the queues that the scheduler declares.
             await started["scheduler"].wait()
-        options = {"read_full_log": partial(_read_full_log, settings)} if mode == "read-only" else {}
+        options: dict[str, object] = {"probe_cache": _create_cache_probe_handler(settings)} if name == "gateway" else {}
+        if mode == "read-only":
+            options["read_full_log"] = partial(_read_full_log, settings)
         await modules[name].run(without_health, **options)
 
     async with (
@@ -339,6 +342,18 @@ async def _run_services(
                 task.cancel()
         for task in service_tasks:
             task.cancel()
+
+
+def _create_cache_probe_handler(settings: Settings) -> CacheProbeHandler:
+    """Let the gateway read files for dry runs itself. Starting a worker for that could resume interrupted runs."""
+
+    @cache
+    def create_handler() -> CacheProbeHandler:
+        from warrener_services.job_submission.factory import create_cache_prober
+
+        return create_cache_prober(settings).probe
+
+    return lambda request: create_handler()(request)  # noqa: PLW0108 - most servers never need these imports
 
 
 @asynccontextmanager

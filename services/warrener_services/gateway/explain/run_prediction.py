@@ -12,6 +12,7 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 
 from warrener.api.admin import LimitView, PlannedTaskView, RunPlanView
+from warrener.api.runs import DryRunTaskView
 from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.limits import LimitRow
@@ -32,16 +33,26 @@ _MAX_LISTED_TASKS = 200
 _MAX_ATTEMPTS = 10**9
 _EXTERNAL_WAIT_TEXT = {
     "awaits": "starts only when its `awaits` conditions are met",
-    "cache": "finishes almost immediately if its result is cached",
     "defer": "may wait for an external callback",
 }
 
 
 def build_plan_view(
-    explainer: PlacementExplainer, definition: WorkflowDefinition, plan: RunPlan, run: RunRow, warnings: Sequence[str]
+    explainer: PlacementExplainer,
+    definition: WorkflowDefinition,
+    plan: RunPlan,
+    run: RunRow,
+    warnings: Sequence[str],
+    *,
+    dry_run: Sequence[DryRunTaskView] = (),
 ) -> RunPlanView:
-    """Build the predicted execution plan of a run."""
-    durations_s = [_estimate_duration_s(task, explainer.get_mean_durations_s(plan.name)) for task in plan.tasks]
+    """Build the predicted execution plan of a run. Tasks that `dry_run` shows as cached or skipped take no time."""
+    actions = defaultdict[str, Counter[str]](Counter)
+    for predicted in dry_run:
+        actions[predicted.name.partition("[")[0].partition("/")[0]][predicted.action] += 1
+    idle = {name for name, counts in actions.items() if counts.keys() <= {"cached", "skip"}}
+    means_s = explainer.get_mean_durations_s(plan.name)
+    durations_s = [0.0 if task.name in idle else _estimate_duration_s(task, means_s) for task in plan.tasks]
     limit_rows = {row.name: row for row in explainer.tx.limits.list_all()}
     spans = _compute_spans(explainer, definition, plan, durations_s, limit_rows)
     visible, limits = plan.tasks[:_MAX_LISTED_TASKS], {item.name: item for item in list_limit_views(explainer.tx)}
@@ -85,7 +96,8 @@ def build_plan_view(
             f"there is no `expected_duration` value and no run history for {format_list(unknown)}."
         )
         bound = f"{lacking} {bound}" if seconds else lacking
-    others = [message for task in visible for message in _describe_external_waits(task, "cache", "defer")]
+    others = [message for task in visible for message in _describe_external_waits(task, "defer")]
+    others += [_describe_cache_hits(name, counts) for name, counts in actions.items() if counts["cached"]]
     others += [
         f"{task.name} is counted as one item, because its item list is not known until the run starts"
         for task in visible
@@ -99,8 +111,14 @@ def build_plan_view(
     )
 
 
+def _describe_cache_hits(name: str, actions: Counter[str]) -> str:
+    if actions["cached"] == actions.total():
+        return f"{name} is cached"
+    return f"{name} is partly cached ({actions['cached']:,} of {actions.total():,}); its times assume that nothing is"
+
+
 def _describe_external_waits(task: TaskPlan, *fields: str) -> list[str]:
-    """Return a note for each of `fields` (`awaits`, `cache`, `defer`) that a task uses, on how it affects timing."""
+    """Return a note for each of `fields` (`awaits`, `defer`) that a task uses, on how it affects timing."""
     data = {**task.spec.get("data", {}), **task.spec.get("item_data", {})} if task.policy.uses_events else {}
     return [f"{task.name} {_EXTERNAL_WAIT_TEXT[field]}" for field in fields if field in data]
 

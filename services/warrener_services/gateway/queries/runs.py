@@ -8,7 +8,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import structlog
 from pydantic import ValidationError
@@ -21,14 +21,22 @@ from warrener.core.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import LEASED_STATES, TaskFlag, TaskState
+from warrener.core.task_states import LEASED_STATES, DeferredWaitType, TaskFlag, TaskState
 from warrener.core.validation_messages import suggest_name
 from warrener.db.base import Transaction
 from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.db.rows.run_commands import REOPENING_ACTIONS, TICKET_FIELD, RunAuditEntry
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, TaskRow
+from warrener.db.rows.tasks import (
+    AttemptUsageRow,
+    EndedAttemptRow,
+    TaskRow,
+    from_visible_attempt,
+    list_cache_attempts,
+    to_visible_attempt,
+)
 from warrener.messages.usage_and_progress import ProgressSnapshot, parse_progress, parse_usage
+from warrener.scheduling.wait_state import CHECKING_CACHE
 
 R = TypeVar("R")
 V = TypeVar("V")
@@ -173,7 +181,7 @@ def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None)
         if len(rows) < max_tasks:
             rows = sorted(rows, key=attrgetter("n"))
     is_complete = len(rows) == run.tasks
-    counts = dict(Counter(row.state.value for row in rows)) if is_complete else tx.tasks.count_by_state(run.id)
+    counts = dict(Counter(row.visible_state.value for row in rows)) if is_complete else tx.tasks.count_by_state(run.id)
     truncated = len(rows) == max_tasks
     # The task that reads a map's items is not itself an item.
     top_level_count = sum(row.parent not in maps for row in rows)
@@ -251,8 +259,14 @@ def get_latest_progress(tx: Transaction, rows: Sequence[TaskRow]) -> Mapping[int
 
 def build_task_view(row: TaskRow, items: MapItemsView | None = None, usage: AttemptUsageRow | None = None) -> TaskView:
     """Build the summary view of a task. `items` is given for a map."""
+    hidden: dict[str, object] = dict.fromkeys(("worker", "dispatched_at", "started_at")) if row.is_cache_attempt else {}
+    if row.visible_state is not row.state:
+        hidden |= {"wait_type": DeferredWaitType.CACHE, "message": CHECKING_CACHE, "due_at": None}
     return TaskView.from_row(
         row,
+        **hidden,
+        state=row.visible_state,
+        attempt=row.visible_attempt,
         cache_hit=TaskFlag.CACHE_HIT in row.flags,
         has_note=TaskFlag.HAS_NOTE in row.flags,
         items=items,
@@ -265,7 +279,7 @@ def build_task_detail(tx: Transaction, row: TaskRow) -> TaskDetailView:
     attempts, stale_reports = tx.tasks.list_attempts(row.ref), tx.diagnostics.list_stale_reports(row.ref)
     items = build_map_views(tx, row.run, row.n).get(row.n)
     usage = {item.attempt: item for item in tx.tasks.list_usage([row.ref])}
-    latest = usage.get(row.attempt)
+    latest, hidden = usage.get(row.attempt), list_cache_attempts(row, attempts)
     length = _get_item_outputs_length(tx, row) if items else 0
     output = list_item_outputs(tx, row) if items and length <= _MAX_INLINE_OUTPUT_CHARS else get_task_output(row)
     return TaskDetailView(
@@ -275,14 +289,50 @@ def build_task_detail(tx: Transaction, row: TaskRow) -> TaskDetailView:
         needs=list(tx.tasks.list_upstream_names(row.ref)),
         output=output,
         output_length=length if length > _MAX_INLINE_OUTPUT_CHARS else None,
-        attempts=build_views(attempts, lambda item: _build_attempt_view(item, usage.get(item.attempt))),
-        stale_reports=build_views(stale_reports, StaleReportView.from_row),
+        attempts=build_views(
+            [item for item in attempts if not item.is_cache_attempt],
+            lambda item: _build_attempt_view(item, usage.get(item.attempt), hidden),
+        ),
+        stale_reports=build_views(
+            [item for item in stale_reports if item.attempt not in hidden],
+            lambda item: StaleReportView.from_row(item, attempt=to_visible_attempt(item.attempt, hidden)),
+        ),
     )
 
 
-def _build_attempt_view(row: EndedAttemptRow, usage: AttemptUsageRow | None) -> AttemptView:
+def _build_attempt_view(row: EndedAttemptRow, usage: AttemptUsageRow | None, hidden: Sequence[int]) -> AttemptView:
     used, progress = (None, None) if usage is None else (parse_usage(usage.usage), parse_progress(usage.progress))
-    return AttemptView.from_row(row, usage=used, progress=progress)
+    return AttemptView.from_row(row, attempt=to_visible_attempt(row.attempt, hidden), usage=used, progress=progress)
+
+
+class LogSource(NamedTuple):
+    """The attempt whose log a user has asked for. `number` is the attempt number that the user sees."""
+
+    ref: AttemptRef
+    number: int
+    is_cached: bool = False
+
+
+def find_log_source(tx: Transaction, task: TaskRow, attempt: int | None) -> LogSource:
+    """Return the attempt that has a task's log. For a cached result, this is the attempt that computed it.
+
+    Args:
+        tx: The transaction.
+        task: The task.
+        attempt: The attempt number as users see it, or None for the latest. A cache hit counts as one more attempt.
+
+    Raises:
+        NotFoundError: If the task has no such attempt.
+    """
+    hit = task.wait_state.cache_hit if TaskFlag.CACHE_HIT in task.flags else None
+    latest = max(task.visible_attempt + (hit is not None), 1)
+    if (number := attempt or latest) > latest:
+        tried = f"its latest attempt is number {latest}" if task.visible_attempt else "it has not been attempted yet"
+        raise NotFoundError(f"{task.name} of run {task.run} has no attempt {attempt}: {tried}")
+    if hit is not None and number == latest:
+        return LogSource(AttemptRef(**hit.producer), number, is_cached=True)
+    hidden = list_cache_attempts(task, tx.tasks.list_attempts(task.ref)) if task.cache_attempts else []
+    return LogSource(AttemptRef(task.run, task.n, from_visible_attempt(number, hidden)), number)
 
 
 def get_task_output(row: TaskRow) -> object:

@@ -17,7 +17,14 @@ from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.base import Transaction
-from warrener.db.rows.tasks import TaskFilter, TaskRow, TaskStateCount, list_failed_tries
+from warrener.db.rows.tasks import (
+    TaskFilter,
+    TaskRow,
+    TaskStateCount,
+    list_cache_attempts,
+    list_failed_tries,
+    to_visible_attempt,
+)
 from warrener.workflow.planning.task_results import format_output_page, load_task_results
 from warrener.workflow.planning.unresolved_spec import apply_memory_growth, parse_unresolved_spec, resolve_spec
 from warrener.workflow.templates.filters import TemplateCostBudget
@@ -90,10 +97,14 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
     Raises:
         NotFoundError: If the attempt does not exist, or its spec can no longer be reconstructed.
     """
-    if attempt > task.attempt:
-        detail = f"has had only {task.attempt}" if task.attempt else "has not been attempted yet"
+    if attempt > task.visible_attempt:
+        detail = f"has had only {task.visible_attempt}" if task.visible_attempt else "has not been attempted yet"
         raise NotFoundError(f"task {task.name} has no attempt {attempt}: it {detail}")
-    attempts = tx.tasks.list_attempts(task.ref)
+    ended = tx.tasks.list_attempts(task.ref)
+    hidden = list_cache_attempts(task, ended)
+    attempts = [
+        replace(row, attempt=to_visible_attempt(row.attempt, hidden)) for row in ended if not row.is_cache_attempt
+    ]
     later = sum(row.transition == TaskTransition.RETRY and row.attempt >= attempt for row in attempts)
     if any(row.transition == TaskTransition.REPEAT and row.attempt >= attempt for row in attempts):
         raise NotFoundError(

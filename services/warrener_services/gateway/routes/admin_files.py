@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
@@ -18,7 +19,7 @@ from warrener.api.admin import (
     TargetsFileView,
 )
 from warrener.api.base import MAX_PAGE_SIZE
-from warrener.api.runs import SubmitRequest
+from warrener.api.runs import DryRunView, SubmitRequest
 from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener.core.json_utils import dump_json
 from warrener.db.base import Transaction
@@ -30,15 +31,18 @@ from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.limits import QUOTA_PREFIX, check_limit_uses
 from warrener.workflow import targets_config
 from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunPlan
 from warrener.workflow.planning.run_admission import get_run_context
 from warrener.workflow.scheduling_policy import apply_task_classes, parse_scheduling_policy
 from warrener.workflow.templates.compiler import estimate_parse_time_s
-from warrener_services.gateway.context import PROPAGATION_DELAY_S
+from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext
+from warrener_services.gateway.dry_run import predict_tasks
 from warrener_services.gateway.explain.placement import list_fair_share_views
 from warrener_services.gateway.explain.run_prediction import build_plan_view
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
 from warrener_services.gateway.submission_admission import enforce_policies, find_unplaceable_tasks, validate_submission
+from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
 router = APIRouter()
 
@@ -117,9 +121,33 @@ async def apply_scheduling_policy(request: ApplyConfigFileRequest, gateway: Gate
 @router.post("/plans", tags=["runs"], summary="Predict how a run would execute")
 async def plan(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> RunPlanView:
     """Validate a submission as `POST /runs` does, and predict how its first run would execute. Nothing is stored."""
-    submission = await validate_submission(
-        gateway, caller.project, request.model_dump_json(exclude_unset=True).encode()
+    submission, definition, planned = await _plan_submission(request, caller.project, gateway)
+    run, predicted = submission.rows[0], None
+    with suppress(ConflictError):  # The run is too large for a dry run, so its tasks count as not cached.
+        predicted = await predict_tasks(gateway, definition, planned, run)
+    create_explainer = await gateway.get_explainer_factory()
+    warnings = await find_unplaceable_tasks(gateway, submission)
+    return await gateway.read(
+        lambda tx: build_plan_view(create_explainer(tx), definition, planned, run, warnings, dry_run=predicted or ())
     )
+
+
+@router.post("/dry-runs", tags=["runs"], summary="Predict which tasks would run")
+async def dry_run(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> DryRunView:
+    """Validate a submission as `POST /runs` does, and say which tasks of its first run would run, and why.
+
+    Nothing is run or stored. A job worker reads the input files, which can take a while if large ones have changed.
+    """
+    submission, definition, planned = await _plan_submission(request, caller.project, gateway)
+    tasks = await predict_tasks(gateway, definition, planned, submission.rows[0])
+    return DryRunView(workflow=planned.name, tasks=tasks)
+
+
+async def _plan_submission(
+    request: SubmitRequest, project: str, gateway: GatewayContext
+) -> tuple[ValidatedSubmission, WorkflowDefinition, RunPlan]:
+    """Validate a submission, and plan its first run as a scheduler would."""
+    submission = await validate_submission(gateway, project, request.model_dump_json(exclude_unset=True).encode())
     await enforce_policies(gateway, submission)
     text, run, files = submission.definition.definition, submission.rows[0], await gateway.get_admin_files()
     if len(text) > _MAX_PLAN_CHARS or estimate_parse_time_s(text) > 1:
@@ -131,9 +159,7 @@ async def plan(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -
             files.targets,
         )
     )
-    create_explainer = await gateway.get_explainer_factory()
-    warnings = await find_unplaceable_tasks(gateway, submission)
-    return await gateway.read(lambda tx: build_plan_view(create_explainer(tx), definition, planned, run, warnings))
+    return submission, definition, planned
 
 
 def _add_file_version(

@@ -20,7 +20,6 @@ from warrener.api.tasks import (
     TaskGroupPage,
     TaskPage,
 )
-from warrener.core.errors import NotFoundError
 from warrener.core.field_types import MAX_INT32, SanitizeForStorage
 from warrener.core.ids import ITEM_NAME_PATTERN, TaskRef
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
@@ -32,6 +31,7 @@ from warrener_services.gateway.explain.tasks import explain_tasks
 from warrener_services.gateway.full_logs import fetch_full_log_page
 from warrener_services.gateway.queries.runs import (
     build_task_detail,
+    find_log_source,
     find_run,
     find_task,
     find_task_with_upstream,
@@ -166,18 +166,16 @@ async def get_log_page(  # noqa: PLR0917 - FastAPI passes arguments by name
 
     def read(tx: Transaction) -> LogPage:
         _, task = find_task(tx, run, name)
-        if attempt is not None and attempt > max(task.attempt, 1):
-            tried = f"its latest attempt is number {task.attempt}" if task.attempt else "it has not been attempted yet"
-            raise NotFoundError(f"{name} of run {run} has no attempt {attempt}: {tried}")
-        number = attempt or max(task.attempt, 1)
-        chunks = tx.diagnostics.list_log_chunks(TaskRef(task.run, task.n), number, stream, start, limit)
+        ref, number, is_cached = find_log_source(tx, task, attempt)
+        chunks = tx.diagnostics.list_log_chunks(TaskRef(ref.run, ref.n), ref.attempt, stream, start, limit)
         views = list(_trim_overlaps(chunks, start))
         return LogPage(
             attempt=number,
             stream=stream,
             chunks=views,
             next=views[-1].start + len(views[-1].text) if views else start,
-            open=len(chunks) == limit or (number >= task.attempt and task.state not in FINAL_TASK_STATES),
+            open=len(chunks) == limit or (number >= task.visible_attempt and task.state not in FINAL_TASK_STATES),
+            cached_from=ref.run if is_cached else None,
         )
 
     return await gateway.read(read)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta
 from functools import lru_cache
 
@@ -15,7 +15,9 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.tasks import TaskRow
-from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, CodePackageDownloadLink, DispatchBatch
+from warrener.events.cache_keys import has_output_files
+from warrener.messages.cache import CACHE_ATTEMPT_FIELD
+from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, CachedJobOptions, CodePackageDownloadLink, DispatchBatch
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.usage_and_progress import parse_progress
 from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION, compute_batch_size
@@ -147,7 +149,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         row.kind,
         priority,
         row.slots,
-        policy.on_lost,
+        row.on_lost,
         policy.timeout_s,
         tick.config.get_lease(row),
     )
@@ -168,8 +170,24 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     if claim and (stale := list_stale_ranges(tick, row)):
         own_fields += f',"stale_outputs":{json.dumps(stale)}'
     if claim and row.kind == TaskKind.JOB:
-        own_fields += _serialize_package_address(tick, row, json.loads(spec))
+        body = json.loads(spec)
+        job = body[CACHE_ATTEMPT_FIELD]["job"] if CACHE_ATTEMPT_FIELD in body else body
+        own_fields += _serialize_package_address(tick, row, job) + _serialize_cache_fields(tick, row, job)
     return f'{{{own_fields},{shared_fields},"body":{spec}}}'
+
+
+def _serialize_cache_fields(tick: Tick, row: TaskRow, job: Mapping[str, Json]) -> str:
+    """Serialize the fields `cache_attempts` and `cache` of a job's dispatch, as far as they apply."""
+    state = row.wait_state
+    fields = f',"cache_attempts":{row.cache_attempts}' if row.cache_attempts else ""
+    if state.cache_attempt is not None or (state.leader_ticket is not None and not state.is_uncacheable):
+        options = CachedJobOptions(
+            inputs_stamp=state.inputs_stamp,
+            is_fast=row.parse_spec()["data"]["cache"]["inputs"] == "fast",
+            may_link=has_output_files(row.kind, job) and not tick.runs.has_jobs_in_run_dir(row.run),
+        )
+        fields += f',"cache":{options.model_dump_json(exclude_defaults=True)}'
+    return fields
 
 
 def _serialize_package_address(tick: Tick, row: TaskRow, body: dict[str, Json]) -> str:

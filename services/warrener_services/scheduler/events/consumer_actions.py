@@ -316,6 +316,7 @@ class EventConsumerActions:
             journal.cost += planner.cost + _RUN_COST
         if self._is_latest:  # Admission enforces the limit, because an earlier run may restart at the same time.
             run.origin, run.origin_max, run.waits_for = RunOrigin("trigger", self._consumer.name), 1, "origin"
+        run.is_triggered = True
         self.runs.append(run)
         self._reads += [
             DatasetReadRow(run.id, entry.version, journal.offset) for entry in entries if entry.version is not None

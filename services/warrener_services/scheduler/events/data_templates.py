@@ -1,9 +1,7 @@
-"""Renders the templates in a task's data fields: wait conditions, produced data sets and the cache key."""
+"""Renders the templates in a task's data fields: wait conditions and produced data sets."""
 
 from __future__ import annotations
 
-import hashlib
-import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
@@ -37,8 +35,6 @@ _MAX_FIELD_LENGTHS = {"key": 200, "digest": 200}
 _MAX_TEXT_LENGTH, _MAX_CONDITIONS_LENGTH = 2_000, 256 * 1024
 _MAX_SUMMARY_LENGTH = 120
 _PATH_COST, _MAX_COST = 5_000, 200_000_000
-_CACHE_KEY_IGNORED_FIELDS = ("resources", "options", "checkpoint", "once")
-"""The fields of a task spec that do not affect its result."""
 
 
 @contextmanager
@@ -183,54 +179,6 @@ def render_announcement(
             with wrap_template_errors(f"{location}.{field}.{name}"):
                 found["checks"][name] = "passed" if evaluate_condition(text, context, budget) else failure_result
     return found
-
-
-def compute_cache_key(
-    unresolved_spec: Json,
-    body: TemplateContext,
-    context: TemplateContext,
-    run: RunRow,
-    *,
-    inputs_digest: str | None,
-    callers: Sequence[Json],
-    budget: TemplateOutputBudget,
-) -> str:
-    """Compute the cache key of a task.
-
-    Args:
-        unresolved_spec: The task's unresolved spec.
-        body: The task's rendered spec.
-        context: The values for the template of an explicit key.
-        run: The top-level run.
-        inputs_digest: The digest of the task's input files, if it has any.
-        callers: The sub-workflow tasks and items between that run and this task. Only the scope `task` uses them.
-        budget: The budget for rendering the template.
-
-    Raises:
-        TaskFailedError: If the key's template does not produce a usable value.
-    """
-    cache, item = unresolved_spec["data"]["cache"], unresolved_spec.get("item", {})
-    if cache["key"] == "auto":
-        spec = {name: value for name, value in body.items() if name not in _CACHE_KEY_IGNORED_FIELDS}
-        if "environment" in spec:
-            spec["environment"] = spec["environment"]["digest"]
-        task_identity: Json = [spec, inputs_digest, context.get("awaited")]
-    else:
-        with wrap_template_errors("cache.key"):
-            template = compile_template(cache["key"])
-            if not (key := render_line(template, context, budget, "text")):
-                raise ValueError("the key is empty, so unrelated tasks would share it")
-        # In any scope, the items of a map share a result only if the key refers to the item and so says which are
-        # equal.
-        task_identity = [key, body.get("outputs"), {} if template.references.names & item.keys() else item]
-    scopes: dict[str, Json] = {
-        "project": [],
-        "owner": [run.owner],
-        "workflow": [run.owner, run.workflow],
-        "task": [run.owner, run.workflow, callers, unresolved_spec["task"], item],
-    }
-    key_parts = [run.project, cache["scope"], scopes[cache["scope"]], cache["version"], task_identity]
-    return hashlib.sha256(json.dumps(key_parts, sort_keys=True).encode()).hexdigest()
 
 
 def describe_conditions(conditions: Sequence[Condition]) -> str:

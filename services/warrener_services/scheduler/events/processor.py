@@ -36,7 +36,7 @@ from warrener.events.journal import (
     delete_expired_results,
     open_journal,
 )
-from warrener.events.result_cache import finish_leader, release_leader
+from warrener.events.result_cache import finish_leader, record_hit, release_leader
 from warrener.events.target_circuits import close_circuit, grant_probe, record_failure
 from warrener.events.topics import EVENT_WAIT_TYPES
 from warrener.events.wait_conditions import (
@@ -63,6 +63,7 @@ _TASK_ITEM_TYPES = (
     EventProcessorInboxType.STOP,
     EventProcessorInboxType.TASK_ENDED,
     EventProcessorInboxType.RESULT_COMPUTED,
+    EventProcessorInboxType.RESULT_USED,
     EventProcessorInboxType.RELEASED,
 )
 
@@ -111,10 +112,8 @@ class EventInboxHandler:
                 self._end_task_waits(
                     subject, **(json.loads(item.body) if item.type == EventProcessorInboxType.RESULT_COMPUTED else {})
                 )
-            case EventProcessorInboxType.RELEASED if wait := self._waits.current.get(
-                f"{subject}/{DeferredWaitType.CACHE}"
-            ):
-                self._waits.current[wait.name] = release_leader(journal, wait)
+            case EventProcessorInboxType.RELEASED | EventProcessorInboxType.RESULT_USED:
+                self._update_cache_entry(item)
             case EventProcessorInboxType.PROMISE:
                 self._expected_partitions[subject] = [
                     TaskWaitTopicRow(EXPECTED_TOPIC_PREFIX + name, key, subject) for name, key in json.loads(item.body)
@@ -133,6 +132,14 @@ class EventInboxHandler:
                 close_circuit(journal, subject)
             case EventProcessorInboxType.PROBE:
                 grant_probe(journal, journal.rows.circuits.get_one(subject), int(item.body))
+
+    def _update_cache_entry(self, item: EventProcessorInboxRow) -> None:
+        if (wait := self._waits.current.get(f"{item.subject}/{DeferredWaitType.CACHE}")) is None:
+            return
+        if item.type == EventProcessorInboxType.RELEASED:
+            self._waits.current[wait.name] = release_leader(self._journal, wait)
+        else:
+            record_hit(self._journal, wait, **json.loads(item.body))
 
     def _flush_announcements(self) -> None:
         while self._announcements:

@@ -83,17 +83,18 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
         _complete_deferred_task(tick, row, wakeup)
     elif reason is TaskWakeReason.HIT:
         hit = CacheHit(**json.loads(wakeup.value)[0], message=wakeup.message)
-        if state.cache_outputs:
-            _resume_after_wait(
-                tick, row, cache_hit=hit, cache_attempt={"fetch": [*state.cache_outputs], **hit.producer}
-            )
+        if state.has_output_files:
+            _resume_after_wait(tick, row, cache_hit=hit, cache_attempt="restore")
+            _keep_queue_time(tick, row)
         else:
             succeed_from_cache(tick, row, TaskTransition.RESOLVE, hit)
     elif reason is TaskWakeReason.LEAD:
+        (lead,) = json.loads(wakeup.value)
+        tick.tasks.mark_dirty(row)
+        row.cache_miss = lead["reason"]
         _resume_after_wait(tick, row, leader_ticket=wakeup.ticket)
-        # Keep the original queue time. Otherwise each handover would send the work to the back of the queue.
-        if json.loads(wakeup.value)[0]["has_followed"] and state.first_lookup_at is not None:
-            restore_queue_times(tick, [(row, state.first_lookup_at, state.first_lookup_at)])
+        if lead["has_followed"] or row.cache_attempts:
+            _keep_queue_time(tick, row)
     elif reason is TaskWakeReason.MET:
         last_await = state.last_await and replace(state.last_await, is_met=True)
         _resume_after_wait(tick, row, conditions_met=True, awaited=wakeup.value, last_await=last_await)
@@ -102,6 +103,12 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
         tick.transition(row, TaskTransition.UPSTREAM_FAIL, cause=AWAITED_RUN_FAILED, message=wakeup.message)
     else:
         tick.transition(row, TaskTransition.FAIL, cause=FailureCause(reason), message=wakeup.message)
+
+
+def _keep_queue_time(tick: Tick, row: TaskRow) -> None:
+    """Give a task its original place in the queue. Otherwise each handover or cache attempt would send it back."""
+    if (since := row.wait_state.first_lookup_at) is not None:
+        restore_queue_times(tick, [(row, since, since)])
 
 
 def _resume_after_wait(tick: Tick, row: TaskRow, **wait_fields: Any) -> None:

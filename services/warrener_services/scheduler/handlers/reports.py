@@ -119,7 +119,7 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
             }
         )
     row.started_at = started_at
-    can_requeue = not report.started or row.policy.on_lost == "retry"
+    can_requeue = not report.started or row.on_lost == "retry"
     if report.cause is FailureCause.LOST and row.state in LEASED_STATES and can_requeue:
         row.started_at = started_at if report.started else None
         # For example, the job's node failed, or the lease expired on the worker first.
@@ -155,6 +155,8 @@ def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
     tick: Tick, row: TaskRow, report: AttemptReport, output: str, started_at: datetime, worker: WorkerName | None
 ) -> None:
     """Mark a task as succeeded, unless it repeats, defers, or generates tasks that cannot be added."""
+    if report.is_uncacheable and row.wait_state.leader_ticket is not None:
+        tick.update_wait_state(row, is_uncacheable=True)
     if repeat_if_needed(tick, row, output) or (row.templated and defer_if_requested(tick, row, report.output)):
         return
     if row.policy.generates_tasks and row.state is TaskState.CANCELLING:

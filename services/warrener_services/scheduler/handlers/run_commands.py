@@ -386,7 +386,11 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         tick.runs.set_rerun_pending(run, is_pending=True)
         return False  # Try again after the active tasks have stopped.
     respecified = apply_latest_specs(tick, run, graph, rerun, fresh)
-    reopen_tasks(tick, run, graph, rerun, respecified=respecified, partial_maps=partial_maps, named=named)
+    # A cancelled run continues as it would have, with cached results.
+    is_resumed = not named and RunState.CANCELLED in (run.state, run.previous_state)
+    reopen_tasks(
+        tick, run, graph, rerun, respecified=respecified, partial_maps=partial_maps, named=named, force=not is_resumed
+    )
     return True
 
 

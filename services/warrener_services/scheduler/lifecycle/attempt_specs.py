@@ -19,6 +19,8 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.sizes import format_binary_size
 from warrener.db.rows.tasks import TaskRow, list_failed_tries
+from warrener.events.cache_keys import render_cached_spec
+from warrener.messages.cache import CACHE_ATTEMPT_FIELD
 from warrener.messages.heartbeats import get_worker_resources
 from warrener.scheduling.placement.resources import MIB
 from warrener.scheduling.retries import RESOURCE_BY_CAUSE, FailureNames, GrowableResource, get_failure_names
@@ -41,16 +43,20 @@ def render_spec(tick: Tick, row: TaskRow, attempt: int, overrides: Mapping[str, 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
-    if row.wait_state.cache_attempt is not None:
-        return serialize_spec(row, {"cache_attempt": row.wait_state.cache_attempt})
-    unresolved_spec = parse_unresolved_spec(row)
+    unresolved_spec, state = parse_unresolved_spec(row), row.wait_state
     results = tick.get_upstream_results(row.run, unresolved_spec)
+    if state.cache_attempt is not None:
+        request = {
+            "job": render_cached_spec(unresolved_spec, results, tick.cost.new_evaluation_budget()),
+            "restore": state.cache_hit.holder if state.cache_attempt == "restore" and state.cache_hit else None,
+        }
+        return serialize_spec(row, {CACHE_ATTEMPT_FIELD: request})
     return serialize_spec(
         row,
         resolve_spec(
             unresolved_spec,
             results,
-            attempt=attempt,
+            attempt=attempt - (row.cache_attempts or 0),
             param_overrides=overrides,
             eval_budget=tick.cost.new_evaluation_budget(),
         ),

@@ -25,6 +25,7 @@ from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_po
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
 from warrener_services.scheduler.lifecycle.expansion import expand_run, is_large_plan
 from warrener_services.scheduler.lifecycle.loops import repeat_if_needed
+from warrener_services.scheduler.lifecycle.waits import is_forced
 from warrener_services.scheduler.tick.tick import Tick
 
 _COST_PER_RUN, _COST_PER_TASK = 1_500_000, 50_000
@@ -193,6 +194,7 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
     child.retry_class = row.policy.retry_class
     if parent.max_parallel is not None:  # The child shares the parent's limit, and needs no lower one of its own.
         child.max_parallel = MAX_PARALLEL
+    child.force = is_forced(tick, row) or None
     planner = SubmissionPlanner(definition)
     try:
         plan = tick.prepare_plan(planner.plan(child, request.params))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -77,6 +78,10 @@ def succeed_from_cache(tick: Tick, row: TaskRow, transition: TaskTransition, hit
     succeed_task(tick, row, transition, output=hit.output, cause=None, message=hit.message)
     if row.state is TaskState.SUCCEEDED:
         tick.tasks.set_flag(row, TaskFlag.CACHE_HIT)
+        tick.update_wait_state(row, cache_hit=replace(hit, output=""))  # The row now has the output.
+        row.cache_miss = None
+        used = dump_json({"ticket": hit.ticket, "attempt": row.attempt})
+        tick.add_inbox_item(EventProcessorInboxType.RESULT_USED, format_task_key(row.ref), used)
 
 
 def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any], output: str) -> list[str]:
@@ -90,7 +95,7 @@ def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any
         context = {
             **build_context(unresolved_spec, tick.get_upstream_results(row.run, unresolved_spec)),
             "output": json.loads(output),
-            "attempt": row.attempt,
+            "attempt": row.visible_attempt,
         }
         root, budget = (
             list_run_ancestry(tick, row.run)[-1],
@@ -101,14 +106,19 @@ def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any
             "run": row.run,
             "root": root.id,
             "task": row.name,
-            "attempt": row.attempt,
+            "attempt": row.visible_attempt,
         }
         produced = [
             {**producer, **render_announcement(product, context, budget, f"produces[{n}]")}
             for n, product in enumerate(products)
         ]
         tick.add_inbox_item(EventProcessorInboxType.PRODUCED, row.project, dump_json(produced))
-    if row.wait_state.leader_ticket is not None and is_cache_key_unchanged(tick, row, unresolved_spec):
+    state = row.wait_state
+    if (
+        state.leader_ticket is not None
+        and not state.is_uncacheable
+        and is_cache_key_unchanged(tick, row, unresolved_spec)
+    ):
         tick.add_inbox_item(
             EventProcessorInboxType.RESULT_COMPUTED,
             format_task_key(row.ref),

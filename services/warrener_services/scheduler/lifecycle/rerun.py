@@ -337,6 +337,7 @@ def reopen_tasks(
     partial_maps: Collection[int] = (),
     named: Collection[int] = (),
     keeps_outcome: bool = False,
+    force: bool = False,
 ) -> None:
     """Reopen some tasks of a run, and leave the other tasks as they are.
 
@@ -350,6 +351,7 @@ def reopen_tasks(
         partial_maps: The maps in which only the named items are rerun.
         named: The tasks that an operator named explicitly for the rerun.
         keeps_outcome: Whether the tasks are merely new or changed, so that an outcome already set for the run stands.
+        force: Whether the tasks must run even if their results are cached.
     """
     rows, needs = graph.rows, graph.needs
     for n in rerun:
@@ -382,6 +384,8 @@ def reopen_tasks(
     unmet = Counter(n for _, n, _ in needs) + Counter(_block_final_tasks(run, graph, rerun))
     for n in sorted(rerun):
         _reset_task(tick, rows[n], unmet[n])
+        if force and (rows[n].policy.uses_events or rows[n].kind == TaskKind.WORKFLOW):
+            tick.tasks.set_flag(rows[n], TaskFlag.FORCED)
     for n, items in graph.group_items_by_map(rerun - dropped_items).items():
         if rows[n].for_each and not (n in relisted and n in rerun):
             update_item_specs(tick, rows[n], items)

@@ -185,7 +185,7 @@ def revise_run(
     removed = [rows[name] for name in revision.before if name in rows and name not in revision.after]
     removals = {row.n: partial(_skip_removed_task, tick, run, row) for row in removed if row.n in opened}
     chosen = rerun if rerun and detail.get("tasks") else ()
-    overrides = {**removals, **(overrides or {})}
+    is_skip, overrides = bool(overrides), {**removals, **(overrides or {})}
     reopen_tasks(
         tick,
         run,
@@ -195,6 +195,7 @@ def revise_run(
         respecified=respecified,
         named=chosen,
         keeps_outcome=keeps_outcome,
+        force=rerun is not None and not is_skip,
     )
     recompute_run_outcome(
         tick, new_graph.rows.values(), [graph.rows[n] for n in maps if reads_run_outcome(graph.rows[n])]

@@ -55,7 +55,7 @@ def _has_started(tick: Tick, row: TaskRow) -> bool:
     return any(
         attempt.started_at or attempt.transition == TaskTransition.SUCCEED
         for attempt in attempts
-        if (attempt.run, attempt.n) == row.ref
+        if (attempt.run, attempt.n) == row.ref and not attempt.is_cache_attempt
     )
 
 

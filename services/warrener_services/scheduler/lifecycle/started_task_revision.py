@@ -85,7 +85,7 @@ def update_queued_items(tick: Tick, map_task: TaskRow, items: Iterable[TaskRow])
     queued = []
     for row in items:
         if is_blocked(row) or (
-            row.state in (TaskState.WAITING, TaskState.READY) and (not row.attempt or row.unmet_needs)
+            row.state in (TaskState.WAITING, TaskState.READY) and (not row.visible_attempt or row.unmet_needs)
         ):
             queued.append(row)
         else:

@@ -12,21 +12,29 @@ from typing import Any
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_states import DeferredWaitType, TaskState, TaskTransition
+from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState, TaskTransition
 from warrener.core.timezones import SECOND
 from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.events.cache_keys import (
+    CacheKey,
+    compute_cache_key,
+    has_output_files,
+    needs_input_digests,
+    render_cached_spec,
+)
 from warrener.events.topics import compute_short_digest, format_task_key, format_wait_name
 from warrener.events.wait_conditions import CacheCondition, Condition, dump_conditions
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
-from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, LastAwaitRecord
-from warrener.workflow.planning.unresolved_spec import TaskResults, build_context, parse_unresolved_spec, resolve_spec
-from warrener.workflow.templates.filters import TemplateOutputBudget
-from warrener_services.scheduler.events.data_templates import compute_cache_key, describe_conditions, render_conditions
+from warrener.scheduling.wait_state import CHECKING_CACHE, INITIAL_WAIT_STATE, LastAwaitRecord
+from warrener.workflow.planning.unresolved_spec import TaskResults, build_context, parse_unresolved_spec
+from warrener_services.scheduler.events.data_templates import describe_conditions, render_conditions
 from warrener_services.scheduler.tick.tick import Tick
 
 _MAX_DEFER_TOKENS = 20
+_COST_PER_UPSTREAM_ITEM = 50_000
+"""The evaluation cost of loading one item of an upstream map. One unit of cost is the time to scan one character."""
 
 
 def is_blocked(row: TaskRow) -> bool:
@@ -48,6 +56,9 @@ def clear_wait_state(tick: Tick, row: TaskRow) -> None:
 
     The record of its last `awaits` wait and the awaited values are kept.
     """
+    if row.cache_miss is not None:
+        tick.tasks.mark_dirty(row)
+        row.cache_miss = None
     if row.wait_state.text is not None and row.wait_state != row.wait_state.history:
         tick.tasks.mark_dirty(row)
         row.wait_state = row.wait_state.history
@@ -100,7 +111,7 @@ def start_wait(
     if wait_type is DeferredWaitType.AWAITS and row.wait_state.last_await is not None:
         fields["at"] = row.wait_state.last_await.started_at.isoformat()
     tick.update_wait_state(row, ticket=ticket)
-    message = describe_conditions(conditions)
+    message = CHECKING_CACHE if wait_type is DeferredWaitType.CACHE else describe_conditions(conditions)
     tick.transition(
         row, TaskTransition.DEFER, wait_type=wait_type, cause=None, message=message, due_at=None, instance_id=None
     )
@@ -160,7 +171,7 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
     If not, the task is waiting for the lookup, or has failed because its cache key cannot be computed.
     """
     state = row.wait_state
-    if not row.policy.uses_events or state.leader_ticket is not None or state.cache_attempt is not None:
+    if not row.policy.uses_events or state.leader_ticket or state.cache_attempt or state.is_uncacheable:
         return True
     unresolved_spec = parse_unresolved_spec(row)
     if (cache := unresolved_spec.get("data", {}).get("cache")) is None:
@@ -170,24 +181,28 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
     except TaskFailedError as error:
         tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
         return False
-    if body.get("inputs") and cache["key"] == "auto" and state.inputs_digest is None:
-        tick.update_wait_state(row, cache_attempt={"digest": body["inputs"], "fast": cache["inputs"] == "fast"})
+    if key is None:
+        tick.update_wait_state(row, cache_attempt="hash")
         return True
     condition = CacheCondition(
-        key=key,
-        ttl=cache["ttl"] * SECOND,
+        key=key.digest,
+        task_id=key.task_id,
+        parts=key.parts,
+        force=is_forced(tick, row),
+        ttl=cache["ttl"] * SECOND if "ttl" in cache else None,
         workflow=row.workflow,
         task=row.name,
         queue_digest=_compute_queue_digest(tick, row, body),
     )
-    if state.cache_hit is not None:  # The files of that result could not be copied.
-        condition.missing_ticket, condition.counted = state.cache_hit.ticket, state.cache_hit.counted
+    if state.cache_hit is not None:  # The files of that result could not be restored.
+        condition.missing_ticket, condition.missing_reason = state.cache_hit.ticket, row.cache_miss or ""
+        condition.counted = state.cache_hit.counted
     if state.released_ticket is not None:
         condition.counted, condition.handovers = "waited", state.handovers
     tick.update_wait_state(
         row,
-        cache_key=key,
-        cache_outputs=tuple(body.get("outputs") or ()),
+        cache_key=key.digest,
+        has_output_files=has_output_files(row.kind, body),
         first_lookup_at=state.first_lookup_at or tick.now,
         cache_hit=None,
         released_ticket=None,
@@ -215,27 +230,70 @@ def _compute_queue_digest(tick: Tick, row: TaskRow, body: Mapping[str, Json]) ->
     return compute_short_digest(dump_json([*constraints, row.workflow, run.owner, run.location]))
 
 
-def _compute_cache_key(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any]) -> tuple[dict[str, Json], str]:
-    """Return the rendered spec of a cached task, and its cache key.
+def is_forced(tick: Tick, row: TaskRow) -> bool:
+    """Return whether a task must run even if its result is cached, because of `force` or a rerun."""
+    flags = row.flags if row.parent is None else row.flags | _load_task(tick, TaskRef(row.run, row.parent)).flags
+    return TaskFlag.FORCED in flags or bool(tick.runs.read_many({row.run})[row.run].force)
+
+
+def _load_task(tick: Tick, ref: TaskRef) -> TaskRow:
+    return tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref])[ref]
+
+
+def _compute_cache_key(
+    tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any]
+) -> tuple[dict[str, Json], CacheKey | None]:
+    """Return the rendered spec of a cached task, and its cache key, or None if its inputs must be hashed first.
 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
-    results, root = tick.get_upstream_results(row.run, unresolved_spec), list_run_ancestry(tick, row.run)[-1]
-    # Use an empty `defer` token, because the token must not affect the cache key.
-    without_token = {**unresolved_spec, "known": {**unresolved_spec["known"], "defer_token": ""}}
-    body = resolve_spec(without_token, results, eval_budget=tick.cost.new_evaluation_budget())
-    callers = _list_callers(tick, row.run) if unresolved_spec["data"]["cache"]["scope"] == "task" else []
-    budget = TemplateOutputBudget(eval_budget=tick.cost.new_evaluation_budget())
+    results, files = tick.get_upstream_results(row.run, unresolved_spec), row.wait_state.input_digests
+    body = render_cached_spec(unresolved_spec, results, tick.cost.new_evaluation_budget())
+    if files is None and needs_input_digests(unresolved_spec, body):
+        return body, None
     return body, compute_cache_key(
         unresolved_spec,
         body,
-        build_context(unresolved_spec, results),
-        root,
-        inputs_digest=row.wait_state.inputs_digest,
-        callers=callers,
-        budget=budget,
+        results,
+        list_run_ancestry(tick, row.run)[-1],
+        callers=_list_callers(tick, row.run),
+        files=files or {},
+        upstream=_load_upstream_tickets(tick, row, unresolved_spec),
+        eval_budget=tick.cost.new_evaluation_budget(),
     )
+
+
+def _load_upstream_tickets(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any]) -> dict[str, list[str]]:
+    """Return the tickets of the results that the tasks in `cache.after` have computed or used, by task name.
+
+    A map has one for each item that was not skipped. If a task follows the map item by item, only its own item counts.
+    """
+    if not (names := unresolved_spec["data"]["cache"].get("after")):
+        return {}
+    numbers = {**tick.tx.tasks.get_numbers_by_name(row.run, names), **unresolved_spec["task_numbers"]}
+    tickets: dict[str, list[str]] = {}
+    for name in names:
+        if name not in numbers:  # The task was added in this tick, so it cannot have a result that is known elsewhere.
+            tickets[name] = [format_task_key(row.ref)]
+            continue
+        refs = [ref := TaskRef(row.run, numbers[name])]
+        if (map_row := tick.maps.get_changed(ref) or tick.tx.maps.load(refs).get(ref)) is not None and map_row.size:
+            refs = [TaskRef(row.run, n) for n in range(map_row.first, map_row.first + map_row.created)]
+            tick.cost.evaluation += _COST_PER_UPSTREAM_ITEM * len(refs)
+        stored = tick.tx.tasks.load(refs)
+        rows = (tick.tasks.get_changed(ref) or stored[ref] for ref in refs)
+        tickets[name] = [
+            _get_result_ticket(need) for need in rows if need.state is not TaskState.SKIPPED and not need.for_each
+        ]
+    return tickets
+
+
+def _get_result_ticket(row: TaskRow) -> str:
+    """Return the ticket of a task's cache entry, or a value that no other run has if its result is not cached."""
+    state = row.wait_state
+    ticket = state.cache_hit.ticket if state.cache_hit and TaskFlag.CACHE_HIT in row.flags else state.leader_ticket
+    return ticket if ticket and row.state is TaskState.SUCCEEDED else str(row.attempt_ref)
 
 
 def _list_callers(tick: Tick, run: RunId) -> list[Json]:
@@ -246,7 +304,7 @@ def _list_callers(tick: Tick, run: RunId) -> list[Json]:
     found: list[Json] = []
     for inner in list_run_ancestry(tick, run):
         if (ref := inner.parent_task) is not None:
-            caller = tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref])[ref]
+            caller = _load_task(tick, ref)
             found.append([caller.name.partition("[")[0], inner.workflow, _get_item_value(tick, caller)])
     return found
 
@@ -277,13 +335,13 @@ def is_cache_key_unchanged(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
 
     With `join: any`, another dependency may have finished since the lookup and changed the key.
     """
+    if not unresolved_spec["task_numbers"]:
+        return True
     try:
-        return (
-            not unresolved_spec["task_numbers"]
-            or _compute_cache_key(tick, row, unresolved_spec)[1] == row.wait_state.cache_key
-        )
+        _, key = _compute_cache_key(tick, row, unresolved_spec)
     except TaskFailedError:
         return False
+    return key is not None and key.digest == row.wait_state.cache_key
 
 
 def repeat_attempt(tick: Tick, row: TaskRow, message: str) -> None:

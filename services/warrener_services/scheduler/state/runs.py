@@ -134,6 +134,8 @@ class UnfinishedRuns:
     quotas: RunQuotaTracker = field(default_factory=RunQuotaTracker)
     partial_submissions: dict[bytes, Sequence[SubmissionResult]] = field(default_factory=dict)
     """The results so far of submissions that span several ticks, keyed by message body."""
+    has_jobs_in_run_dir: dict[str, bool] = field(default_factory=dict)
+    """The recent results of `may_work_in_run_dir`, by the digest of the definition."""
     _stored_digests: set[str] = field(default_factory=set)
     _digests_cached_at: datetime | None = None
     _recheck_after: str | None = ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
@@ -25,7 +26,8 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.joins import EdgeCondition
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.run_admission import build_definition_row
-from warrener_services.scheduler.state.runs import ChunkedRunExpansion
+from warrener.workflow.spec.job_forms import may_work_in_run_dir
+from warrener_services.scheduler.state.runs import MAX_CACHED_DIGESTS, ChunkedRunExpansion
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.alerts import build_run_end_alerts, build_task_end_alerts
 from warrener_services.scheduler.tick.outbox import TickOutbox
@@ -154,6 +156,16 @@ class TickRuns:
         """Return a definition's text from this tick's new definitions or from the database."""
         new = self.definitions.get(digest)
         return self._tx.runs.get_definition(digest) if new is None else new.definition
+
+    def has_jobs_in_run_dir(self, run: RunId) -> bool:
+        """Return whether a job of a run may work directly in the run directory, and so could modify any file in it."""
+        digest, known = self.read_many({run})[run].digest, self._state.runs.has_jobs_in_run_dir
+        if digest not in known:
+            if len(known) >= MAX_CACHED_DIGESTS:
+                known.clear()
+            text = self.get_definition(digest)
+            known[digest] = text is None or may_work_in_run_dir(json.loads(text))
+        return known[digest]
 
     def save_definition(self, definition: WorkflowDefinition) -> None:
         """Save a definition when this tick commits, unless it is known to be stored already."""

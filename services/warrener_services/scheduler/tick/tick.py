@@ -149,7 +149,7 @@ class Tick:
             self.state.attempts.end(row.ref)
         self.state.track(row)
         self.state.schedule_poll(row.due_at)
-        if new_state in FINAL_TASK_STATES or transition in EVENT_TRANSITIONS:
+        if new_state in FINAL_TASK_STATES or (transition in EVENT_TRANSITIONS and row.visible_state is new_state):
             self.outbox.add_task_event(row)
 
     def make_ready(self, row: TaskRow, transition: TaskTransition) -> None:
@@ -257,6 +257,7 @@ class Tick:
                 message,
                 exit_code,
                 was_circuit_open,
+                row.is_cache_attempt,
             )
         )
 

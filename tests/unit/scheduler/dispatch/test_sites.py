@@ -91,7 +91,7 @@ def test_run_starting_at_target_gets_directory_where_its_other_tasks_can_run(
         add_site_worker(harness, "east", TaskKind.STAGE),
         add_site_worker(harness, "nord", TaskKind.STAGE),
     )
-    run = submit_run(harness, {"a": {"job": FILES | {"target": "hpc"}}, **more}, **top)
+    run = submit_run(harness, {"a": {"job": FILES | {"target": "hpc"}, "cache": False}, **more}, **top)
     grant = harness.grant(hpc, harness.last_dispatch("a"))
     assert grant.run_site == (None if site == "west" else RunSite(name=site, site_dir_id=site))
     assert harness.get_run(run).location == SiteLocation(site, site)

@@ -67,7 +67,9 @@ def test_outputs_of_task_that_is_not_generated_again_are_stale() -> None:
     driver = RunDriver(
         {"look": {"job": {"argv": ["true"]}, "generates_tasks": True}, "merge": merge}, kind=TaskKind.JOB
     )
-    driver.succeed("look", output={"tasks": {"dig": {"job": {"argv": ["true"], "outputs": ["out/dig"]}}}})
+    driver.succeed(
+        "look", output={"tasks": {"dig": {"job": {"argv": ["true"], "outputs": ["out/dig"]}, "cache": False}}}
+    )
     n = driver.get_dispatch("dig").n
     driver.finish()
     driver.command("rerun", tasks=["look"])

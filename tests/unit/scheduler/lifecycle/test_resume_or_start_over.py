@@ -158,7 +158,7 @@ def test_delay_applies_again_after_rerun_of_upstream_task() -> None:
 
 def test_later_dispatches_list_output_files_made_stale_by_rerun() -> None:
     def writes(name: str, **fields: Any) -> dict[str, Any]:
-        return {"job": {"argv": ["true"], "outputs": [name]}, **fields}
+        return {"job": {"argv": ["true"], "outputs": [name]}, "cache": False, **fields}
 
     tasks = {
         "list": job(),

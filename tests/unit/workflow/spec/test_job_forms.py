@@ -43,7 +43,10 @@ def test_both_forms_give_the_same_job() -> None:
         "resources": {"cpus": 2, "time": "1h"},
         "after": {"argv": ["ls", "{{ inputs.index }}", "--out={{ outputs[0] }}", "{{ resources.cpus }}"]},
     }
-    short, long = plan({**job, "retry": 2}, x="v"), plan({"job": job, "retry": 2}, x="v")
+    short, long = (
+        plan({**job, "retry": 2, "cache": False}, x="v"),
+        plan({"job": job, "retry": 2, "cache": False}, x="v"),
+    )
     assert (short.spec, short.policy) == (long.spec, long.policy)
     assert (short.spec["inputs"], short.spec["outputs"]) == (["a", "b", "v.fq"], ["out"])
     assert short.spec["argv"][-1] == "cat 'v.fq' > 'out'"

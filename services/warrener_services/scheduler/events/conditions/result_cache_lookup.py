@@ -17,9 +17,11 @@ from datetime import timedelta
 from functools import partial
 
 from warrener.core.ids import TaskRef, get_run_shard
+from warrener.core.json_utils import dump_json
 from warrener.core.task_states import DeferredWaitType, TaskState
 from warrener.db.rows.events import INHERITANCE_TOPIC, ResultCacheEntryRow, TaskWaitRow, TaskWakeReason, TaskWakeupRow
 from warrener.events.journal import EventJournal
+from warrener.events.result_cache import FORCED_REASON, find_miss_reason
 from warrener.events.topics import CACHE_TOPIC, format_task_key, format_wait_name
 from warrener.events.wait_conditions import (
     CacheCondition,
@@ -42,12 +44,19 @@ def check_cache(check_context: WaitCheckContext, wait: TaskWaitRow, condition: C
     if result is not None and result.output is None:
         return _follow_leader(check_context, wait, condition, result)
     is_missing = result is not None and result.ticket == condition.missing_ticket
-    if result is not None and not is_missing and wait.at - result.at < condition.ttl:
+    if condition.force or is_missing:
+        reason: str | None = FORCED_REASON if condition.force else condition.missing_reason
+    else:
+        reason = find_miss_reason(
+            journal.tx, result, condition.task_id, condition.parts, ttl=condition.ttl, now=wait.at
+        )
+    if result is not None and reason is None:
         _count_lookup(check_context, wait, condition, counted or "hits")
         producer = {"run": result.run, "n": result.n, "attempt": result.attempt}
         hit = {
             "output": result.output,
             "producer": producer,
+            "holder": result.holder._asdict(),
             "ticket": result.ticket,
             "counted": condition.progress.counted,
         }
@@ -62,13 +71,15 @@ def check_cache(check_context: WaitCheckContext, wait: TaskWaitRow, condition: C
         wait.root,
         wait.ticket,
         journal.now,
+        task_id=condition.task_id,
+        parts=dump_json(condition.parts),
     )
     journal.rows.results.put(result)
     check_context.cache[CACHE_TOPIC, key] = result
     journal.cache_stats[wait.project]["gone"] += is_missing
-    message = f"cache miss{', because the cached files no longer exist' * is_missing}; the key is {key}"
+    message = f"cache miss ({reason}); the key is {key}"
     _count_lookup(check_context, wait, condition, "executed")
-    return WaitConditionResult(TaskWakeReason.LEAD, message, {"has_followed": counted == "waited"})
+    return WaitConditionResult(TaskWakeReason.LEAD, message, {"has_followed": counted == "waited", "reason": reason})
 
 
 def _follow_leader(

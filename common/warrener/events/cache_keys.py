@@ -1,0 +1,224 @@
+"""Computes the cache key of a task, and explains how two keys differ. Real runs and dry runs both use this module.
+
+A key consists of named *parts*, such as the command or one input file, each reduced to a digest. A cache entry stores
+the parts, so that a later miss can name the ones that changed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.json_utils import Json
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import describe_value
+from warrener.db.rows.runs import RunRow
+from warrener.workflow.planning.unresolved_spec import TaskResults, build_context, resolve_spec
+from warrener.workflow.spec.task_kinds import DIRECTORY_FIELDS
+from warrener.workflow.templates.compiler import compile_template
+from warrener.workflow.templates.filters import TemplateCostBudget, TemplateOutputBudget, to_text
+
+_IGNORED_FIELDS = frozenset(
+    {
+        "resources",
+        "options",
+        "checkpoint",
+        "once",
+        "inputs",
+        "produced",
+        "file_layout",
+        "code",
+        "fingerprint",
+        *DIRECTORY_FIELDS,
+    }
+)
+"""The fields of a spec that do not affect its result, or that are covered by the digests of the input files."""
+_PART_BY_FIELD = {
+    "env": "variables",
+    "secrets": "variables",
+    "environment": "environment",
+    "setup": "environment",
+    "target": "environment",
+    "python": "environment",
+    "args": "arguments",
+    "kwargs": "arguments",
+    "outputs": "declared outputs",
+}
+"""The part that each field of a spec belongs to. All other fields belong to the command."""
+_FILE_PREFIX, _UPSTREAM_PREFIX = "file:", "needs:"
+_RESOURCE_ENV_VAR_PATTERN = re.compile(r"WARRENER_(?:CPUS|MEMORY|GPUS)")
+_MAX_KEY_LENGTH = 2_000
+_MAX_NAMED_CHANGES = 3
+
+
+class CacheKey(NamedTuple):
+    """The cache key of a task.
+
+    Attributes:
+        digest: Identifies the work. Tasks with the same digest share a result.
+        task_id: Identifies the task across runs, in order to find its previous result.
+        parts: A digest of each thing that the result depends on, by name.
+    """
+
+    digest: str
+    task_id: str
+    parts: dict[str, str]
+
+
+def render_cached_spec(
+    unresolved_spec: Mapping[str, Any], results: TaskResults, eval_budget: TemplateCostBudget
+) -> dict[str, Json]:
+    """Render the spec of a cached task without its `defer` token, which must not affect the key.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
+    """
+    without_token = {**unresolved_spec, "known": {**unresolved_spec["known"], "defer_token": ""}}
+    return resolve_spec(without_token, results, eval_budget=eval_budget)
+
+
+def needs_input_digests(unresolved_spec: Mapping[str, Any], body: Mapping[str, Json]) -> bool:
+    """Return whether a worker must hash a task's input files before its key can be computed."""
+    sources = ("inputs",) if "function" in body else ("inputs", "directory", "code")
+    has_files = unresolved_spec["kind"] == TaskKind.JOB and any(map(body.get, sources))
+    return has_files and unresolved_spec["data"]["cache"]["key"] == "auto"
+
+
+def has_output_files(kind: str, body: Mapping[str, Json]) -> bool:
+    """Return whether a cache hit may have files to restore. A function job stores a large result as a file."""
+    return kind == TaskKind.JOB and bool(body.get("outputs") or body.get("function"))
+
+
+def compute_task_id(
+    unresolved_spec: Mapping[str, Any], body: Mapping[str, Json], root: RunRow, callers: Sequence[Json]
+) -> str:
+    """Return a digest that is the same for a task, or a map item, in every run of its workflow.
+
+    The arguments are those of `compute_cache_key`.
+    """
+    task = [callers, unresolved_spec["task"], unresolved_spec.get("item", {})]
+    return _compute_digest([root.project, root.owner, root.workflow, body.get("directory"), task])[:32]
+
+
+def compute_cache_key(
+    unresolved_spec: Mapping[str, Any],
+    body: Mapping[str, Json],
+    results: TaskResults,
+    root: RunRow,
+    *,
+    callers: Sequence[Json],
+    files: Mapping[str, str],
+    upstream: Mapping[str, Sequence[str]],
+    eval_budget: TemplateCostBudget,
+) -> CacheKey:
+    """Compute the cache key of a task.
+
+    Args:
+        unresolved_spec: The task's unresolved spec.
+        body: The task's spec from `render_cached_spec`.
+        results: The upstream results that its templates refer to.
+        root: The top-level run.
+        callers: The name, sub-workflow and map item of each task that encloses this one, innermost first.
+        files: The digests of its input files, by path.
+        upstream: For each task in `cache.after`, the tickets of the cache entries that hold its results.
+        eval_budget: The budget for rendering an explicit key.
+
+    Raises:
+        TaskFailedError: With cause `TEMPLATE`, if an explicit key does not render to a usable value.
+    """
+    cache, context = unresolved_spec["data"]["cache"], build_context(unresolved_spec, results)
+    if cache["key"] == "auto":
+        values = _group_fields(body)
+        values |= {"awaited values": context.get("awaited"), "logical time": _get_logical_time(root, cache)}
+        values |= {_UPSTREAM_PREFIX + name: tickets for name, tickets in upstream.items()}
+    else:
+        key = _render_key(cache["key"], context, unresolved_spec.get("item", {}), eval_budget)
+        values = {"key": key, "declared outputs": body.get("outputs")}
+    values["cache version"] = cache["version"]
+    parts = {name: _compute_digest(value)[:32] for name, value in values.items() if value is not None}
+    parts |= {_FILE_PREFIX + name: digest for name, digest in files.items()}
+    task_id = compute_task_id(unresolved_spec, body, root, callers)
+    scopes: dict[str, Json] = {
+        "project": [],
+        "owner": [root.owner],
+        "workflow": [root.owner, root.workflow, body.get("directory")],
+        "task": [task_id],
+    }
+    return CacheKey(_compute_digest([root.project, cache["scope"], scopes[cache["scope"]], parts]), task_id, parts)
+
+
+def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
+    """Return the fields of a rendered spec that affect its result, grouped by the name of their part."""
+    parts: dict[str, Json] = {}
+    for name, value in body.items():
+        if name not in _IGNORED_FIELDS:
+            part = parts.setdefault(_PART_BY_FIELD.get(name, "command"), {})
+            part[name] = _get_relevant_value(name, value)
+    if "function" in body:
+        parts["code"] = body.get("fingerprint") or body.get("code")
+    if _RESOURCE_ENV_VAR_PATTERN.search(json.dumps(parts)):
+        parts["resources"] = body.get("resources")
+    return parts
+
+
+def _get_relevant_value(field: str, value: Json) -> Json:
+    """Return the value of a spec's field without the details that differ between hosts."""
+    if field == "environment":
+        return value["digest"]
+    return value.partition(":")[2] if field == "python" else value
+
+
+def _get_logical_time(root: RunRow, cache: Mapping[str, Json]) -> Json:
+    time = root.logical_time and root.logical_time.timestamp()
+    # Corrected data triggers another run for the same logical time, and a job need not declare that it reads the data.
+    return [time, root.key] if cache.get("is_default") and root.is_triggered else time
+
+
+def _render_key(
+    text: str, context: Mapping[str, Json], item: Mapping[str, Json], eval_budget: TemplateCostBudget
+) -> Json:
+    budget = TemplateOutputBudget(eval_budget=eval_budget)
+    try:
+        template = compile_template(text)
+        value = template.render(context, budget)
+        key = "" if value is None else to_text(value, budget)
+    except ValueError as problem:
+        raise TaskFailedError(FailureCause.TEMPLATE, f"cache.key: {problem}") from problem
+    if value is None or len(key) > _MAX_KEY_LENGTH or not key.isprintable():
+        message = f"expected a line of at most {_MAX_KEY_LENGTH:,} characters, got {describe_value(value)}"
+        raise TaskFailedError(FailureCause.TEMPLATE, f"cache.key: {message}")
+    if not key:
+        raise TaskFailedError(FailureCause.TEMPLATE, "cache.key: the key is empty, so unrelated tasks would share it")
+    # In any scope, the items of a map share a result only if the key refers to the item and so says which are equal.
+    return [key, {} if template.references.names & item.keys() else item]
+
+
+def _compute_digest(value: Json) -> str:
+    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()
+
+
+def describe_key_change(before: Mapping[str, str], after: Mapping[str, str]) -> str:
+    """Name the first few parts in which two cache keys differ, as in `data/B.fastq changed, the command changed`."""
+    changed = sorted(
+        (name for name in before.keys() | after.keys() if before.get(name) != after.get(name)),
+        key=lambda name: (not name.startswith(_FILE_PREFIX), name),
+    )
+    if not changed:
+        return "the cache scope changed"
+    named = [_describe_part(name, before, after) for name in changed[:_MAX_NAMED_CHANGES]]
+    more = len(changed) - len(named)
+    return ", ".join(named) + (f", and {more:,} more" if more else "")
+
+
+def _describe_part(name: str, before: Mapping[str, str], after: Mapping[str, str]) -> str:
+    if name.startswith(_FILE_PREFIX):
+        change = "was added" if name not in before else "changed" if name in after else "was removed"
+        return f"{name.removeprefix(_FILE_PREFIX)} {change}"
+    if name.startswith(_UPSTREAM_PREFIX):
+        change = "ran again" if name in before and name in after else "was added to or removed from its needs"
+        return f"{name.removeprefix(_UPSTREAM_PREFIX)} {change}"
+    return f"the {name} changed"

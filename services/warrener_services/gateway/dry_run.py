@@ -1,0 +1,569 @@
+"""Predicts which tasks of a run would run and which are cached, without storing or running anything.
+
+The tasks are visited in dependency order, on the assumption that each one that runs succeeds. Joins, conditions, items,
+templates, cache keys and miss reasons all come from the functions that the scheduler uses. A cached task provides its
+output and the digests of its files to the tasks after it. A task that would run provides neither, so whatever uses them
+*depends on* it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+from bisect import bisect_left, insort
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from graphlib import TopologicalSorter
+from typing import Any
+
+from warrener.api.runs import DryRunAction, DryRunTaskView
+from warrener.core.errors import ConflictError, InvalidWorkflowError, TaskFailedError
+from warrener.core.ids import TaskRef
+from warrener.core.json_utils import Json
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.core.timezones import SECOND
+from warrener.core.validation_messages import has_scheme
+from warrener.db.base import Transaction
+from warrener.db.rows.events import ResultCacheEntryRow
+from warrener.db.rows.runs import RunRow
+from warrener.events.cache_keys import (
+    CacheKey,
+    compute_cache_key,
+    compute_task_id,
+    has_output_files,
+    needs_input_digests,
+    render_cached_spec,
+)
+from warrener.events.result_cache import FORCED_REASON, NO_RESULT_REASON, find_miss_reason
+from warrener.fs.job_files import has_overlap
+from warrener.messages.cache import MAX_DRY_RUN_TASKS
+from warrener.scheduling.joins import (
+    ON_EACH,
+    DependencyVerdict,
+    EdgeCondition,
+    JoinDecision,
+    JoinMode,
+    evaluate_edge,
+    evaluate_join,
+)
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.map_items import (
+    MAX_ITEMS_CHARS,
+    get_item_key,
+    has_natural_keys,
+    list_followed_maps,
+    parse_item_chunk,
+    resolve_items,
+)
+from warrener.workflow.planning.plan import RunPlan, TaskPlan
+from warrener.workflow.planning.unresolved_spec import (
+    TaskResults,
+    build_context,
+    build_item_spec,
+    evaluate_switch,
+    evaluate_when,
+)
+from warrener.workflow.scheduling_policy import apply_task_classes
+from warrener.workflow.spec.globs import to_star_pattern
+from warrener.workflow.targets_config import apply_targets
+from warrener.workflow.templates import TEMPLATE_OPEN
+from warrener.workflow.templates.compiler import compile_expression, compile_template
+from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
+from warrener_services.gateway.cache_probes import CacheProbeClient, NoWorkerError
+from warrener_services.gateway.context import GatewayContext
+
+_ANY_FILE = "*"
+_NO_WORKER_REASON = "no job worker responded, and only a worker can read its files; see `warrener workers`"
+
+
+@dataclass(slots=True, eq=False)
+class _Prediction:
+    """What would happen to one task or map item.
+
+    Attributes:
+        state: Its final state, or None if that is not known.
+        output: Its output as JSON, or None if only running it can tell.
+        entry: The cache entry that it would use.
+        writes: The paths and patterns that it would write in the run directory.
+        is_repeatable: Whether it runs every time, but usually with the same result, as a stage task does.
+    """
+
+    name: str
+    action: DryRunAction
+    reason: str = ""
+    depends_on: str | None = None
+    state: TaskState | None = TaskState.SUCCEEDED
+    output: str | None = None
+    entry: ResultCacheEntryRow | None = None
+    writes: Sequence[str] = ()
+    is_repeatable: bool = False
+
+
+@dataclass(slots=True)
+class _TaskOutcome:
+    """The predictions for one task of a plan.
+
+    Attributes:
+        predictions: One for each item if `items` is known, and otherwise one for the whole task.
+        ancestors: A bit for each task upstream of this one.
+    """
+
+    predictions: list[_Prediction]
+    items: Sequence[Json] | None = None
+    ancestors: int = 0
+
+    @property
+    def state(self) -> TaskState | None:
+        if self.items is None:
+            return self.predictions[0].state
+        states = {item.state for item in self.predictions}
+        return TaskState.FAILED if states & {TaskState.FAILED, TaskState.UPSTREAM_FAILED} else TaskState.SUCCEEDED
+
+
+@dataclass(slots=True)
+class _WriterIndex:
+    """Finds the tasks that write a path. They are indexed by the part of each pattern before its first `*`."""
+
+    by_prefix: dict[str, list[tuple[str, int, _Prediction]]] = field(default_factory=dict)
+    prefixes: list[str] = field(default_factory=list)
+
+    def add(self, n: int, prediction: _Prediction) -> None:
+        for pattern in prediction.writes:
+            if (prefix := pattern.partition("*")[0]) not in self.by_prefix:
+                insort(self.prefixes, prefix)
+            self.by_prefix.setdefault(prefix, []).append((pattern, n, prediction))
+
+    def find(self, inputs: Sequence[str], ancestors: int) -> list[_Prediction]:
+        """Return the predictions of the upstream tasks and items that may write one of these inputs."""
+        found: dict[_Prediction, None] = {}
+        for name in inputs:
+            own = name.partition("*")[0]
+            longer = self.prefixes[
+                bisect_left(self.prefixes, own) : bisect_left(self.prefixes, own + chr(sys.maxunicode))
+            ]
+            for prefix in (*(own[:length] for length in range(len(own))), *longer):
+                for pattern, n, prediction in self.by_prefix.get(prefix, ()):
+                    if ancestors >> n & 1 and _may_overlap(pattern, name):
+                        found[prediction] = None
+        return [*found]
+
+
+def _may_overlap(first: str, second: str) -> bool:
+    """Return whether two paths or patterns, one of which begins like the other, may refer to the same file."""
+    if "*" not in first or "*" not in second:
+        return first == _ANY_FILE or has_overlap([first], [second]) or has_overlap([second], [first])
+    ends = first.rpartition("*")[2], second.rpartition("*")[2]
+    return first.count("/") != second.count("/") or ends[0].endswith(ends[1]) or ends[1].endswith(ends[0])
+
+
+async def predict_tasks(
+    gateway: GatewayContext, definition: WorkflowDefinition, plan: RunPlan, run: RunRow
+) -> list[DryRunTaskView]:
+    """Return what each task and map item of a run would do.
+
+    Args:
+        gateway: The gateway.
+        definition: The run's workflow.
+        plan: The run's plan, with task classes and targets applied.
+        run: The run, which is not stored.
+
+    Raises:
+        ConflictError: If the run has more than `MAX_DRY_RUN_TASKS` tasks and items.
+    """
+    dry_run = _DryRun(gateway, run, CacheProbeClient(gateway, run.project))
+    await _RunPredictor(dry_run, definition, plan).predict()
+    return dry_run.views
+
+
+@dataclass(slots=True)
+class _DryRun:
+    """The state that a run and its child runs share. `computed` names the task that would compute each cache key."""
+
+    gateway: GatewayContext
+    root: RunRow
+    probes: CacheProbeClient
+    views: list[DryRunTaskView] = field(default_factory=list)
+    computed: dict[str, _Prediction] = field(default_factory=dict)
+
+
+class _RunPredictor:
+    """Predicts the tasks of one run or child run. `prefix` and `callers` describe the tasks that enclose it."""
+
+    def __init__(
+        self, dry_run: _DryRun, definition: WorkflowDefinition, plan: RunPlan, prefix: str = "",
+        callers: Sequence[Json] = (),
+    ) -> None:  # fmt: skip
+        self._dry_run, self._definition, self._plan = dry_run, definition, plan
+        self._prefix, self._callers = prefix, callers
+        self._numbers = {task.name: task.n for task in plan.tasks}
+        self._outcomes: dict[int, _TaskOutcome] = {}
+        self._writers = _WriterIndex()
+
+    async def predict(self) -> None:
+        tasks = self._plan.tasks
+        order = TopologicalSorter({task.n: task.needs for task in tasks}).static_order()
+        for task in sorted((tasks[n] for n in order), key=lambda task: task.policy.is_finally):
+            ancestors = sum(1 << n for n in self._outcomes) if task.policy.is_finally else 0
+            for need in task.needs:
+                ancestors |= self._outcomes[need].ancestors | 1 << need
+            outcome = self._outcomes[task.n] = await self._predict_task(task, ancestors)
+            outcome.ancestors = ancestors
+            for prediction in outcome.predictions:
+                self._writers.add(task.n, prediction)
+
+    def _add(self, prediction: _Prediction) -> _Prediction:
+        if len(self._dry_run.views) >= MAX_DRY_RUN_TASKS:
+            raise ConflictError(
+                f"the workflow would be accepted, but a dry run can cover at most {MAX_DRY_RUN_TASKS:,} tasks and items"
+            )
+        self._dry_run.views.append(DryRunTaskView.from_row(prediction))
+        return prediction
+
+    async def _predict_task(self, task: TaskPlan, ancestors: int) -> _TaskOutcome:
+        name = self._prefix + task.name
+        spec = task.spec if task.is_unresolved else {"task_numbers": {}, "template": task.spec}
+        if (blocked := self._join(task, name)) is not None:
+            return _TaskOutcome([self._add(blocked)])
+        if "for_each" not in spec:
+            return _TaskOutcome([await self._predict_one(task, name, spec, ancestors)])
+        results, pending = self._get_results(spec)
+        try:
+            found = _check_when(name, spec, results, pending) or await self._list_items(
+                task, name, results, pending, ancestors
+            )
+            if isinstance(found, _Prediction):
+                return _TaskOutcome([self._add(found)])
+            fields, context = spec["for_each"], build_context(spec, results)
+            is_natural = has_natural_keys(fields, found)
+            keys = [
+                get_item_key(fields, index, item, context, TemplateCostBudget(), is_natural=is_natural)
+                for index, item in enumerate(found)
+            ]
+        except (TaskFailedError, TemplateError) as error:
+            return _TaskOutcome([self._add(_predict_failure(name, error))])
+        predictions = [
+            await self._predict_one(task, f"{name}[{key}]", build_item_spec(spec, item), ancestors, index)
+            for index, (key, item) in enumerate(zip(keys, found, strict=True))
+        ]
+        return _TaskOutcome(predictions, found)
+
+    def _join(self, task: TaskPlan, name: str) -> _Prediction | None:
+        """Return the prediction for a task whose dependencies do not let it start for certain, and otherwise None."""
+        edges = []
+        for n in task.needs:
+            need, condition = self._outcomes[n], task.conditions.get(n)
+            whole = _Prediction(self._prefix + self._plan.tasks[n].name, "run", state=need.state)
+            if condition == ON_EACH and need.items:  # Each item depends on its own upstream item instead.
+                whole.state = TaskState.SUCCEEDED
+            edges.append((whole if need.items is not None else need.predictions[0], condition))
+        return _check_edges(name, task.policy.join, edges)
+
+    def _list_followed(self, task: TaskPlan) -> list[Mapping[str, Any]]:
+        """Return the links to the maps that a task follows item by item, except for optional ones that are skipped."""
+        links = list_followed_maps(task.spec.get("for_each", {})) if task.is_unresolved else ()
+        return [link for link in links if "on" not in link or self._outcomes[link["of"]].state is not TaskState.SKIPPED]
+
+    def _list_upstream(self, task: TaskPlan, name: str, index: int | None) -> list[_Prediction]:
+        """Return the predictions for an upstream task, or only for the item that item number `index` follows."""
+        predictions = self._outcomes[self._numbers[name]].predictions
+        is_followed = any(link["task"] == name for link in self._list_followed(task))
+        return predictions[index : index + 1] if index is not None and is_followed else predictions
+
+    def _get_results(
+        self, spec: Mapping[str, Any], followed: Mapping[str, _Prediction] | None = None
+    ) -> tuple[TaskResults, dict[str, _Prediction]]:
+        """Return the upstream results for a task's templates, and the upstream tasks whose outputs are not known."""
+        results: dict[str, dict[str, Json]] = {}
+        pending: dict[str, _Prediction] = {}
+        outcomes = {name: self._outcomes[n] for name, n in spec["task_numbers"].items()}
+        outcomes |= {name: _TaskOutcome([item]) for name, item in (followed or {}).items()}
+        for name, outcome in outcomes.items():
+            done = [item for item in outcome.predictions if item.state in (None, TaskState.SUCCEEDED)]
+            results[name] = {"state": outcome.state}
+            if (unknown := next((item for item in done if item.output is None), None)) is not None:
+                pending[name] = unknown
+            elif outcome.items is not None:
+                outputs = [json.loads(item.output or "null") for item in outcome.predictions]
+                results[name] |= {"output": outputs, "states": [item.state for item in outcome.predictions]}
+            elif done:
+                results[name]["output"] = json.loads(done[0].output or "null")
+        return results, pending
+
+    async def _list_items(
+        self, task: TaskPlan, name: str, results: TaskResults, pending: Mapping[str, _Prediction], ancestors: int
+    ) -> Sequence[Json] | _Prediction:
+        """Return the items of a map, or a prediction for the whole map if they are not known."""
+        fields = task.spec["for_each"]
+        if "size" in fields:
+            return [item for _, text in task.items for item in parse_item_chunk(text)]
+        if "of" in fields:
+            outcomes = [self._outcomes[link["of"]] for link in self._list_followed(task)]
+            if (unlisted := next((outcome for outcome in outcomes if outcome.items is None), None)) is None:
+                return next((outcome.items for outcome in outcomes if outcome.items), [])
+            source = unlisted.predictions[0].name
+        elif "made_by" in fields:
+            source = self._prefix + fields["made_by"]
+        elif pending:
+            source = next(iter(pending.values())).name
+        else:
+            return await self._resolve_items(task, name, build_context(task.spec, results), ancestors)
+        return _predict_unlisted(task, name, f"its items depend on {source}")
+
+    async def _resolve_items(
+        self, task: TaskPlan, name: str, context: Mapping[str, Json], ancestors: int
+    ) -> Sequence[Json] | _Prediction:
+        """Evaluate the list of a map, or let a worker list the matches of its glob."""
+        fields, budget = task.spec["for_each"], TemplateOutputBudget(TemplateCostBudget(), MAX_ITEMS_CHARS)
+        if (glob := fields.get("glob")) is not None:
+            pattern = str(compile_template(glob["pattern"]).render(context, budget))
+            writers = self._writers.find([to_star_pattern(pattern)], ancestors) if glob.get("in_run") else []
+            if (uncached := next((item for item in writers if item.entry is None), None)) is not None:
+                return _predict_unlisted(task, name, f"its items depend on {uncached.name}")
+            holders = [item.entry.holder for item in writers if item.entry is not None]
+            try:
+                response = await self._dry_run.probes.probe(
+                    task.scheduling_key.task_queue, holders, glob={**glob, "pattern": pattern}
+                )
+            except NoWorkerError:
+                return _predict_unlisted(task, name, _NO_WORKER_REASON)
+            if response.items is None:
+                return _predict_failure(name, response.problem)
+            fields = {**fields, "over": response.items}
+        return resolve_items(fields, context, budget)
+
+    async def _predict_one(
+        self, task: TaskPlan, name: str, spec: Mapping[str, Any], ancestors: int, index: int | None = None
+    ) -> _Prediction:
+        """Predict a task that is not a map, or the item with the given index."""
+        await asyncio.sleep(0)  # A large map must not keep the gateway from serving other requests.
+        links = self._list_followed(task)
+        followed = {link["task"]: item for link in links for item in self._list_upstream(task, link["task"], index)}
+        edges = [
+            (followed[link["task"]], EdgeCondition(link["on"]) if "on" in link else None)
+            for link in links
+            if link["task"] in followed
+        ]
+        results, pending = self._get_results(spec, followed)
+        try:
+            if blocked := _check_edges(name, JoinMode.ALL_SUCCEEDED, edges) or _check_when(
+                name, spec, results, pending
+            ):
+                return self._add(blocked)
+            if task.kind is TaskKind.SWITCH:
+                return _predict_switch(name, spec, results, pending)
+            body = _render(task, spec, results, pending)
+            if task.kind is TaskKind.WORKFLOW:
+                return await self._predict_child_run(task, name, spec, body)
+            if "cache" not in spec.get("data", ()):
+                prediction = _Prediction(name, "run", f"not cacheable: {_explain_uncached(task, spec)}")
+            elif isinstance(body, _Prediction):
+                prediction = await self._check_earlier_result(name, spec) or _predict_dependent(name, body)
+            else:
+                prediction = await self._check_earlier_result(name, spec) or await self._look_up(
+                    task, name, spec, body, results=results, ancestors=ancestors, index=index
+                )
+        except NoWorkerError:
+            prediction = _Prediction(name, "unknown", _NO_WORKER_REASON)
+        except (TaskFailedError, InvalidWorkflowError) as error:
+            return self._add(_predict_failure(name, error))
+        prediction.writes = _list_written_paths(
+            task.kind, spec["template"], None if isinstance(body, _Prediction) else body
+        )
+        prediction.is_repeatable = task.kind in (TaskKind.ENV, TaskKind.STAGE)
+        return self._add(prediction)
+
+    async def _predict_child_run(
+        self, task: TaskPlan, name: str, spec: Mapping[str, Any], body: Mapping[str, Json] | _Prediction
+    ) -> _Prediction:
+        if isinstance(body, _Prediction):
+            return self._add(_Prediction(name, "unknown", f"its parameters depend on {body.name}"))
+        if task.policy.repeats:
+            return self._add(_Prediction(name, "run", "not cacheable: it has repeat"))
+        plan, files = self._plan, await self._dry_run.gateway.get_admin_files()
+        child = self._definition.build_sub_workflow(
+            task.name, body["name"], plan.params, plan.run, TemplateCostBudget()
+        )
+        child_plan = child.plan(body.get("params", {}), run=replace(plan.run, is_child=True))
+        child_plan = apply_targets(apply_task_classes(child_plan, files.scheduling), files.targets)
+        caller = [task.name, child.name, next(iter(spec.get("item", {}).values()), None)]
+        await _RunPredictor(self._dry_run, child, child_plan, f"{name}/", [caller, *self._callers]).predict()
+        return _Prediction(name, "run")  # It is listed as its tasks. Its output contains the ID of the child run.
+
+    async def _check_earlier_result(self, name: str, spec: Mapping[str, Any]) -> _Prediction | None:
+        """Return the prediction for a cached task that would run whatever its key is, so that no files must be read."""
+        root = self._dry_run.root
+        if root.force:
+            return _Prediction(name, "run", FORCED_REASON)
+        if spec["data"]["cache"]["scope"] != "task":
+            return None
+        task_id = compute_task_id(spec, spec["template"], root, self._callers)
+        if task_id in self._dry_run.computed:  # The map has two equal items.
+            return _predict_dependent(name, self._dry_run.computed[task_id])
+        if await self._dry_run.gateway.read(lambda tx: tx.events.results.count(1, task_id=task_id)):
+            return None
+        return self._dry_run.computed.setdefault(task_id, _Prediction(name, "run", NO_RESULT_REASON))
+
+    async def _look_up(
+        self, task: TaskPlan, name: str, spec: Mapping[str, Any], body: dict[str, Json], *,
+        results: TaskResults, ancestors: int, index: int | None,
+    ) -> _Prediction:  # fmt: skip
+        """Compute the key of a cached task, and predict the result of its lookup."""
+        dry_run, cache, is_hashed = self._dry_run, spec["data"]["cache"], needs_input_digests(spec, body)
+        after = {
+            need: [item for item in self._list_upstream(task, need, index) if item.state is not TaskState.SKIPPED]
+            for need in cache.get("after", ())
+        }
+        writers = self._writers.find(body.get("inputs", ()), ancestors) if is_hashed else []
+        if uncached := [item for items in (writers, *after.values()) for item in items if item.entry is None]:
+            return _predict_dependent(name, min(uncached, key=lambda item: item.is_repeatable or item.action != "run"))
+        files: Mapping[str, str] = {}
+        if is_hashed:
+            task_id = compute_task_id(spec, body, dry_run.root, self._callers)
+            previous = await dry_run.gateway.read(lambda tx: tx.events.get_latest_result(task_id))
+            response = await dry_run.probes.probe(
+                task.scheduling_key.task_queue,
+                [item.entry.holder for item in writers if item.entry is not None],
+                near=None if previous is None else previous.holder.run,
+                job=body,
+                is_fast=cache["inputs"] == "fast",
+            )
+            if response.inputs is None:
+                return _Prediction(name, "run", response.problem)
+            files = response.inputs.files
+        tickets = {need: [item.entry.ticket for item in items if item.entry] for need, items in after.items()}
+        key = compute_cache_key(
+            spec, body, results, dry_run.root,
+            callers=self._callers, files=files, upstream=tickets, eval_budget=TemplateCostBudget(),
+        )  # fmt: skip
+        if key.digest in dry_run.computed:
+            return _predict_dependent(name, dry_run.computed[key.digest])
+        prediction = await dry_run.gateway.read(lambda tx: self._read_entry(tx, name, key, cache))
+        if prediction.entry is not None and has_output_files(task.kind, body):
+            response = await dry_run.probes.probe(task.scheduling_key.task_queue, [prediction.entry.holder])
+            prediction = _Prediction(name, "run", response.problem) if response.problem else prediction
+        if prediction.action == "run":
+            dry_run.computed[key.digest] = prediction
+        return prediction
+
+    def _read_entry(self, tx: Transaction, name: str, key: CacheKey, cache: Mapping[str, Json]) -> _Prediction:
+        entry = tx.events.results.get_one(key.digest)
+        if entry is not None and entry.output is None:
+            leader = tx.tasks.load([TaskRef(entry.run, entry.n)]).get(TaskRef(entry.run, entry.n))
+            if leader is not None and leader.state not in FINAL_TASK_STATES:
+                return _Prediction(name, "unknown", f"{entry.run}/{entry.task} is computing the same result")
+            # The task has ended, but the event processor has not stored or discarded its result yet.
+            is_kept = leader is not None and not leader.wait_state.is_uncacheable and not entry.is_invalidated
+            entry = (
+                entry._replace(output=leader.output, holder_n=leader.n, holder_attempt=leader.attempt)
+                if leader is not None and is_kept and leader.state is TaskState.SUCCEEDED
+                else None
+            )
+        ttl = cache["ttl"] * SECOND if "ttl" in cache else None
+        reason = find_miss_reason(tx, entry, key.task_id, key.parts, ttl=ttl, now=self._dry_run.gateway.clock.now())
+        if entry is None or reason is not None:
+            return _Prediction(name, "run", reason or "")
+        return _Prediction(name, "cached", f"computed by {entry.run}/{entry.task}", output=entry.output, entry=entry)
+
+
+def _check_edges(
+    name: str, mode: JoinMode, edges: Sequence[tuple[_Prediction, EdgeCondition | None]]
+) -> _Prediction | None:
+    """Return the prediction for a task that these dependencies do not let start for certain, and otherwise None."""
+    seen, blocker = DependencyVerdict.NEUTRAL, ""
+    for position, (need, condition) in enumerate(edges, 1):
+        chosen = need.output if condition is not None and condition.cases else "null"
+        if need.state is None or (chosen is None and need.state is TaskState.SUCCEEDED):
+            return _predict_unknown(name, f"whether it runs depends on {need.name}")
+        verdict = evaluate_edge(condition, need.state, json.loads(chosen or "null"))
+        if verdict is not DependencyVerdict.SATISFIED:
+            blocker = blocker or need.name
+        decision, seen = evaluate_join(mode, seen, verdict, len(edges) - position)
+        if decision is JoinDecision.RUN:
+            break
+        if decision is not None:
+            state = TaskState.SKIPPED if decision is JoinDecision.SKIP else TaskState.UPSTREAM_FAILED
+            return _Prediction(name, "skip", f"its dependency on {blocker} is not met", state=state)
+    return None
+
+
+def _check_when(
+    name: str, spec: Mapping[str, Any], results: TaskResults, pending: Mapping[str, _Prediction]
+) -> _Prediction | None:
+    """Return the prediction for a task whose `when` condition is false or not known, and otherwise None."""
+    if (when := spec.get("when")) is None:
+        return None
+    references = compile_expression(when).references
+    if references.run_status:
+        return _predict_unknown(name, "whether it runs depends on the outcome of the run")
+    if unknown := sorted(references.tasks & pending.keys()):
+        return _predict_unknown(name, f"whether it runs depends on {pending[unknown[0]].name}")
+    if evaluate_when(spec, results, eval_budget=TemplateCostBudget()):
+        return None
+    return _Prediction(name, "skip", f"its `when` condition is false: {when}", state=TaskState.SKIPPED)
+
+
+def _predict_switch(name: str, spec: Mapping[str, Any], results: TaskResults, pending: Collection[str]) -> _Prediction:
+    """Predict the case of a switch. A switch does no work, so it is not listed."""
+    case = None if pending else json.dumps(evaluate_switch(spec, results, eval_budget=TemplateCostBudget()))
+    return _Prediction(name, "unknown", output=case)
+
+
+def _render(
+    task: TaskPlan, spec: Mapping[str, Any], results: TaskResults, pending: Mapping[str, _Prediction]
+) -> dict[str, Json] | _Prediction:
+    """Return the rendered spec of a task, or the prediction for something that its templates would have to wait for."""
+    if not task.is_unresolved:
+        return task.spec
+    if "awaits" in {**task.spec.get("data", {}), **task.spec.get("item_data", {})}:
+        return _Prediction("its `awaits` conditions", "unknown")
+    if "run_status" in spec:
+        return _Prediction("the outcome of the run", "unknown")
+    # An item always gets the result of the item that it follows, even if no template uses it.
+    text = json.dumps([spec["template"], spec.get("data", {}).get("cache")])
+    used = (item for need, item in pending.items() if need in spec["task_numbers"] or _mentions_task(text, need))
+    return next(used, None) or render_cached_spec(spec, results, TemplateCostBudget())
+
+
+def _mentions_task(text: str, name: str) -> bool:
+    return any(f"tasks{form}" in text for form in (f".{name}", "["))
+
+
+def _predict_dependent(name: str, upstream: _Prediction) -> _Prediction:
+    if upstream.action == "run" and not upstream.is_repeatable:
+        return _Prediction(name, "run", f"depends on {upstream.name}, which will run", upstream.name)
+    return _Prediction(name, "unknown", f"depends on {upstream.name}")
+
+
+def _predict_unknown(name: str, reason: str) -> _Prediction:
+    return _Prediction(name, "unknown", reason, state=None, writes=[_ANY_FILE])
+
+
+def _predict_unlisted(task: TaskPlan, name: str, reason: str) -> _Prediction:
+    """Return the prediction for a whole map whose items are not known."""
+    writes = _list_written_paths(task.kind, task.spec["template"], None)
+    return _Prediction(name, "unknown", reason, writes=writes)
+
+
+def _predict_failure(name: str, error: Exception | str) -> _Prediction:
+    return _Prediction(name, "unknown", f"it would fail: {error}", state=TaskState.FAILED)
+
+
+def _explain_uncached(task: TaskPlan, spec: Mapping[str, Any]) -> str:
+    if task.uncached_reason:
+        return task.uncached_reason
+    if task.kind is TaskKind.CALL or "function" in spec["template"]:
+        return "a function is cached only if it has `cache`"
+    return "it declares no outputs" if task.kind is TaskKind.JOB else f"{task.kind} tasks always run"
+
+
+def _list_written_paths(kind: TaskKind, template: Mapping[str, Json], body: Mapping[str, Json] | None) -> list[str]:
+    """Return the paths and patterns in the run directory that a task may write. `body` is its rendered spec."""
+    if kind is TaskKind.STAGE:
+        targets = [_ANY_FILE] if body is None else [item["to"] for item in body["items"]]
+        return [target.removesuffix("/") for target in targets if not has_scheme(target)]
+    if kind is TaskKind.JOB and not any(map(template.get, ("inputs", "outputs", "function"))):
+        return [_ANY_FILE]
+    outputs = (body or template).get("outputs", ()) if kind is TaskKind.JOB else ()
+    return [_ANY_FILE if body is None and TEMPLATE_OPEN in path else path for path in outputs]

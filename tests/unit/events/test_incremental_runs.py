@@ -1,0 +1,384 @@
+"""Tests for caching jobs by default: what runs again and why, what that costs, and what a dry run predicts."""
+
+from __future__ import annotations
+
+import copy
+import hashlib
+import os
+from datetime import UTC, datetime
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from tests.support.cache_harness import CacheHarness
+from tests.support.scheduler_harness import call
+from warrener.core.errors import InvalidWorkflowError
+from warrener.db.rows.tasks import from_visible_attempt, to_visible_attempt
+from warrener.workflow.planning.definition import WorkflowDefinition
+
+NEW = "no earlier result"
+FORCED = "it is forced to run"
+LARGE = {"SIZE": str(2 * 1024 * 1024)}
+
+
+def step(*outputs: str, inputs: Any = (), **fields: Any) -> dict[str, Any]:
+    return {"argv": ["work"], "inputs": [*inputs], "outputs": [*outputs], **fields}
+
+
+PIPELINE = {
+    "index": step("index", inputs=["genome"]),
+    "align": step("mapped/{{ item }}", inputs=["index", "data/{{ item }}"], for_each=["A", "B"]),
+    "sort": step("sorted/{{ item }}", inputs=["mapped/{{ item }}"]),
+    "call": step("calls", inputs=["sorted/*"]),
+    "plot": step("plot", inputs=["calls"], argv=["python", "plot.py"]),
+}
+SOURCES = ("genome", "data/A", "data/B", "plot.py")
+ONE_JOB = {"a": step("out", inputs=["genome"])}
+
+
+def create_harness(directory: Path) -> CacheHarness:
+    harness = CacheHarness(directory)
+    for name in SOURCES:
+        harness.write(name, "1")
+    return harness
+
+
+@pytest.fixture
+def harness(tmp_path: Path) -> CacheHarness:
+    return create_harness(tmp_path)
+
+
+def test_only_jobs_downstream_of_a_change_run_again(harness: CacheHarness) -> None:
+    assert [*harness.run(PIPELINE).values()] == [NEW] * 7
+    for name in SOURCES:
+        os.utime(harness.project / name, (1, 1))
+    harness.write("unrelated", "")
+    assert harness.run(PIPELINE) == {}
+    harness.write("data/B", "2")
+    assert {name: task.reason for name, task in harness.dry_run(PIPELINE).items() if task.action != "cached"} == {
+        "align[B]": "data/B changed",
+        "sort[B]": "depends on align[B], which will run",
+        "call": "depends on sort[B], which will run",
+        "plot": "depends on call, which will run",
+    }
+    assert harness.run(PIPELINE) == {
+        "align[B]": "data/B changed",
+        "sort[B]": "mapped/B changed",
+        "call": "sorted/B changed",
+        "plot": "calls changed",
+    }
+    status = harness.client.get_status(harness.last_run)
+    assert (status.cached, status.tasks[1].items.cached) == (3, 1)
+    harness.write("plot.py", "2")
+    assert harness.run(PIPELINE) == {"plot": "plot.py changed"}
+
+
+@pytest.mark.parametrize(
+    ("change", "request_fields", "reason"),
+    [
+        ({"argv": ["other"]}, {}, "the command changed"),
+        ({"env": {"A": "1"}}, {}, "the variables changed"),
+        ({"inputs": ["genome", "data/A"]}, {}, "data/A was added"),
+        ({}, {"logical_time": datetime(2026, 1, 1, tzinfo=UTC)}, "the logical time changed"),
+        ({}, {"owner": "other"}, NEW),
+        ({}, {"name": "other"}, NEW),
+        ({}, {"force": True}, FORCED),
+        ({"cache": False}, {}, None),
+    ],
+)
+def test_miss_names_what_changed(harness: CacheHarness, change: Any, request_fields: Any, reason: str | None) -> None:
+    harness.run(ONE_JOB)
+    assert harness.run({"a": ONE_JOB["a"] | change}, **request_fields) == {"a": reason}
+
+
+def test_results_are_specific_to_the_directory_and_do_not_expire(harness: CacheHarness) -> None:
+    harness.run(ONE_JOB)
+    harness.write("copy/genome", "1")
+    assert harness.run(ONE_JOB, {"directory": str(harness.project / "copy")}) == {"a": NEW}
+    harness.advance_and_settle(days=400)
+    assert harness.run(ONE_JOB) == {}
+
+
+@pytest.mark.parametrize(
+    ("fields", "others", "reason"),
+    [
+        ({"cache": False}, {}, "it has cache: false"),
+        ({"outputs": []}, {}, "it declares no outputs"),
+        ({"argv": ["x", "{{ attempt }}"]}, {}, "it uses attempt"),
+        ({"argv": ["x", "{{ run.id }}"]}, {}, "it uses run.id"),
+        ({"argv": ["x", "$WARRENER_RUN"]}, {}, "it uses WARRENER_RUN"),
+        ({"defer": True}, {}, "it has defer"),
+        ({}, {"b": {"argv": ["x"], "cleanup": {"of": "a"}}}, "it has a cleanup task"),
+        ({"needs": ["b"]}, {"b": call()}, "it needs b, which declares no outputs"),
+        ({"needs": ["b"]}, {"b": step("x", cache=False)}, "it needs b, which is not cached"),
+        (
+            {"needs": [{"task": "s", "case": "yes"}]},
+            {"b": {"argv": ["x"]}, "s": {"needs": ["b"], "switch": {"cases": {"true": "yes"}}}},
+            "it needs b, which declares no outputs",
+        ),
+    ],
+)
+def test_default_is_off_where_a_result_could_be_wrong(
+    harness: CacheHarness, fields: Any, others: Any, reason: str
+) -> None:
+    assert harness.dry_run({"a": step("out") | fields, **others})["a"].reason == f"not cacheable: {reason}"
+
+
+def test_defaults_apply_to_sub_workflows_and_skip_tasks_that_cannot_be_cached(harness: CacheHarness) -> None:
+    tasks = {"c": call(), "s": {"workflow": "inner"}, "r": call(args={"n": "{{ attempt }}"})}
+
+    def predict(**top: Any) -> dict[str, bool]:
+        found = harness.dry_run(tasks, {"workflows": {"inner": {"tasks": ONE_JOB}}, **top})
+        return {name: task.reason == NEW for name, task in found.items()}
+
+    assert predict() == {"c": False, "s/a": True, "r": False}
+    assert predict(defaults={"cache": True}) == {"c": True, "s/a": True, "r": False}
+    assert predict(defaults={"cache": False}) == {"c": False, "s/a": False, "r": False}
+    tasks["s"]["needs"] = ["c"]
+    assert not predict()["s/a"]
+    with pytest.raises(InvalidWorkflowError, match="move it to that task"):
+        WorkflowDefinition.parse({"workflow": "w", "tasks": ONE_JOB, "defaults": {"cache": {"key": "k"}}})
+
+
+@pytest.mark.parametrize("shape", ["task", "map", "each"])
+def test_needs_without_a_file_invalidates_when_upstream_ran_again(harness: CacheHarness, shape: str) -> None:
+    load = step("{{ item }}.done", inputs=["data/{{ item }}"], for_each=["A", "B"])
+    tasks = {
+        "task": {"load": step("done", inputs=["data/B"]), "report": step("r", needs=["load"])},
+        "map": {"load": load, "report": step("r", needs=["load"])},
+        "each": {"load": load, "report": step("r{{ item }}", needs=[{"task": "load", "each": True}])},
+    }[shape]
+    harness.run(tasks)
+    assert {task.action for task in harness.dry_run(tasks).values()} == {"cached"}
+    assert harness.run(tasks) == {}
+    harness.write("data/B", "2")
+    assert [*harness.run(tasks).values()] == ["data/B changed", "load ran again"]
+
+
+@pytest.mark.parametrize("is_changed_back", [False, True])
+def test_result_is_not_cached_if_an_input_changed_after_hashing(harness: CacheHarness, is_changed_back: bool) -> None:
+    harness.start(ONE_JOB)
+    harness.execute(harness.list_in_flight())
+    harness.write("genome", "2")
+    if is_changed_back:
+        harness.during_job = lambda _: harness.write("genome", "1")
+    harness.finish()
+    harness.write("genome", "1")
+    assert harness.run(ONE_JOB) == {"a": NEW}
+
+
+def test_missing_input_fails_the_first_attempt(harness: CacheHarness) -> None:
+    harness.run({"a": step("out", inputs=["nowhere"])})
+    task = harness.client.get_task(harness.last_run, "a")
+    assert (task.state, task.attempt, task.attempts) == ("failed", 1, [])
+    assert "nowhere" in task.message
+
+
+def test_large_files_are_neither_read_nor_copied_again(harness: CacheHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+    tasks = {"a": step("big", inputs=["genome"], env=LARGE), "b": step("out", inputs=["big"], needs=["a"])}
+    os.truncate(harness.project / "genome", 2 * 1024 * 1024)
+    harness.run(tasks)
+    first, sizes, original = harness.get_output_path("big"), [], hashlib.file_digest
+
+    def file_digest(file: Any, name: str) -> Any:
+        sizes.append(os.fstat(file.fileno()).st_size)
+        return original(file, name)
+
+    monkeypatch.setattr(hashlib, "file_digest", file_digest)
+    for _ in range(2):
+        harness.restart_worker()
+        assert harness.run(tasks) == {}
+    assert max(sizes) < 100
+    assert harness.get_output_path("big").samefile(first)
+    assert not first.stat().st_mode & 0o222
+
+
+def test_outputs_are_not_shared_with_a_run_whose_jobs_could_modify_them(harness: CacheHarness) -> None:
+    tasks, paths = {"a": step("big", env=LARGE)}, []
+    for others in ({}, {"b": {"argv": ["x"], "needs": ["a"]}}, {}):
+        harness.run(tasks | others)
+        paths.append(harness.get_output_path("big"))
+    assert [path.stat().st_nlink for path in paths] == [1, 1, 1]
+    assert len({path.read_bytes() for path in paths}) == 1
+
+
+@pytest.mark.parametrize("env", [{}, LARGE])
+@pytest.mark.parametrize("damage", ["deleted", "modified"])
+def test_damaged_output_is_a_miss(harness: CacheHarness, damage: str, env: Any) -> None:
+    tasks = {"a": step("out", env=env)}
+    harness.run(tasks)
+    harness.run(tasks)
+    path = harness.get_output_path("out")
+    stats = path.stat()
+    if damage == "deleted":
+        path.unlink()
+    else:
+        path.chmod(0o600)
+        with path.open("r+") as file:
+            file.write("?")
+        os.utime(path, ns=(stats.st_atime_ns, stats.st_mtime_ns))
+    reason = f"its cached output out was {damage}"
+    assert harness.dry_run(tasks)["a"].reason == reason
+    assert harness.run(tasks) == {"a": reason}
+    assert harness.run(tasks) == {}
+
+
+def test_files_replaced_by_a_rerun_are_a_miss(harness: CacheHarness) -> None:
+    harness.run(ONE_JOB)
+    harness.write("genome", "2")
+    harness.send_command(harness.last_run, "rerun", tasks=["a"])
+    harness.finish()
+    harness.write("genome", "1")
+    assert harness.run(ONE_JOB) == {"a": "its cached output out was modified"}
+
+
+def test_hit_keeps_a_result_alive_when_older_runs_are_removed(harness: CacheHarness) -> None:
+    harness.run(ONE_JOB)
+    first = harness.last_run
+    harness.advance_and_settle(days=1)
+    harness.start(ONE_JOB)
+    harness.finish()
+    harness.get_output_path("out", first).unlink()
+    assert harness.run(ONE_JOB) == {}
+    harness.advance_and_settle(days=1)
+    harness.archive(harness.last_run)
+    assert harness.client.list_cache_entries() == []
+
+
+def test_many_input_files_are_compared_by_directory(harness: CacheHarness) -> None:
+    tasks = {"a": step("out", inputs=["many", "genome"])}
+    for n in range(201):
+        harness.write(f"many/{n}", "")
+    harness.run(tasks)
+    harness.write("many/7", "2")
+    assert harness.run(tasks) == {"a": "a file in many/ changed"}
+
+
+def test_cache_attempts_are_invisible(harness: CacheHarness) -> None:
+    for expected in ([("waiting", 0), ("running", 1)], [("waiting", 0)] * 2):
+        run, seen = harness.start({"a": ONE_JOB["a"] | {"on_lost": "fail"}}), []
+        harness.finish_attempts(cause="lost")
+        while attempts := harness.list_in_flight():
+            harness.grant(harness.job_worker, attempts[0])
+            view = harness.list_views(run)["a"]
+            seen.append((view.state, view.attempt))
+            assert harness.client.list_groups(run).groups[0].counts == {view.state: 1}
+            assert attempts[0].attempt - attempts[0].cache_attempts == view.attempt
+            harness.execute(attempts)
+        task = harness.client.get_task(run, "a")
+        assert (seen, task.state, task.attempts) == (expected, "succeeded", [])
+    assert (task.cache_hit, task.attempt, task.worker) == (True, 0, None)
+
+
+@given(st.sets(st.integers(1, 12)))
+def test_visible_attempts_are_numbered_without_gaps(hidden: set[int]) -> None:
+    numbers = sorted(hidden)
+    for visible, stored in enumerate((n for n in range(1, 14) if n not in hidden), 1):
+        assert (to_visible_attempt(stored, numbers), from_visible_attempt(visible, numbers)) == (visible, stored)
+
+
+@pytest.mark.parametrize("how", ["force", "rerun"])
+def test_forced_tasks_replace_their_results_in_maps_and_sub_workflows(harness: CacheHarness, how: str) -> None:
+    tasks = {
+        "a": step("a", cache={"key": "fixed"}),
+        "m": step("m{{ item }}", inputs=["a"], for_each=["x"], needs=["a"]),
+        "s": {"workflow": "inner"},
+    }
+    top = {"workflows": {"inner": {"tasks": {"i": step("i")}}}}
+    harness.run(tasks, top)
+    harness.run(tasks, top)
+    if how == "force":
+        ran = harness.run(tasks, top, force=True)
+    else:
+        harness.send_command(harness.last_run, "rerun", tasks=["a", "s"])
+        ran = harness.finish()
+    assert ran == dict.fromkeys(("a", "m[x]", "i"), FORCED)
+    assert harness.dry_run(tasks, top)["a"].reason == f"computed by {harness.last_run}/a"
+
+
+def test_resuming_a_cancelled_run_uses_the_cache(harness: CacheHarness) -> None:
+    harness.run(ONE_JOB)
+    run = harness.start(ONE_JOB)
+    harness.send_command(run, "cancel")
+    harness.advance_and_settle(seconds=60)
+    assert harness.get_run(run).state == "cancelled"
+    harness.send_command(run, "rerun")
+    assert (harness.finish(), harness.get_run(run).state) == ({}, "succeeded")
+
+
+def test_dry_run_lists_globs_of_source_files_and_of_cached_outputs(harness: CacheHarness) -> None:
+    split = {"split": step("parts/1", "parts/2", inputs=["genome"])}
+    tasks = split | {
+        "each": step("s/{{ name }}", inputs=["data/{{ name }}"], for_each="data/{name}"),
+        "part": step("p/{{ n }}", inputs=["parts/{{ n }}"], for_each="parts/{n}"),
+    }
+    assert {name: task.reason for name, task in harness.dry_run(tasks).items()} == {
+        **dict.fromkeys(("split", "each[A]", "each[B]"), NEW),
+        "part": "its items depend on split",
+    }
+    harness.run(split)
+    assert [name for name in harness.dry_run(tasks) if name.startswith("part")] == ["part[1]", "part[2]"]
+
+
+def test_plan_counts_no_time_for_cached_tasks(harness: CacheHarness) -> None:
+    tasks = {"a": ONE_JOB["a"] | {"expected_duration": "1h"}}
+    harness.run(tasks)
+    plan = harness.client.plan({"workflow": "w", "tasks": tasks, "directory": str(harness.project)}, owner="me")
+    assert "a is cached" in plan.warnings
+
+
+_EXTRAS = {
+    "note": step("note", needs=["index"]),
+    "always": step("always", inputs=["data/A"], cache=False),
+    "after-always": step("after", inputs=["always"], needs=["always"]),
+    "never": step("never", when=False),
+    "after-never": step("after-never", needs=["never"]),
+    "some": step("some/{{ item }}", inputs=["data/{{ item }}"], for_each=["A", "B"], when="item == 'B'"),
+    "value": call(cache=True),
+    "of-value": step("of-value", argv=["x", "{{ tasks.value.output | default('') }}"]),
+}
+_CHANGES = st.one_of(
+    st.tuples(st.just("write"), st.sampled_from(SOURCES), st.sampled_from("12")),
+    st.tuples(st.just("edit"), st.sampled_from([*PIPELINE]), st.sampled_from("12")),
+    st.tuples(st.just("delete"), st.sampled_from(["index", "mapped/A", "calls", "note"]), st.none()),
+    st.tuples(st.just("samples"), st.sampled_from([["A"], ["B", "A"]]), st.none()),
+)
+
+
+@pytest.mark.slow
+@settings(max_examples=15, deadline=None)
+@given(st.lists(st.lists(_CHANGES, max_size=2), min_size=2, max_size=2))
+def test_dry_run_predicts_the_run_and_results_are_those_of_a_fresh_run(rounds: list[list[Any]]) -> None:
+    with TemporaryDirectory() as directory:
+        harness, tasks = create_harness(Path(directory)), copy.deepcopy(PIPELINE | _EXTRAS)
+        harness.run(tasks)
+        for changes in rounds:
+            for action, subject, value in changes:
+                if action == "write":
+                    harness.write(subject, value)
+                elif action == "edit":
+                    tasks[subject]["argv"] = [*PIPELINE[subject]["argv"], value]
+                elif action == "delete":
+                    harness.get_output_path(subject).unlink(missing_ok=True)
+                else:
+                    tasks["align"]["for_each"] = subject
+            before = {*Path(directory).rglob("*")}, harness.list_runs(), harness.client.get_cache_stats()
+            predicted = harness.dry_run(tasks)
+            assert ({*Path(directory).rglob("*")}, harness.list_runs(), harness.client.get_cache_stats()) == before
+            harness.run(tasks)
+            views = {name: view for name, view in harness.list_views(harness.last_run).items() if view.items is None}
+            assert predicted.keys() == views.keys()
+            for name, view in views.items():
+                action = "cached" if view.cache_hit else "skip" if view.state == "skipped" else "run"
+                if predicted[name].depends_on is None:
+                    assert predicted[name].action == action
+                    assert view.cache_miss in (None, predicted[name].reason)
+                else:
+                    assert predicted[predicted[name].depends_on].action == "run"
+        incremental = harness.get_output_path("plot").read_text()
+        harness.run({name: tasks[name] for name in PIPELINE}, force=True)
+        assert harness.get_output_path("plot").read_text() == incremental
