@@ -1,8 +1,8 @@
 # A science gateway experiment with the five steps of Apache Airavata: set up the environment, stage in, submit, monitor,
 # and stage out. It runs unchanged on this host, over SSH and on Slurm. See docs/laptop-to-cluster.md for the settings.
 #
-#     seq 1000 > samples.txt && warrener up
-#     warrener submit examples/experiment.yaml --watch
+#     cd examples && seq 1000 > samples.txt
+#     warrener run experiment.yaml
 #     cat results/*/summary.txt
 
 workflow: experiment

@@ -11,7 +11,7 @@ description: Monthly temperatures and rain in Seattle, 2012 to 2015, as a pictur
 params:
   first_year: 2012
   last_year: 2015
-  results: {type: string, default: results, description: "The output directory, relative to the staging root."}
+  results: {type: string, default: results, description: "The output directory, relative to this file."}
 
 defaults:
   timeout: 5m

@@ -31,7 +31,7 @@ def main() -> int:
     )
     try:
         with start_installation(demo_dir) as settings:
-            code = _run_example(settings)
+            code = _run_example(demo_dir, settings)
     except ServerError as error:
         print(f"demo: {error}", file=sys.stderr)
         return 1
@@ -42,10 +42,11 @@ def main() -> int:
     return code
 
 
-def _run_example(settings: Mapping[str, str]) -> int:
+def _run_example(demo_dir: Path, settings: Mapping[str, str]) -> int:
     environ = {**os.environ, **settings}
     print(f"\n$ warrener submit {EXAMPLE.relative_to(CHECKOUT)} --watch", flush=True)
-    code = subprocess.run([*WARRENER, "submit", str(EXAMPLE), "--watch"], env=environ, check=False).returncode
+    copy = shutil.copy(EXAMPLE, demo_dir)  # The results are delivered next to the workflow file.
+    code = subprocess.run([*WARRENER, "submit", str(copy), "--watch"], env=environ, check=False).returncode
     print("\n$ warrener workers", flush=True)  # By now, the workers' heartbeats have arrived.
     subprocess.run([*WARRENER, "workers"], env=environ, check=False)
     return code

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 from pathlib import Path
 
@@ -132,7 +133,7 @@ def test_workflow_with_declared_files_gives_same_result_on_every_target(terminal
     (terminal.directory / "words").write_text("b\nc\na\n")
     (terminal.directory / "samples.txt").write_text("1\n2\n6\n")
     with terminal.run_up(), Client(f"unix:{terminal.directory}/state/gateway.sock") as client:
-        experiment = client.submit(WorkflowBuilder.from_yaml(EXPERIMENT.read_text()))
+        experiment = client.submit(WorkflowBuilder.from_yaml(Path(shutil.copy(EXPERIMENT, terminal.directory))))
         run = terminal.submit("files.yaml").split()[0]
         experiment.result(timeout=90)
         assert (terminal.directory / "results" / experiment.id / "summary.txt").read_text() == "3 samples, mean 3\n"

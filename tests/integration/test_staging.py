@@ -29,6 +29,7 @@ from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.transfers.base import SensorFileStatus
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.executor import StageExecutor
+from warrener_services.data_staging.transfers.file import FileUrlTransfer
 from warrener_services.data_staging.transfers.http import HttpTransfer
 
 RUN = RunId("0123456789abcdef")
@@ -52,10 +53,17 @@ def web() -> Iterator[WebServer]:
         yield server
 
 
+def open_in_workflow(site: SiteLayout, directory: Path, **settings: object) -> FileUrlTransfer:
+    """Return the `file:` transfer for a workflow in `directory`, which is also the worker's root by default."""
+    transfer = open_transfers(site, **{"stage_roots": (directory,), **settings}).load("file")
+    assert isinstance(transfer, FileUrlTransfer)
+    return transfer.for_workflow(str(directory), None)
+
+
 def assignment(site: SiteLayout, items: list[dict[str, Json]], printed: list[str]) -> AssignedAttempt:
     dispatch = Dispatch(
         run=RUN, n=0, attempt=1, task_name="stage", workflow="w", task_kind=TaskKind.STAGE,
-        body={"items": items},
+        body={"items": items, "directory": str(site.root.with_name("open"))},
     )  # fmt: skip
     return AssignedAttempt(dispatch, site, "", InstanceId("b"), None, lambda _stream, text: printed.append(text))
 
@@ -65,7 +73,7 @@ def assignment(site: SiteLayout, items: list[dict[str, Json]], printed: list[str
 
 async def test_equivalent_file_urls_resolve_to_same_file(site: SiteLayout, directory: Path) -> None:
     (directory / "a b#1").write_bytes(b"a")
-    transfer = open_transfers(site, stage_roots=(directory,)).load("file")
+    transfer = open_in_workflow(site, directory)
     for number, url in enumerate(
         (
             f"file:{directory}/a%20b#1",
@@ -82,7 +90,7 @@ async def test_executable_bit_is_kept_and_setuid_is_dropped(site: SiteLayout, di
     (directory / "run.sh").write_text("#!/bin/sh\n")
     (directory / "run.sh").chmod(0o4755)
     to = site.get_run_dir(RUN) / "run.sh"
-    await fetch_file(open_transfers(site, stage_roots=(directory,)).load("file"), "file:run.sh", to)
+    await fetch_file(open_in_workflow(site, directory), "file:run.sh", to)
     assert to.stat().st_mode & 0o7777 == 0o755 & ~_umask()
 
 
@@ -105,7 +113,7 @@ def _umask() -> int:
 )
 async def test_paths_outside_roots_are_rejected(site: SiteLayout, directory: Path, url: str) -> None:
     (directory.parent / "secret").write_bytes(b"secret")
-    transfer = open_transfers(site, stage_roots=(directory,)).load("file")
+    transfer = open_in_workflow(site, directory)
     local = site.get_run_dir(RUN) / "x"
     with pytest.raises(TaskFailedError) as failed:
         await fetch_file(transfer, url.format(directory=directory), local)
@@ -125,7 +133,9 @@ async def test_symlink_out_of_root_is_rejected(site: SiteLayout, directory: Path
     for path in ("file", "up/secret"):
         with pytest.raises(TaskFailedError, match="symbolic link") as failed:
             await fetch_file(
-                open_transfers(site, stage_roots=(directory,)).load("file"), f"file:{path}", site.get_run_dir(RUN) / "x"
+                open_transfers(site, stage_roots=(directory,)).load("file"),
+                f"file:{directory}/{path}",
+                site.get_run_dir(RUN) / "x",
             )
         assert failed.value.cause is FailureCause.REJECTED
 
@@ -143,7 +153,7 @@ async def test_run_can_read_only_its_own_run_directory(site: SiteLayout, directo
     for run in (RUN, OTHER_RUN):
         site.get_run_dir(run).mkdir(parents=True)
         (site.get_run_dir(run) / "a").write_bytes(b"a")
-    transfer = open_transfers(site, stage_roots=(directory,)).load("file")
+    transfer = open_in_workflow(site, directory)
     to = site.get_run_dir(RUN) / "b"
     await fetch_file(transfer, f"file:{site.get_run_dir(RUN)}/a", to)
     with pytest.raises(TaskFailedError, match="WARRENER_STAGE_ROOTS"):
@@ -168,7 +178,7 @@ async def test_run_cannot_read_other_runs_of_its_project(site: SiteLayout) -> No
 async def test_directory_and_fifo_sources_are_rejected_with_clear_error(site: SiteLayout, directory: Path) -> None:
     (directory / "d").mkdir()
     os.mkfifo(directory / "p")
-    transfer = open_transfers(site, stage_roots=(directory,)).load("file")
+    transfer = open_in_workflow(site, directory)
     with pytest.raises(TaskFailedError, match="is a directory"):
         await fetch_file(transfer, "file:d", site.get_run_dir(RUN) / "x")
     with pytest.raises(TaskFailedError, match="a pipe"):
@@ -179,9 +189,7 @@ async def test_deliver_creates_parent_directories(site: SiteLayout, directory: P
     local = site.get_run_dir(RUN) / "out.csv"
     local.parent.mkdir(parents=True)
     local.write_bytes(b"1,2\n")
-    there = await deliver_file(
-        open_transfers(site, stage_roots=(directory,)).load("file"), local, f"file:{directory}/results/2026/out.csv"
-    )
+    there = await deliver_file(open_in_workflow(site, directory), local, f"file:{directory}/results/2026/out.csv")
     assert (directory / "results/2026/out.csv").read_bytes() == b"1,2\n"
     assert there.sha256 == hashlib.sha256(b"1,2\n").hexdigest()
     assert len(list((directory / "results/2026").iterdir())) == 1
@@ -191,7 +199,7 @@ async def test_deliver_creates_parent_directories(site: SiteLayout, directory: P
 async def test_maximum_length_file_names_can_be_staged(site: SiteLayout, directory: Path, name: str) -> None:
     (directory / name).write_bytes(b"here")
     to = site.get_run_dir(RUN) / name
-    await fetch_file(open_transfers(site, stage_roots=(directory,)).load("file"), f"file:{directory}/{quote(name)}", to)
+    await fetch_file(open_in_workflow(site, directory), f"file:{directory}/{quote(name)}", to)
     assert to.read_bytes() == b"here"
 
 
@@ -202,7 +210,7 @@ async def test_sparse_file_stays_sparse(site: SiteLayout, directory: Path) -> No
         image.write(b"end")
         image.truncate(100_000_000)
     to = site.get_run_dir(RUN) / "disk.img"
-    there = await fetch_file(open_transfers(site, stage_roots=(directory,)).load("file"), "file:disk.img", to)
+    there = await fetch_file(open_in_workflow(site, directory), "file:disk.img", to)
     assert to.stat().st_size == there.size_bytes == 100_000_000
     assert to.stat().st_blocks * 512 < 1_000_000
     assert there.sha256 == hashlib.sha256(to.read_bytes()).hexdigest()
@@ -211,7 +219,7 @@ async def test_sparse_file_stays_sparse(site: SiteLayout, directory: Path) -> No
 
 async def test_read_only_root_rejects_deliveries(site: SiteLayout, directory: Path) -> None:
     (directory / "a").write_bytes(b"a")
-    transfer = open_transfers(site, stage_roots=(Path(f"ro:{directory}"),)).load("file")
+    transfer = open_in_workflow(site, directory, stage_roots=(Path(f"ro:{directory}"),))
     local = site.get_run_dir(RUN) / "a"
     await fetch_file(transfer, "file:a", local)
     with pytest.raises(TaskFailedError, match="may write") as failed:
@@ -225,7 +233,7 @@ async def test_protected_directories_are_inaccessible_even_inside_root(site: Sit
     keys.mkdir()
     (keys / "dispatch.key").write_bytes(b"secret")
     (directory / "data").write_bytes(b"data")
-    transfer = open_transfers(site, stage_roots=(directory,), keys=keys).load("file")
+    transfer = open_in_workflow(site, directory, keys=keys)
     local = site.get_run_dir(RUN) / "x"
     await fetch_file(transfer, "file:data", local)
     for url in ("file:keys/dispatch.key", f"file:{keys}/dispatch.key"):
@@ -525,7 +533,7 @@ def test_sizes_are_formatted_with_units() -> None:
 
 
 async def check_sensor(site: SiteLayout, directory: Path, location: str, **fields: str) -> SensorResult:
-    check = SensorCheck.model_construct(type="file", location=location, **fields)
+    check = SensorCheck.model_construct(type="file", location=location, directory=str(directory), **fields)
     return await StageExecutor(open_transfers(site, stage_roots=(directory,))).check_sensor(check)
 
 

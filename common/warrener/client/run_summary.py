@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import TaskView
+from warrener.client.published_files import list_published_files
 from warrener.client.run_progress import (
     clean_output_line,
     format_logs_command,
@@ -19,6 +20,7 @@ from warrener.client.run_progress import (
 from warrener.client.sync_client import Client
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState
 
 LOG_TAIL_LINES = 20
@@ -105,7 +107,11 @@ def summarize_run(client: Client, run: str) -> RunSummary:
     detail = client.get_status(run)
     counts = _count_tasks(client, detail)
     failure = _find_failure(client, detail, "") if detail.state == RunState.FAILED else None
-    return RunSummary(detail, {label: counts[label] for label in _COUNT_ORDER}, [], failure)
+    has_publish = any(task.name == PUBLISH_TASK_NAME for task in detail.tasks)
+    published = list_published_files(client, detail.id) if has_publish else None
+    # If not all files are known, their directory stands for them.
+    paths = [] if published is None else [published.directory] if published.omitted else published.paths
+    return RunSummary(detail, {label: counts[label] for label in _COUNT_ORDER}, [*map(str, paths)], failure)
 
 
 def _count_tasks(client: Client, run: RunDetailView) -> Counter[str]:
@@ -127,6 +133,8 @@ def _count_tasks(client: Client, run: RunDetailView) -> Counter[str]:
 
 
 def _count_task(client: Client, task: TaskView) -> Counter[str]:
+    if task.name == PUBLISH_TASK_NAME and task.state is not TaskState.FAILED:
+        return Counter()
     if task.child_run is not None and not task.cache_hit:
         return _count_tasks(client, client.get_status(task.child_run))
     if task.state is TaskState.SUCCEEDED and not (task.attempt or task.cache_hit):

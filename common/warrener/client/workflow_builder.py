@@ -32,7 +32,7 @@ from warrener.core.json_utils import Json
 from warrener.core.run_states import RunResultBeforeFinally
 from warrener.workflow.loader import load_workflow, parse_plain_scalar
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.spec.workflow import WORKFLOW_DIRECTORY_FIELDS
+from warrener.workflow.spec.directory import WORKFLOW_DIRECTORY_FIELDS
 from warrener.workflow.templates.compiler import RUN_FIELDS
 
 _ESCAPES = {"\\": "\\\\", "'": "\\'", "{": "\\x7b", "}": "\\x7d", "\n": "\\n", "\r": "\\r"}
@@ -309,6 +309,7 @@ class WorkflowBuilder:
         values_for: str | None = None,
         code: Mapping[str, str] | None = None,
         directory: Path | str | None = None,
+        publish: Iterable[str] | Mapping[str, Any] | str | None = None,
         notify: Mapping[str, Any] | None = None,
         defaults: Mapping[str, Any] | None = None,
         on_failure: str | None = None,
@@ -342,6 +343,7 @@ class WorkflowBuilder:
             "values_for": values_for,
             "code": code,
             "directory": None if directory is None else str(Path(directory).resolve()),
+            "publish": publish,
             "notify": notify,
             "on_failure": on_failure,
             "max_parallel": max_parallel,

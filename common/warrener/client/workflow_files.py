@@ -12,6 +12,7 @@ from warrener.core.validation_messages import ValidationProblem
 from warrener.fs.code_package import CodePackage
 from warrener.workflow.loader import load_workflow
 from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.sources import find_missing_inputs
 from warrener.workflow.spec.params import ParamSpec
 
 ParamsReader = Callable[[Mapping[str, ParamSpec]], Mapping[str, Json]]
@@ -39,6 +40,7 @@ def load_workflow_file(
     read_params: ParamsReader | None = None,
     check: DefinitionCheck = lambda _: (),
     overrides: Mapping[str, Json] | None = None,
+    code: CodePackage | None = None,
 ) -> LoadedWorkflow:
     """Load and validate one workflow from a file.
 
@@ -46,17 +48,25 @@ def load_workflow_file(
         path: The workflow file.
         name: The name of the workflow. It may be omitted if the file defines only one.
         read_params: Supplies the parameter values if the workflow is loaded for a single run. The tasks of a Python
-            workflow can depend on these values, so they are read while it is loaded.
+            workflow can depend on these values, so they are read while it is loaded. The run's inputs must then exist.
         check: An additional check, which is applied only if the workflow is otherwise valid.
         overrides: Values that replace top-level fields of the workflow.
+        code: The code package that `overrides` refers to, whose files can be inputs.
 
     Raises:
         InvalidWorkflowError: If the file cannot be read, or the workflow is missing or invalid.
     """
     if path.is_dir():
         raise InvalidWorkflowError([f"{path}: is a directory; specify a workflow file"])
-    definition = load_workflow(path, check=check, overrides=overrides)
+    params: dict[str, Json] = {}
+
+    def check_run(definition: WorkflowDefinition) -> list[ValidationProblem]:
+        if read_params is None or name not in (None, definition.name):
+            return list(check(definition))
+        params.update(read_params(definition.params))
+        return [*check(definition), *find_missing_inputs(definition, params, code)]
+
+    definition = load_workflow(path, check=check_run, overrides=overrides)
     if name not in (None, definition.name):
         raise InvalidWorkflowError([f"{path}: there is no workflow {name!r}; the file defines {definition.name}"])
-    params = {} if read_params is None else read_params(definition.params)
     return LoadedWorkflow(definition, None, path.absolute().parent, params)

@@ -45,3 +45,7 @@ REGISTRATION_ATTRIBUTE = "__warrener__"
 
 It holds the function's name in workflows and the function itself.
 """
+
+
+PUBLISH_TASK_NAME = "warrener.publish"
+"""The name of the stage task that is added to a workflow with `publish`."""

@@ -191,11 +191,13 @@ class SensorWaitState(PollingWaitState):
 
 @dataclass(kw_only=True)
 class SensorCondition(BaseWaitCondition):
-    """Waits for the file or URL at `location`."""
+    """Waits for the file or URL at `location`. A relative path is relative to the workflow's `directory`."""
 
     type: Literal["file", "http"]
     location: str
     done: str = ""
+    directory: str | None = None
+    directory_inode: int | None = None
     every: timedelta
     stable: timedelta
     site: str | None = None

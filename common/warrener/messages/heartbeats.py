@@ -30,6 +30,7 @@ Dedication = Annotated[str, StringConstraints(pattern=r"^(class|owner|project)=[
 CacheKey = Annotated[str, StringConstraints(max_length=16)]
 MAX_DEDICATIONS = 16
 MAX_CACHED_ENTRIES = 200
+MAX_FILE_ROOTS = 50
 MAX_STANDBY_HOSTS = 100
 MAX_ENDED_INSTANCES = 100
 """The maximum number of earlier worker instances in one heartbeat."""
@@ -91,6 +92,10 @@ class HostAttributes(MessageModel):
     """The memory of the host's smallest GPU."""
     disk_mib: int = Field(default=0, ge=0, le=2**44)
     """The size of the file system that holds the worker's site."""
+    file_roots: list[Annotated[str, StringConstraints(max_length=4096)]] | None = Field(
+        default=None, max_length=MAX_FILE_ROOTS
+    )
+    """The directories in which the worker may use a workflow's directory, or None if they are not known."""
     warrener: str = Field(default="", max_length=50)
     build: ShortString = ""
 

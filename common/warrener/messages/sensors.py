@@ -23,12 +23,14 @@ class SensorCheck(MessageModel):
     """A request for a worker to check once on a file, a URL or an external job that a task is waiting for.
 
     `location` is the location of a file, a URL, or the ID of an external job. A check of type `end` kills the job
-    first. `job` is the job as it was launched.
+    first. `job` is the job as it was launched. `directory` and `directory_inode` identify the workflow's directory.
     """
 
     type: Literal["file", "http", "job", "end"]
     location: _Location
     done_marker: _Location = ""
+    directory: Annotated[str, Field(max_length=4_096)] | None = None
+    directory_inode: int | None = None
     external_system: ShortString = ""
     job: Json = None
 

@@ -65,6 +65,7 @@ class TransferSourceFile:
         sha256: The digest that the content must have.
         seekable: Whether reading can start at any offset.
         remote_location: The SSH host and the path of the file, for direct copies between hosts.
+        descriptor: The open file, if it is on this host. It is cloned instead of read where that is possible.
     """
 
     name: str
@@ -76,6 +77,7 @@ class TransferSourceFile:
     sha256: str | None = None
     seekable: bool = True
     remote_location: tuple[SshHost, str] | None = None
+    descriptor: int | None = None
 
     @property
     def remote_mode(self) -> int:

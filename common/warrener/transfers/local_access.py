@@ -9,15 +9,20 @@ are never allowed, even inside a root.
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
-from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.transfers.confined_paths import READ_ONLY_PREFIX
 
 if TYPE_CHECKING:
     from warrener.config.settings import SiteSettings
+
+
+class OtherDirectoryError(TaskFailedError):
+    """This host has a directory with the same path as the workflow's, but it is not the same directory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +48,17 @@ class LocalAccess:
         readable = tuple(Path(str(root).removeprefix(READ_ONLY_PREFIX) or "/") for root in settings.stage_roots)
         writable = tuple(root for root in readable if root in settings.stage_roots)
         return cls(readable, writable, tuple(path.resolve() for path in own_dirs), settings.trust_workflow_directories)
+
+    def validate_roots(self) -> None:
+        """Raise `InvalidSettingsError` if a root is missing, or would expose too much."""
+        for root in self.readable:
+            _validate_root(root.resolve(), self.forbidden)
+
+    def list_advertised_roots(self) -> list[str]:
+        """Return the directories that a workflow's directory must be in, for the worker's heartbeat."""
+        if self.trusts_workflows:
+            return ["/"]
+        return sorted({str(path) for root in self.readable for path in (root.absolute(), root.resolve())})
 
     def is_forbidden(self, real_path: Path) -> bool:
         """Return whether a path without symlinks is in one of Warrener's own directories."""
@@ -91,13 +107,30 @@ class LocalAccess:
             message = f"the workflow's directory {directory} does not exist on this worker's host; {advice}"
             raise TaskFailedError(FailureCause.REJECTED, message)
         if inode is not None and real_path.stat().st_ino != inode:
-            raise TaskFailedError(
+            raise OtherDirectoryError(
                 FailureCause.REJECTED,
                 f"{directory} on this worker's host is not the directory from which the workflow was submitted or "
                 f"deployed, although it has the same path; {advice}. To use the worker's directory anyway, write "
                 f"`directory: {directory}` in the workflow",
             )
         return real_path
+
+
+def _validate_root(path: Path, forbidden: Sequence[Path]) -> None:
+    if path == Path("/"):
+        raise InvalidSettingsError(
+            "WARRENER_STAGE_ROOTS names /, which would expose every file: list only the data directories"
+        )
+    for directory in forbidden:
+        if path.is_relative_to(directory):
+            raise InvalidSettingsError(
+                f"WARRENER_STAGE_ROOTS names {path}, which is inside {directory}, "
+                "where Warrener keeps its own files. Choose a directory outside it"
+            )
+    if not path.is_dir():
+        raise InvalidSettingsError(
+            f"WARRENER_STAGE_ROOTS names {path}, which is not a directory: create or mount it, or correct the path"
+        )
 
 
 NO_DIRECTORY_MESSAGE = (

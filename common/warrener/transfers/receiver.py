@@ -15,6 +15,7 @@ from typing import Final
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.sizes import format_binary_size
+from warrener.fs.job_files import try_reflink
 from warrener.fs.threads import acquire_in_thread, run_in_thread
 from warrener.transfers.base import TransferredFile, TransferSourceFile
 from warrener.transfers.confined_paths import ConfinedPath, open_parent_dir
@@ -51,7 +52,11 @@ class IncomingFile:
             self._dir_fd = os.dup(directory)
         try:
             self._name, self._file = self._open_partial(source)
-            self._check_free_space(stored_bytes if self._is_sparse else size_bytes)
+            if not self._is_resumable:
+                os.ftruncate(self._file, 0)
+            is_clone = source.descriptor is not None and try_reflink(source.descriptor, self._file)
+            if not is_clone:
+                self._check_free_space(stored_bytes if self._is_sparse else size_bytes)
         except BaseException:
             os.close(self._dir_fd)
             raise
@@ -83,9 +88,10 @@ class IncomingFile:
         return name, file
 
     def resume(self) -> int:
-        """Read and hash the partial file of an interrupted transfer, and return the offset at which to continue."""
-        if not self._is_resumable:
-            os.ftruncate(self._file, 0)
+        """Hash the data that is there already, and return the offset at which to continue.
+
+        That is the partial file of an interrupted transfer, or the whole file if it could be cloned.
+        """
         while chunk := os.read(self._file, CHUNK_BYTES):
             self._digest.update(chunk)
             self.size_bytes += len(chunk)
@@ -189,7 +195,7 @@ async def receive_file(
             start = await run_in_thread(incoming.resume)
             try:
                 await _copy_chunks(source, incoming, start)
-                if start and incoming.sha256 != source.sha256:  # The resumed data came from a different file.
+                if start and source.sha256 not in (None, incoming.sha256):  # The data came from a different file.
                     await run_in_thread(incoming.restart)
                     await _copy_chunks(source, incoming, 0)
                 incoming.verify(source)

@@ -27,11 +27,12 @@ from warrener.fs.cleanup_policy import CleanerFactory
 from warrener.fs.site_layout import SiteLayout
 from warrener.membership.base import ClusterMembership
 from warrener.membership.factory import open_membership
-from warrener.messages.heartbeats import HostAttributes, get_worker_resources
+from warrener.messages.heartbeats import MAX_FILE_ROOTS, HostAttributes, get_worker_resources
 from warrener.messages.signing import read_verifier
 from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.service import schedule_forced_exit
 from warrener.scheduling.placement.resources import MIB
+from warrener.transfers.local_access import LocalAccess
 from warrener.worker.executor import RecoverableExecutor, TaskExecutor
 from warrener.worker.host.attributes import detect_host_attributes, list_gpu_devices
 from warrener.worker.host.drain_signal import handle_drain_signal
@@ -202,6 +203,7 @@ def get_host_load() -> float:
 def _build_host_attributes(settings: WorkerSettings, kind: TaskKind, directory: Path) -> HostAttributes:
     """Detect this host's attributes, and apply the overrides from the settings."""
     targets = ("local",) if kind is TaskKind.JOB else ()
+    roots = LocalAccess.from_settings(settings).list_advertised_roots() if isinstance(settings, Settings) else None
     found = detect_host_attributes(
         software=settings.software, labels=settings.labels, targets=targets, directory=directory
     )
@@ -209,6 +211,7 @@ def _build_host_attributes(settings: WorkerSettings, kind: TaskKind, directory: 
         "cores": settings.cpus, "memory_mib": settings.memory // MIB, "gpus": len(settings.gpus),
         "build": settings.build,
     }  # fmt: skip
+    found = found.model_copy(update={"file_roots": roots if len(roots or ()) <= MAX_FILE_ROOTS else None})
     return found.model_copy(update={name: value for name, value in overrides.items() if value})
 
 

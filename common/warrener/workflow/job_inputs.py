@@ -36,7 +36,7 @@ from warrener.fs.job_files import (
 from warrener.fs.python_imports import find_local_imports
 from warrener.fs.safe_io import open_regular_file, read_regular_file
 from warrener.fs.source_copies import has_markers, is_damaged, is_source_copy
-from warrener.transfers.local_access import LocalAccess
+from warrener.transfers.local_access import LocalAccess, OtherDirectoryError
 from warrener.workflow.command_words import (
     CommandWord,
     list_argument_words,
@@ -195,7 +195,11 @@ class _InputResolver:
         try:
             self._directory = access.resolve_workflow_directory(spec.directory, spec.directory_inode)
         except TaskFailedError as error:
-            if spec.needs_directory:
+            paths = (*spec.inputs, *(word.text for word in list_job_words(spec)))
+            is_misled = isinstance(error, OtherDirectoryError) and any(
+                p.startswith(f"{spec.directory}/") for p in paths
+            )
+            if spec.needs_directory or is_misled:
                 raise
             self.directory_error = str(error)
 

@@ -45,6 +45,8 @@ from warrener.core.validation_messages import (
 from warrener.fs.confined_reader import ConfinedFileReader, UnreadableFileError
 from warrener.fs.safe_io import read_text_limited
 from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.sources import find_source_paths
+from warrener.workflow.spec.directory import MAX_SOURCE_PATHS
 from warrener.workflow.spec.workflow import get_size_error
 from warrener.workflow.templates import TEMPLATE_OPEN
 
@@ -252,7 +254,7 @@ def load_workflow(
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
         if "directory" not in (overrides or {}):
-            value = set_directory(value, path_or_text.parent)
+            value = set_directory({**value, **(overrides or {})}, path_or_text.parent)
     definition = WorkflowDefinition.parse({**value, **(overrides or {})}, locate=locate)
     if found := list(check(definition)):
         raise InvalidWorkflowError(format_problems(sort_problems(found, value), locate))
@@ -270,7 +272,9 @@ def set_directory(definition: Mapping[str, Json], directory: Path) -> dict[str, 
         return dict(definition)
     directory = (directory / written).resolve()
     inode = {"directory_inode": directory.stat().st_ino} if directory.is_dir() else {}
-    return {**definition, "directory": str(directory), **inode}
+    # With a code package, a file of the same name may come from there instead.
+    sources = [] if definition.get("code") else find_source_paths(definition, directory)[:MAX_SOURCE_PATHS]
+    return {**definition, "directory": str(directory), **inode, **({"source_paths": sources} if sources else {})}
 
 
 def read_source_file(path: Path, name: str) -> str:

@@ -19,6 +19,7 @@ from warrener.core.json_utils import Json
 from warrener.fs.safe_io import read_text_limited
 from warrener.scheduling.retries import parse_duration
 from warrener.workflow.loader import load_workflow, parse_yaml
+from warrener.workflow.sources import find_missing_inputs
 from warrener.workflow.spec.params import STRING_PARAM_TYPES, ParamSpec
 from warrener_services.cli.options import open_client
 
@@ -57,7 +58,7 @@ def read_workflow(
     read = partial(read_params, pairs=pairs, file=params_file)
     with prepare_attachments(code_dir, env) as attachments:
         if file == "-":
-            definition = read_definition(file, attachments=attachments)
+            definition = read_definition(file, lambda d: find_missing_inputs(d, None, attachments.package), attachments)
             return LoadedWorkflow(definition, attachments.package, Path.cwd(), read(definition.params))
         path, colon, name = file.rpartition(":")
         has_name = bool(colon and name) and Path(path).is_file() and not Path(file).exists()
@@ -66,6 +67,7 @@ def read_workflow(
             name if has_name else None,
             read_params=read,
             overrides=attachments.workflow_fields,
+            code=attachments.package,
         )
     return replace(workflow, package=attachments.package or workflow.package)
 

@@ -24,6 +24,7 @@ from warrener.core.sizes import format_size
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.validation_messages import format_name, has_scheme
 from warrener.fs.site_layout import SiteLayout
+from warrener.fs.threads import run_in_steps, run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.attempt_progress import update_progress
@@ -45,7 +46,8 @@ from warrener.workflow.planning.stored_items import read_stored_page
 from warrener.workflow.spec.task_kinds import StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.input_cache import InputCache
-from warrener_services.data_staging.transfers.file import RunDirectoryTransfer
+from warrener_services.data_staging.publishing import Publisher
+from warrener_services.data_staging.transfers.file import FileUrlTransfer, RunDirectoryTransfer
 from warrener_services.data_staging.transfers.registry import TransferRegistry
 
 _PROGRESS_INTERVAL_S: Final = 1.0
@@ -156,8 +158,11 @@ class StageExecutor:
             return await asyncio.to_thread(_list_items_page, assignment.parse_spec(ReadItemFileSpec), directory, access)
         if "read" in dispatch.body:
             return await asyncio.to_thread(_read_items_page, assignment.parse_spec(ReadItemFileSpec), run)
-        items = assignment.parse_spec(StageTaskSpec).items
-        copies = [self._plan_copy(item, run) for item in items]
+        spec = assignment.parse_spec(StageTaskSpec)
+        if spec.publish is not None:
+            return await self._publish(spec, directory, assignment)
+        items = spec.items
+        copies = [self._plan_copy(item, run, spec) for item in items]
         destinations = await asyncio.to_thread(lambda: [copy.normalize_destination() for copy in copies])
         _check_distinct(items, destinations)
         transferred = await self._copy_all(copies, run, assignment)
@@ -171,9 +176,27 @@ class StageExecutor:
             directory,
         )
 
-    def _plan_copy(self, item: StageItemSpec, run: RunDirectoryTransfer) -> _StageItemTransfer:
+    async def _publish(self, spec: StageTaskSpec, run_dir: Path, assignment: AssignedAttempt) -> Json:
+        access = await run_in_thread(LocalAccess.from_settings, self._settings)
+        publisher = await run_in_thread(Publisher, spec, run_dir, access, assignment.ref)
+        try:
+            await run_in_steps(publisher.prepare())
+            await run_in_thread(publisher.commit)
+        except OSError as error:
+            raise TaskFailedError(FailureCause.STAGE, f"cannot publish to {publisher.destination}: {error}") from error
+        finally:
+            await run_in_thread(publisher.discard)
+        for entry in publisher.unmatched:
+            assignment.log("stderr", f"this run has produced no file for {entry}\n")
+        changed = sum(file.is_changed for file in publisher.files)
+        unchanged = len(publisher.files) - changed
+        assignment.log("stdout", f"published to {publisher.destination}: {changed:,} new, {unchanged:,} unchanged\n")
+        files = [{"path": file.name, "size_bytes": file.size_bytes} for file in publisher.files]
+        return _build_output(files, publisher.destination)
+
+    def _plan_copy(self, item: StageItemSpec, run: RunDirectoryTransfer, spec: StageTaskSpec) -> _StageItemTransfer:
         reader, writer = (
-            self._transfers.get_for_url(location).for_run(run.directory) if has_scheme(location) else run
+            _get_transfer(self._transfers, location, spec).for_run(run.directory) if has_scheme(location) else run
             for location in (item.source, item.to)
         )
         assert isinstance(writer, WritableTransfer)  # `StageItemSpec` has checked what the transfers support.
@@ -214,6 +237,14 @@ class StageExecutor:
         async with reader.open(item.source) as source:
             expected = replace(source, sha256=item.sha256 or source.sha256)
             return await writer.store(progress.observe_single_file(expected), item.to)
+
+
+def _get_transfer(transfers: TransferRegistry, url: str, request: StageTaskSpec | SensorCheck) -> Transfer:
+    """Return the transfer for a URL of a stage task or a sensor, whose workflow may have a directory."""
+    transfer = transfers.get_for_url(url)
+    if isinstance(transfer, FileUrlTransfer):
+        return transfer.for_workflow(request.directory, request.directory_inode)
+    return transfer
 
 
 async def _copy_directory(
@@ -334,12 +365,12 @@ async def check_url_sensor(http: RestrictedHttpClient, url: str) -> SensorResult
 async def check_file_sensor(transfers: TransferRegistry, check: SensorCheck) -> SensorResult:
     """Check whether the file or directory that a task is waiting for exists.
 
-    A location without a URL scheme is a path below `WARRENER_STAGE_ROOTS`.
+    A location without a URL scheme is a local path. A relative one is relative to the workflow's directory.
 
     If the sensor names a done marker, that file must also exist, inside the directory or next to the file.
     """
     location = (check.location if has_scheme(check.location) else f"file:{check.location}").rstrip("/")
-    transfer = transfers.get_for_url(location)
+    transfer = _get_transfer(transfers, location, check)
     if (status := await transfer.stat(location)) is None:
         return SensorResult(state="absent")
     directory = f"{location}/" if status.is_directory else get_base_dir(location)

@@ -54,6 +54,7 @@ from warrener.scheduling.timetables.schedule import EPSILON
 from warrener.workflow.loader import load_workflow, parse_yaml
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.run_admission import build_definition_row
+from warrener.workflow.sources import find_uses_without_directory
 from warrener.workflow.spec.schedule import (
     has_same_times,
     iter_schedule_warnings,
@@ -66,6 +67,7 @@ from warrener.workflow.targets_config import diff_configs
 from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
 from warrener.workflow.templates.filters import TemplateCostBudget
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.directory_checks import find_unreachable_directory, list_directory_needs
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.submission_admission import (
     admit_submission,
@@ -300,6 +302,9 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
     )
     if request.after not in (None, version.version - 1):
         raise conflict
+    needs, problems = list_directory_needs(definition), [*format_problems(find_uses_without_directory(definition))]
+    if problems := problems + await gateway.read(lambda tx: find_unreachable_directory(tx, needs, now)):
+        raise InvalidWorkflowError(problems)
     warnings = await _validate_next_run(gateway, version, definition)
     if definition.definition.get("notify"):
         warnings += await gateway.read(lambda tx: check_notify_address(tx, version.owner))

@@ -262,6 +262,8 @@ def _get_file_access(task: TaskPlan) -> _TaskRunDirectoryUse:
     if task.kind is TaskKind.JOB:
         reads, writes = bool(spec.get("inputs")), bool(spec.get("outputs"))
         return _TaskRunDirectoryUse(reads, writes, shares=not (reads or writes))
+    if "publish" in spec:
+        return _TaskRunDirectoryUse(reads=True)
     if task.kind is TaskKind.STAGE:
         return _TaskRunDirectoryUse(reads=_is_local(spec["items"], "from"), writes=_is_local(spec["items"], "to"))
     return _TaskRunDirectoryUse()

@@ -21,6 +21,7 @@ from warrener.workflow.planning.run_admission import get_concurrency_rejection
 from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
 from warrener.workflow.worker_matching import WorkerMatchingBudget, build_planned_candidate, explain_no_match
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.directory_checks import find_unreachable_directory
 from warrener_services.gateway.queries.workers import build_placement_nodes
 from warrener_services.gateway.submissions.validation import (
     SerializedError,
@@ -101,12 +102,14 @@ async def enforce_policies(gateway: GatewayContext, submission: ValidatedSubmiss
 async def _find_policy_violations(gateway: GatewayContext, submission: ValidatedSubmission) -> list[str]:
     """Return the reasons why the installation's rules reject the new runs of a submission.
 
-    The checks cover the targets, task classes and named limits that its tasks use, and the time windows in which they
-    wait for other workflows.
+    The checks cover the targets, task classes and named limits that its tasks use, the time windows in which they wait
+    for other workflows, and the workers' access to its directory.
     """
     violations, run = [*submission.violations], submission.rows[0]
     if submission.limits:
         violations += await gateway.read(lambda tx: check_limit_uses(submission.limits, tx.limits.get_maximums()))
+    if needs := submission.directory_needs:
+        violations += await gateway.read(lambda tx: find_unreachable_directory(tx, needs, gateway.clock.now()))
     if submission.windows:
         violations += await gateway.read(lambda tx: [*validate_run_windows(tx, run, submission.windows)])
     return violations

@@ -133,7 +133,7 @@ def _format_banner(built_s: float, started_s: float, *, ports: bool) -> str:
         f"  export PATH={ROOT}/.venv/bin:$PATH",
         f"  export WARRENER_GATEWAY=http://127.0.0.1:{port}",
         f"  export WARRENER_TOKEN=$(cat {SECRETS}/token)",
-        f"  warrener run {_relative_to_cwd(ROOT / 'examples/seattle-weather.yaml')}",
+        f"  warrener run {_relative_to_cwd(ROOT / 'examples/seattle-weather.yaml')} -p results=/data/results",
         "  warrener workers",
         "",
         "  scripts/stack ps | logs [SERVICE] | mail | test",

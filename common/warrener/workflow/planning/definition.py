@@ -75,6 +75,7 @@ from warrener.workflow.planning.sub_workflow_validation import (
 from warrener.workflow.planning.unresolved_spec import validate_spec
 from warrener.workflow.spec import workflow as fields
 from warrener.workflow.spec.data_fields import split_map_data
+from warrener.workflow.spec.directory import WORKFLOW_DIRECTORY_FIELDS, get_glob_path
 from warrener.workflow.spec.external_jobs import has_external_jobs
 from warrener.workflow.spec.params import ParamSpec, resolve_params
 from warrener.workflow.spec.schedule import parse_schedule, validate_schedule_params, validate_templated_params
@@ -217,6 +218,16 @@ class WorkflowDefinition:
         """The task plans before the parameters of a run are applied."""
         return [task.plan for task in self._tasks]
 
+    @property
+    def directory(self) -> str | None:
+        """The absolute path of the workflow's directory, if it has one."""
+        directory: str | None = self.definition.get("directory")
+        return directory
+
+    def resolve_params(self, params: Mapping[str, Json]) -> dict[str, Json]:
+        """Return the values of all parameters for a run. Raise `InvalidWorkflowError` if `params` is invalid."""
+        return resolve_params(self.params, params, directory=self.directory)
+
     def plan(
         self, params: Mapping[str, Json], *, run: RunAttributes, eval_budget: TemplateCostBudget | None = None
     ) -> RunPlan:
@@ -225,7 +236,7 @@ class WorkflowDefinition:
         Raises:
             InvalidWorkflowError: If the parameters are invalid or cause template errors. The error lists all problems.
         """
-        filled = resolve_params(self.params, params)
+        filled = self.resolve_params(params)
         context: dict[str, dict[str, Json]] = {"params": filled, "run": self._get_run_fields(run)}
         eval_budget = eval_budget or TemplateCostBudget()
         with _wrap_template_errors():
@@ -270,7 +281,7 @@ class WorkflowDefinition:
         def resolve(use: LimitUse) -> LimitUse:
             if TEMPLATE_OPEN not in use.name:
                 return use
-            context = {"params": resolve_params(self.params, params), "run": self._get_run_fields(run)}
+            context = {"params": self.resolve_params(params), "run": self._get_run_fields(run)}
             return resolve_limit(use, context, eval_budget, ("tasks", task, "limits"))
 
         raw_task = self.definition["tasks"].get(task, {})
@@ -290,7 +301,7 @@ class WorkflowDefinition:
         assert self.concurrency is not None
         run_fields = {name: value for name, value in self._get_run_fields(run).items() if name != "id"}
         return render_concurrency_key(
-            self.concurrency.key, {"params": resolve_params(self.params, params), "run": run_fields}, eval_budget
+            self.concurrency.key, {"params": self.resolve_params(params), "run": run_fields}, eval_budget
         )
 
     def find_static_problems(self) -> list[ValidationProblem]:
@@ -568,7 +579,7 @@ def _build_graph(
     problems.extend(validate_finally_tasks(workflow.tasks, workflow.finally_tasks, edges))
     if problems:
         return None
-    directory_fields = {name: definition[name] for name in fields.WORKFLOW_DIRECTORY_FIELDS if name in definition}
+    directory_fields = {name: definition[name] for name in WORKFLOW_DIRECTORY_FIELDS if name in definition}
     graph = _DeclaredGraph(workflow, numbers, all_refs, edges, directory_fields)
     files = graph.infer_files(None, problems)
     return None if problems else replace(graph, files=files)
@@ -712,9 +723,9 @@ def _parse_for_each(n: int, graph: _DeclaredGraph, list_owners: Mapping[int, int
         stored |= {"also": others} if others else {}
     elif for_each.glob is not None:
         in_run = bool(graph.edges[n] or files.writers or task.policy.is_finally or task.policy.is_cleanup)
-        listing = GlobListingSpec(
-            pattern=stored.pop("over"), in_run=in_run, ignored=files.glob_ignored, **graph.directory_fields
-        )
+        directory = dict(graph.directory_fields)
+        directory["needs_directory"] = get_glob_path(for_each.glob) in directory.pop("source_paths", ())
+        listing = GlobListingSpec(pattern=stored.pop("over"), in_run=in_run, ignored=files.glob_ignored, **directory)
         stored["glob"] = listing.to_payload()
     condition = TemplateReferences() if task.when is None else compile_expression(task.when).references
     is_when_per_item = (

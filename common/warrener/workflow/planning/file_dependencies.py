@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path
-from warrener.core.task_kinds import TaskKind
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
 from warrener.core.validation_messages import ValidationProblem
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_NOT_FAILED, EdgeCondition, JoinMode
 from warrener.workflow.planning.graph import (
@@ -113,11 +113,29 @@ def infer_file_dependencies(
     try:
         matcher = _FileMatcher(tasks, references, known)
         by_task = _EdgeBuilder(tasks, declared, matcher, problems).build()
+        problems.extend(_find_unproduced_results(tasks, matcher))
     except _TooComplexError:
         message = "too many inputs and outputs may refer to the same files to work out the dependencies between them"
         problems.append(ValidationProblem(("tasks",), f"{message}; give the files of each step their own directory"))
         return FileDependencies({}, needs_params=False)
     return FileDependencies(by_task, matcher.parser.needs_params)
+
+
+def _find_unproduced_results(tasks: Sequence[TaskSpec], matcher: _FileMatcher) -> Iterator[ValidationProblem]:
+    """Yield a problem for each entry of `publish` that no task writes in time. The publish task is the last one."""
+    if not tasks or tasks[-1].name != PUBLISH_TASK_NAME or any(task.policy.generates_tasks for task in tasks):
+        return
+    uses = [*matcher.iter_inputs(len(tasks) - 1)]
+    for use in () if matcher.parser.needs_params else uses:  # Otherwise this is checked when a run is planned.
+        writers = [tasks[match.written.n].policy for match in matcher.iter_matches(use)]
+        if writers and all(policy.is_finally or policy.is_cleanup for policy in writers):
+            message = f"only a finally or cleanup task produces {use.path.text[:200]}, which is too late to publish it"
+            yield ValidationProblem(use.path.location, f"{message}; deliver it with a stage task")
+        elif not writers:
+            outputs = [path.text for task in tasks for path in list_declared_paths(task, "outputs")]
+            names = {*outputs, *(text.partition("/")[0] for text in outputs)}
+            message = f"no task produces {use.path.text[:200]}; only declared outputs can be published"
+            yield ValidationProblem(use.path.location, message, use.path.text, sorted(names))
 
 
 class _TooComplexError(Exception):
@@ -159,7 +177,7 @@ class _FileMatcher:
         self._overlaps: dict[PathPattern, list[tuple[PathPattern, Overlap]]] = {}
         self._comparisons = 0
         outputs = {n: paths for n, task in enumerate(tasks) if (paths := list_declared_paths(task, "outputs"))}
-        self.inputs = {n: uses for n in range(len(tasks) if outputs else 0) if (uses := [*self._iter_inputs(n)])}
+        self.inputs = {n: uses for n in range(len(tasks) if outputs else 0) if (uses := [*self.iter_inputs(n)])}
         # The tasks that update a file in place are kept apart, because they are not compared with each other.
         self._creators: defaultdict[PathPattern, list[_PathUse]] = defaultdict(list)
         self._updaters: defaultdict[PathPattern, dict[int, _PathUse]] = defaultdict(dict)
@@ -186,7 +204,8 @@ class _FileMatcher:
         for path in paths:
             yield from (_PathUse(n, path, pattern) for pattern in self.parser.parse(path.text, self.scopes[n]))
 
-    def _iter_inputs(self, n: int) -> Iterator[_PathUse]:
+    def iter_inputs(self, n: int) -> Iterator[_PathUse]:
+        """Yield the paths in the run directory that a task reads."""
         task = self._tasks[n]
         # A path that is just the result of a task is a file of that task, on which this one already depends.
         paths = (path for path in list_declared_paths(task, "inputs") if not _is_task_result(path.text))

@@ -41,7 +41,7 @@ class DeclaredPath(NamedTuple):
 
 
 def list_declared_paths(task: TaskSpec, field: str) -> list[DeclaredPath]:
-    """Return a job's `inputs` or `outputs`, or the local sources or destinations of a stage task."""
+    """Return a job's `inputs` or `outputs`, or the local sources, destinations or published files of a stage task."""
     if task.kind is TaskKind.JOB:
         texts = task.spec.get(field, ())
         locations = list_file_locations(task.spec, field) if texts else ()
@@ -50,6 +50,9 @@ def list_declared_paths(task: TaskSpec, field: str) -> list[DeclaredPath]:
             for text, location in zip(texts, locations, strict=True)
             if isinstance(text, str)
         ]
+    if task.kind is TaskKind.STAGE and "publish" in task.spec:
+        texts = task.spec["publish"]["files"] if field == "inputs" else ()
+        return [DeclaredPath(text, ("publish", n)) for n, text in enumerate(texts)]
     items = task.spec.get("items") if task.kind is TaskKind.STAGE else None
     side, other = ("from", "to") if field == "inputs" else ("to", "from")
     return [

@@ -9,8 +9,8 @@ from typing import Any
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import JsonPath, ValidationProblem, describe_value
 from warrener.workflow.planning.graph import find_cycle, format_cycle
+from warrener.workflow.spec.directory import WORKFLOW_DIRECTORY_FIELDS
 from warrener.workflow.spec.params import ParamSpec
-from warrener.workflow.spec.workflow import WORKFLOW_DIRECTORY_FIELDS
 
 MAX_NESTING_DEPTH = 20
 """The maximum nesting depth of sub-workflows."""

@@ -14,11 +14,11 @@ The top-level `values` field holds named sets of values, such as `prod`, which o
 from __future__ import annotations
 
 import math
+import posixpath
 import re
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 from itertools import islice
-from pathlib import PurePosixPath
 from typing import Annotated, Literal
 from urllib.parse import urlsplit
 
@@ -36,6 +36,7 @@ from warrener.core.validation_messages import (
     find_non_json,
     format_name,
     format_problems,
+    has_scheme,
 )
 from warrener.workflow.spec.base import NameSyntaxRule, SpecModel, validate_model, validate_name
 
@@ -152,7 +153,7 @@ class ParamSpec(SpecModel):
     """A parameter declaration. The parameter is required unless it has a default or `required: false`."""
 
     type: ParamType | None = None
-    """The type. A `file` is a path on the workers, a `url` uses HTTP or HTTPS, and a `secret` is `secret://NAME`."""
+    """The type. A `file` is a path, a `url` uses HTTP or HTTPS, and a `secret` is `secret://NAME`."""
     default: Json = None
     """The default value."""
     required: bool = Field(default=False, strict=True)
@@ -198,10 +199,13 @@ def resolve_params(
     given: Mapping[str, Json],
     base_path: JsonPath = PARAMS_PATH,
     label: str = "parameter",
+    *,
+    directory: str | None = None,
 ) -> dict[str, Json]:
     """Validate the given values, and return them together with the defaults of the other parameters.
 
-    `base_path` and `label` determine how error messages refer to the values.
+    `base_path` and `label` determine how error messages refer to the values. The relative path of a `file`
+    is made absolute with the workflow's `directory`.
 
     Raises:
         InvalidWorkflowError: If a value is unknown, invalid or missing. The error lists all problems.
@@ -225,6 +229,14 @@ def resolve_params(
             problems.append(ValidationProblem((*base_path, name), f"this {label} is required, and none was given"))
         else:
             filled[name] = spec.default
+        if spec.type == "file" and isinstance(path := filled.get(name), str) and not path.startswith("/"):
+            if directory is None:
+                message = (
+                    f"expected an absolute path, got {describe_value(path)}: "
+                    "there is no workflow directory that it could be relative to"
+                )
+                problems.append(ValidationProblem((*base_path, name), message))
+            filled[name] = posixpath.normpath(f"{directory}/{path}")
     if problems:
         raise InvalidWorkflowError(format_problems(problems))
     return filled
@@ -349,10 +361,10 @@ def _validate_choice(choices: tuple[Json, ...], value: Json, path: JsonPath) -> 
 
 
 def _validate_file_value(value: str) -> str | None:
-    path = PurePosixPath(value)
-    if path.is_absolute() and ".." not in path.parts and value.isprintable() and not value.endswith(("/", "/.")):
+    parts = re.sub(r"^(?:\.\./)+", "", value).split("/")
+    if ".." not in parts and parts[-1] not in ("", ".") and value.isprintable() and not has_scheme(value):
         return None if len(value) <= _MAX_PATH_LENGTH else f"a path can have at most {_MAX_PATH_LENGTH:,} characters"
-    return f"expected the absolute path of a file on the workers, such as /data/rain.csv, got {describe_value(value)}"
+    return f"expected the path of a file, such as data/rain.csv or /data/rain.csv, got {describe_value(value)}"
 
 
 def _validate_url_value(value: str) -> str | None:

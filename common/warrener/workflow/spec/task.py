@@ -22,7 +22,7 @@ from pydantic import AfterValidator, ConfigDict, Field, PlainValidator, field_va
 from warrener.core.errors import FailureCause
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
 from warrener.core.timezones import validate_wall_time
 from warrener.core.validation_messages import JsonPath, describe_value, format_name
 from warrener.core.yaml_shorthands import (
@@ -340,12 +340,12 @@ class TaskSpec:
 
     @property
     def task_path(self) -> JsonPath:
-        return "tasks", self.name
+        return ("publish",) if self.name == PUBLISH_TASK_NAME else ("tasks", self.name)
 
     @property
     def spec_path(self) -> JsonPath:
         """The location of the kind-specific fields in the definition as written."""
-        if self.is_short_form:
+        if self.is_short_form or self.name == PUBLISH_TASK_NAME:
             return self.task_path
         args = self.spec.get("args")
         return (

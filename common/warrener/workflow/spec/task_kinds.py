@@ -39,7 +39,7 @@ from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import is_target_name
 from warrener.core.validation_messages import describe_value, format_name, has_scheme, suggest_name
-from warrener.core.yaml_shorthands import JsonSchemaTypeHint
+from warrener.core.yaml_shorthands import JsonSchemaTypeHint, OneOrMany
 from warrener.environments.base import ENVIRONMENT_BUILDERS
 from warrener.messages.base import DigestText
 from warrener.plugins import PluginError
@@ -467,19 +467,51 @@ class WorkflowDirectorySpec(TaskKindSpec):
     directory: SkipJsonSchema[str | None] = None
     directory_inode: SkipJsonSchema[int | None] = None
     needs_directory: SkipJsonSchema[bool] = False
+    """Whether the task is known to read files from the directory; see `directory.py`."""
     results_dir: SkipJsonSchema[str] = "results"
     """The directory that the workflow publishes to, relative to its own, or empty if it is somewhere else."""
+
+
+def _validate_published_path(value: str, info: ValidationInfo) -> str:
+    return validate_relative_path(value.rstrip("/") or value, info)
+
+
+def _validate_destination(value: str) -> str:
+    if has_scheme(value) or not value.isprintable():
+        raise ValueError(f"expected the path of a directory, got {value[:80]!r}; use a stage task to deliver to a URL")
+    return value
+
+
+class PublishSpec(TaskKindSpec):
+    """The results to deliver. A list or a single path is short for `files`."""
+
+    to: Annotated[str, Field(min_length=1, max_length=4096), AfterValidator(_validate_destination)] = "results"
+    """The directory to deliver to, relative to the workflow's directory."""
+    files: Annotated[
+        tuple[Annotated[str, AfterValidator(_validate_published_path)], ...],
+        Field(min_length=1, max_length=_MAX_DECLARED_FILES),
+        OneOrMany(),
+    ]
+    """The outputs to deliver: files, directories, or patterns with `*`. They keep their relative paths."""
 
 
 class StageTaskSpec(WorkflowDirectorySpec):
     """The files to transfer, in order. In a workflow file, the list is written directly under `stage`."""
 
-    items: tuple[StageItemSpec, ...] = Field(min_length=1, max_length=10_000)
+    items: tuple[StageItemSpec, ...] = Field(default=(), min_length=1, max_length=10_000)
+    publish: SkipJsonSchema[PublishSpec | None] = None
+    """What the task that is added for the workflow's `publish` field delivers, instead of `items`."""
 
     @model_validator(mode="before")
     @classmethod
     def _accept_list(cls, value: Any) -> Any:
         return {"items": value} if isinstance(value, (list, tuple)) else value
+
+    @model_validator(mode="after")
+    def _require_work(self) -> Self:
+        if not self.items and self.publish is None:
+            raise ValueError("items is missing")
+        return self
 
 
 class EnvironmentTaskOutput(BaseModel):

@@ -54,6 +54,8 @@ _TASK_FIELDS: FieldTree = {
 _WORKFLOW_FIELDS: FieldTree = {
     "tasks": _EXEMPT,
     "workflows": _EXEMPT,
+    "directory": _EXEMPT,
+    "publish": _RENDERED,
     "returns": _RENDERED,
     "awaits": _AWAITS_FIELDS,
     "defaults": _mark_rendered("limits"),

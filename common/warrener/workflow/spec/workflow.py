@@ -10,15 +10,20 @@ import re
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-from pydantic import AfterValidator, Field
+from pydantic import AfterValidator, Field, ValidationError
 
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import normalize_path
-from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import ValidationProblem, format_name
-from warrener.core.yaml_shorthands import JsonSchemaTypeHint
+from warrener.core.shell_and_paths import is_external_path, normalize_path
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
+from warrener.core.task_queues import TaskQueue
+from warrener.core.validation_messages import ValidationProblem, convert_validation_error, format_name
+from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ensure_list
 from warrener.messages.base import DigestText, NameText
+from warrener.scheduling.joins import JoinMode
+from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import TaskPolicy
 from warrener.sdk.encoding import wrap_templates
+from warrener.transfers.local_access import NO_DIRECTORY_MESSAGE
 from warrener.workflow.spec.base import (
     NameSyntaxRule,
     SpecModel,
@@ -26,7 +31,9 @@ from warrener.workflow.spec.base import (
     validate_model,
     validate_name,
 )
+from warrener.workflow.spec.control_flow import Dependency
 from warrener.workflow.spec.data_fields import AwaitsField, TopicName, parse_awaits
+from warrener.workflow.spec.directory import MAX_SOURCE_PATHS, DirectoryPath, iter_mentioned_paths, to_wildcards
 from warrener.workflow.spec.params import ParamDeclarations, ParamSpec, apply_env_values, parse_params
 from warrener.workflow.spec.schedule import Calendars, ScheduleSpec
 from warrener.workflow.spec.task import (
@@ -39,6 +46,7 @@ from warrener.workflow.spec.task import (
     WorkflowDefaultsSpec,
     validate_submit_time_template,
 )
+from warrener.workflow.spec.task_kinds import UNRENDERED_CONTEXT, PublishSpec
 from warrener.workflow.spec.task_parser import TASK_NAME_RULE, TaskParser, assign_sites, parse_defaults
 from warrener.workflow.spec.triggers import DatasetFreshnessSpec, DatasetTriggerSpec
 
@@ -120,16 +128,6 @@ _TaskDeclarations = Annotated[
 ]
 
 
-def _validate_directory(path: str) -> str:
-    if not path.startswith("/") or ".." in path.split("/") or "\0" in path:
-        raise ValueError(f"{path[:80]!r} must be an absolute path without '..'")
-    return normalize_path(path)
-
-
-WORKFLOW_DIRECTORY_FIELDS = ("directory", "directory_inode", "needs_directory")
-"""The top-level fields that describe the workflow's directory. Sub-workflows, jobs and stage tasks inherit them."""
-
-
 class WorkflowFieldsSpec(SpecModel):
     """A set of tasks and the dependencies between them."""
 
@@ -147,12 +145,14 @@ class WorkflowFieldsSpec(SpecModel):
     """The name of the set in `values` to use. `--env` sets this field."""
     code: CodePackageSpec | None = None
     """The code package with the files of all jobs. `--dir` sets this field."""
-    directory: Annotated[str, Field(max_length=4096), AfterValidator(_validate_directory)] | None = None
+    directory: DirectoryPath | None = None
     """The directory that relative inputs and `file:` URLs refer to. The default is that of the workflow's file."""
     directory_inode: int | None = Field(default=None, ge=0, strict=True)
     """Lets workers verify that they see the same directory as the client. The client sets this field."""
-    needs_directory: bool = Field(default=False, strict=True)
-    """Whether the jobs read files from the directory. The client sets this field."""
+    source_paths: tuple[str, ...] = Field(default=(), max_length=MAX_SOURCE_PATHS)
+    """The paths in the directory that the jobs are known to read. The client sets this field."""
+    publish: Annotated[Any, JsonSchemaTypeHint(PublishSpec | list[str] | str | None)] = None
+    """The outputs to deliver to `results/` in the workflow's directory, or `{to: DIRECTORY, files: […]}`."""
     returns: Any = None
     """The result of a Python workflow. The client renders its templates when the run has succeeded."""
     notify: NotifySpec | None = None
@@ -226,6 +226,11 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
         )
         return None
     params = apply_env_values(parse_params(header.params, problems), header.values, header.values_for, problems)
+    problems.extend(
+        ValidationProblem(("params", name, "default"), f"the path is relative, but {NO_DIRECTORY_MESSAGE}")
+        for name, param in (params.items() if header.directory is None else ())
+        if param.type == "file" and isinstance(param.default, str) and not param.default.startswith("/")
+    )
     for n, name in enumerate(header.finally_tasks):
         if name not in header.tasks:
             problems.append(ValidationProblem(("finally", n), f"there is no task '{name[:80]}'", name, header.tasks))
@@ -235,7 +240,8 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     defaults = parse_defaults(({"class": header.task_class} if header.task_class else {}) | header.defaults, problems)
     default_cache = defaults.pop("cache", None)  # It applies only to some tasks; see `default_cache.py`.
     parser = TaskParser(defaults, header.tasks, problems, frozenset(header.finally_tasks), groups, inherited)
-    tasks = assign_sites(tuple(parser.parse(name) for name in header.tasks), header.site, header.tasks, problems)
+    tasks = (*map(parser.parse, header.tasks), *_build_publish_task(header, problems))
+    tasks = assign_sites(tasks, header.site, header.tasks, problems)
     tasks = _apply_workflow_settings(header, tasks, inherited.zone, problems)
     if sum(task.policy.generates_tasks for task in tasks) > MAX_GENERATOR_TASKS:
         message = (
@@ -265,9 +271,7 @@ def _apply_workflow_settings(
     for job in (task for task in tasks if task.kind is TaskKind.JOB):
         _attach_code(job, header.code)
     if header.directory is not None:
-        inherited = header.model_dump(include={*WORKFLOW_DIRECTORY_FIELDS}, exclude_defaults=True)
-        for task in (task for task in tasks if task.kind in (TaskKind.JOB, TaskKind.STAGE)):
-            task.spec.update(inherited)
+        tasks = _apply_directory(header, tasks)
     zone = header.schedule.get("zone") if isinstance(header.schedule, dict) else outer_zone
     if isinstance(zone, str):
         tasks = tuple(_apply_timezone(task, zone) for task in tasks)
@@ -283,9 +287,57 @@ def _attach_code(job: TaskSpec, code: CodePackageSpec | None) -> None:
         job.spec.update({"code": code.digest} | ({"python": code.python} if code.python else {}))
 
 
+def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) -> tuple[TaskSpec, ...]:
+    """Pass the workflow's directory on to its jobs, stage tasks and file sensors."""
+    fields = header.model_dump(include={"directory", "directory_inode"}, exclude_none=True)
+    job_fields, sources = dict(fields), frozenset(header.source_paths)
+    if publish := next((task.spec["publish"] for task in tasks if task.name == PUBLISH_TASK_NAME), None):
+        to = normalize_path(to_wildcards(publish.get("to", "results"))).removeprefix(f"{header.directory}/")
+        # A name that starts with a template could be any directory, including those with the sources.
+        job_fields["results_dir"] = "" if is_external_path(to) or to.startswith("*") else to
+    for task in {id(task.spec): task for task in tasks}.values():
+        if task.kind is TaskKind.STAGE:
+            task.spec.update(fields)
+        elif task.kind is TaskKind.JOB:
+            if sources and any(word.text in sources for word in iter_mentioned_paths(task.spec)):
+                task.spec["needs_directory"] = True
+            task.spec.update(job_fields)
+
+    def apply_to_sensors(task: TaskSpec) -> TaskSpec:
+        awaits = [condition | fields if "file" in condition else condition for condition in task.data["awaits"]]
+        return replace(task, data={**task.data, "awaits": awaits})
+
+    return tuple(apply_to_sensors(task) if "awaits" in task.data else task for task in tasks)
+
+
+def _build_publish_task(header: WorkflowFieldsSpec, problems: list[ValidationProblem]) -> tuple[TaskSpec, ...]:
+    """Return the stage task that delivers the workflow's `publish` entries, if it has any."""
+    if PUBLISH_TASK_NAME in header.tasks:
+        problems.append(ValidationProblem(("tasks", PUBLISH_TASK_NAME), "this name is reserved; choose another"))
+    if header.publish is None or PUBLISH_TASK_NAME in header.tasks:
+        return ()
+    is_long = isinstance(header.publish, dict)
+    publish = header.publish if is_long else {"files": header.publish}
+    try:
+        PublishSpec.model_validate(publish, context=UNRENDERED_CONTEXT)
+    except ValidationError as error:
+        problems.extend(
+            replace(problem, path=problem.path if is_long else ("publish", *problem.path[2:]))
+            for problem, _ in convert_validation_error(error, PublishSpec, ("publish",))
+        )
+        return ()
+    spec = {"publish": {**publish, "files": ensure_list(publish["files"])}}
+    # A branch that was not taken has no results, which must not keep the others from being delivered.
+    policy = TaskPolicy(join=JoinMode.NONE_FAILED, task_class=header.task_class)
+    key = SchedulingKey(TaskQueue(TaskKind.STAGE.value))
+    # Generated tasks may produce results too. All other dependencies follow from the files.
+    generators = (name for name, task in header.tasks.items() if isinstance(task, dict) and task.get("generates_tasks"))
+    return (TaskSpec(PUBLISH_TASK_NAME, TaskKind.STAGE, key, spec, tuple(map(Dependency, generators)), policy=policy),)
+
+
 def _add_workflow_awaits(task: TaskSpec, awaits: list[Json]) -> TaskSpec:
     """Append the workflow's top-level `awaits` conditions to those of a task, unless it depends on other tasks."""
-    if task.needs or task.policy.is_finally or task.cleanup_of is not None:
+    if task.needs or task.policy.is_finally or task.cleanup_of is not None or task.name == PUBLISH_TASK_NAME:
         return task
     data = {**task.data, "awaits": [*task.data.get("awaits", ()), *awaits]}
     return replace(task, spec=dict(task.spec), data=data, policy=task.policy.model_copy(update={"uses_events": True}))

@@ -297,6 +297,7 @@ def validate(
         raise typer.BadParameter("specify a workflow FILE, or --schema")
 
     from warrener.client.endpoints.code_packages import SubmissionCodeAndValues
+    from warrener.workflow.sources import find_missing_inputs
     from warrener.workflow.spec.schedule import iter_schedule_warnings, load_schedule, serialize_schedule
     from warrener_services.cli.input_parsing import read_definition
     from warrener_services.cli.target_and_limit_checks import find_unknown_references
@@ -305,7 +306,7 @@ def validate(
     try:
         definition = read_definition(
             file,
-            lambda read: [*read.find_static_problems(), *find_unknown_references(read)],
+            lambda read: [*read.find_static_problems(), *find_unknown_references(read), *find_missing_inputs(read, {})],
             SubmissionCodeAndValues(env=env),
         )
     except InvalidWorkflowError as error:

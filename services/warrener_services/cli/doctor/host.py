@@ -28,6 +28,7 @@ from warrener.fs.tree_removal import DiskUsage, measure_disk_usage
 from warrener.maintenance.site_cleanup import CleanupStoppedError
 from warrener.messages.signing import read_keys, read_submit_key, read_verifier
 from warrener.targets.cgroups import CgroupManager, find_cgroups
+from warrener.transfers.local_access import LocalAccess
 
 _DISK_FULL_BYTES = 100 * 1024**2
 _DISK_LOW_BYTES = 1024**3
@@ -64,6 +65,32 @@ async def check_secrets(settings: Settings) -> list[DoctorFinding]:
     return list(_evaluate_secrets(settings.secrets_dir))
 
 
+async def check_stage_roots(settings: Settings) -> list[DoctorFinding]:
+    """Check the directories in which workflows may have their inputs and results."""
+    subject, access = "workflow files", LocalAccess.from_settings(settings)
+    try:
+        access.validate_roots()
+    except InvalidSettingsError as error:
+        return [fault(subject, str(error), "correct WARRENER_STAGE_ROOTS, and restart the workers")]
+    if access.trusts_workflows:
+        return [ok(subject, "every workflow may use its own directory")]
+    if not access.readable:
+        if not settings.broker:
+            return [skipped(subject, "`warrener up` lets every workflow use its own directory")]
+        return [
+            warning(
+                subject,
+                "the workers on this host cannot read the inputs of workflows or deliver their results",
+                "set WARRENER_STAGE_ROOTS to the directories that hold your projects and data, and restart the workers",
+            )
+        ]
+    for root in access.readable:
+        if not os.access(root, os.R_OK | os.X_OK | (os.W_OK if root in access.writable else 0)):
+            remedy = f"give the workers' user access to it, or write ro:{root} if reading is enough"
+            return [fault(subject, f"permission denied for {root}", remedy)]
+    return [ok(subject, f"workflows may use {', '.join(map(str, settings.stage_roots))}")]
+
+
 async def check_directory(purpose: str, settings: Settings) -> list[DoctorFinding]:
     """Check the free space and permissions of the state, site or archive directory, as named by `purpose`.
 
@@ -93,6 +120,7 @@ HOST_CHECKS: Sequence[tuple[str, DoctorCheck]] = (
     ("keys", check_keys),
     ("secrets", check_secrets),
     *((f"{kind} directory", partial(check_directory, kind)) for kind in ("state", "site", "archive")),
+    ("workflow files", check_stage_roots),
     ("executables", check_executables),
     ("resources", check_resource_limits),
 )

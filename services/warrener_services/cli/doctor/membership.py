@@ -28,7 +28,7 @@ async def check_membership(settings: Settings) -> list[DoctorFinding]:
     """Check the configured Serf agent."""
     if settings.agent or settings.join:
         return await _check_embedded_agent(settings)
-    return await _check_agent_at(settings.gossip)
+    return await _check_agent_at(settings.gossip, expects_peers=bool(settings.seeds))
 
 
 async def _check_embedded_agent(settings: Settings) -> list[DoctorFinding]:
@@ -46,10 +46,10 @@ async def _check_embedded_agent(settings: Settings) -> list[DoctorFinding]:
                 "start a service with these settings",
             )
         ]
-    return await _check_agent_at(f"agent://{plan.directory}")
+    return await _check_agent_at(f"agent://{plan.directory}", expects_peers=bool(settings.seeds or settings.join))
 
 
-async def _check_agent_at(url: str) -> list[DoctorFinding]:
+async def _check_agent_at(url: str, *, expects_peers: bool) -> list[DoctorFinding]:
     try:
         membership = open_membership(url)
     except InvalidSettingsError as error:
@@ -64,15 +64,22 @@ async def _check_agent_at(url: str) -> list[DoctorFinding]:
                 )
             ]
         try:
-            return list(evaluate_membership(await membership.list_members(), await membership.get_stats()))
+            return list(
+                evaluate_membership(
+                    await membership.list_members(), await membership.get_stats(), expects_peers=expects_peers
+                )
+            )
         except MembershipUnavailableError as error:
             return [fault(_GOSSIP_SUBJECT, str(error), "start a Serf agent on this host, or correct WARRENER_GOSSIP")]
 
 
 def evaluate_membership(
-    members: Sequence[GossipMember], stats: Mapping[str, Mapping[str, str]]
+    members: Sequence[GossipMember], stats: Mapping[str, Mapping[str, str]], *, expects_peers: bool = True
 ) -> Iterator[DoctorFinding]:
-    """Yield findings on a reachable Serf agent: whether it has peers, uses encryption, and sees failed members."""
+    """Yield findings on a reachable Serf agent: whether it has peers, uses encryption, and sees failed members.
+
+    An agent without seeds may be the only host, so it need not have peers (`expects_peers`).
+    """
     alive = [member for member in members if member.status is MemberStatus.ALIVE]
     failed = [
         member.name for member in members if member.status is MemberStatus.FAILED and QUERY_ONLY_TAG not in member.tags
@@ -80,7 +87,7 @@ def evaluate_membership(
     agent_name = stats.get("agent", {}).get("name", "an agent")
     serf = stats.get("serf", {})
     yield ok(_GOSSIP_SUBJECT, f"the Serf agent {agent_name} sees {len(alive)} of {len(members)} members alive")
-    if len(alive) < 2:  # noqa: PLR2004 - the agent itself is one member
+    if expects_peers and len(alive) < 2:  # noqa: PLR2004 - the agent itself is one member
         yield warning(
             _GOSSIP_SUBJECT,
             f"{agent_name} is alone in its pool",

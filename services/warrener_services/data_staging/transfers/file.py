@@ -1,13 +1,14 @@
 """Access to local files for staging: the files of a run, and those that `file:` URLs name.
 
-A `file:` transfer copies between a run directory and the directories in `WARRENER_STAGE_ROOTS`:
+A `file:` transfer copies between a run directory and the paths that `LocalAccess` allows:
 
-    file:relative/path      relative to the first root
-    file:/absolute/path     below any root; sources may also be in the site's environments or the run directory
+    file:relative/path      relative to the workflow's directory
+    file:/absolute/path     in the workflow's directory or below any root; sources may also be in the site's
+                            environments or the run directory
     file:///absolute/path   the same as above
 
 A root with the prefix `ro:` is read-only. Percent escapes are decoded (`%20` is a space), but `?` and `#` are ordinary
-characters.
+characters. Symlinks are followed only on paths in the workflow's directory, and must lead to an allowed place.
 
 Warrener's own state, keys and secrets stay inaccessible even if they are inside a root. `warrener up` can therefore be
 started in a home directory without exposing the keys below it.
@@ -24,12 +25,12 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import islice
+from itertools import islice, pairwise
 from pathlib import Path
 from typing import Self
 from urllib.parse import unquote
 
-from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.fs.safe_io import sync_filesystem
 from warrener.fs.site_layout import SiteLayout
@@ -43,7 +44,6 @@ from warrener.transfers.base import (
     TransferSourceFile,
 )
 from warrener.transfers.confined_paths import (
-    READ_ONLY_PREFIX,
     ConfinedPath,
     confine_path,
     find_containing_root,
@@ -58,6 +58,7 @@ from warrener.transfers.directory_listing import (
     join_location,
     list_matching_files,
 )
+from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.receiver import CHUNK_BYTES, build_transfer_error, receive_file
 
 
@@ -138,28 +139,22 @@ class FileUrlTransfer(LocalTransfer):
     """Accesses the file systems that are mounted on this host, through `file:` URLs.
 
     Attributes:
-        readable: The roots that may be read.
-        writable: The roots that may also be written.
-        forbidden: Warrener's own directories, with symlinks resolved. They are inaccessible even inside a root.
+        access: The paths that the worker may use.
         site_dirs: The directories that may be read although they are part of the site, which is forbidden.
+        directory: The directory of the workflow that the transfer is used for, and its inode number.
     """
 
-    readable: tuple[Path, ...]
-    writable: tuple[Path, ...]
-    forbidden: tuple[Path, ...]
+    access: LocalAccess
     site_dirs: tuple[ConfinedPath, ...]
+    directory: tuple[str | None, int | None] = (None, None)
 
     @classmethod
     def from_context(cls, context: TransferContext) -> Self:
         settings = context.settings
-        own_dirs = (settings.state, settings.site_dir, settings.keys_dir, settings.secrets_dir, settings.ssh_dir)
-        forbidden = tuple(directory.resolve() for directory in own_dirs)
-        readable = tuple(Path(str(root).removeprefix(READ_ONLY_PREFIX) or "/") for root in settings.stage_roots)
-        for root in readable:
-            _validate_root(root.resolve(), forbidden)
-        writable = tuple(root for root in readable if root in settings.stage_roots)
+        access = LocalAccess.from_settings(settings)
+        access.validate_roots()
         environments = ConfinedPath(SiteLayout(settings.site, settings.site_dir).environments_dir, ())
-        return cls(readable, writable, forbidden, (environments,))
+        return cls(access, (environments,))
 
     @classmethod
     def validate_url(cls, url: str) -> None:
@@ -169,6 +164,10 @@ class FileUrlTransfer(LocalTransfer):
 
     def for_run(self, run_dir: ConfinedPath) -> FileUrlTransfer:
         return replace(self, site_dirs=(*self.site_dirs, run_dir))
+
+    def for_workflow(self, directory: str | None, inode: int | None) -> FileUrlTransfer:
+        """Return the transfer to use for a workflow with this `directory` and `directory_inode`."""
+        return replace(self, directory=(directory, inode))
 
     def normalize_destination(self, location: str) -> str:
         file = self.resolve(location + PLACEHOLDER_NAME if location.endswith("/") else location, writing=True)
@@ -186,8 +185,10 @@ class FileUrlTransfer(LocalTransfer):
             file = find_containing_root([directory.root], path)
             if file is not None and file.names[: len(directory.names)] == directory.names:
                 return file
-        roots = self.writable if writing else self.readable
-        file = confine_path(roots[0], path) if roots and not path.startswith("/") else find_containing_root(roots, path)
+        if (relative := self._get_workflow_path(path)) is not None:
+            return self._resolve_in_workflow(location, relative, writing=writing)
+        roots = self.access.writable if writing else self.access.readable
+        file = find_containing_root(roots, path)
         if file is None:
             raise TaskFailedError(
                 FailureCause.REJECTED,
@@ -196,12 +197,45 @@ class FileUrlTransfer(LocalTransfer):
                 "add its directory to the worker's WARRENER_STAGE_ROOTS, or use another URL scheme",
             )
         resolved = file.root.resolve().joinpath(*file.names)
-        if any(resolved.is_relative_to(directory) for directory in self.forbidden):
+        if self.access.is_forbidden(resolved):
             raise TaskFailedError(
                 FailureCause.REJECTED,
                 f"{file} is in one of Warrener's own directories, which staging cannot read or write",
             )
         return file
+
+    def _get_workflow_path(self, path: str) -> str | None:
+        """Return a path relative to the workflow's directory, or None if it is to be looked up in the roots."""
+        directory = self.directory[0]
+        if not path.startswith("/"):
+            return path
+        if directory is not None and path.startswith(f"{directory}/"):
+            with suppress(TaskFailedError):
+                self.access.resolve(directory)
+                return path.removeprefix(directory).lstrip("/")
+        return None
+
+    def _resolve_in_workflow(self, location: str, relative: str, *, writing: bool) -> ConfinedPath:
+        try:
+            base = self.access.resolve_workflow_directory(*self.directory)
+        except TaskFailedError as error:
+            raise TaskFailedError(error.cause, f"cannot use {location}: {error}") from error
+        path = confine_path(base, relative).path
+        # A symlink at the destination is replaced, and the file that it points to is left alone.
+        real = self.access.resolve(path.parent, writing=True) / path.name if writing else self.access.resolve(path)
+        if self.access.is_forbidden(real):
+            self.access.resolve(real)
+        # The resolved path is opened without following symlinks, in case one has been created since the check.
+        root = base if base in real.parents else _get_readable_root(real)
+        return ConfinedPath(root, real.relative_to(root).parts)
+
+
+def _get_readable_root(path: Path) -> Path:
+    """Return the outermost parent of a path from which all directories on the way to it can be opened."""
+    for directory, parent in pairwise(path.parents):
+        if parent.exists() and not os.access(parent, os.R_OK):
+            return directory
+    return Path("/")
 
 
 def _split_file_url(url: str) -> tuple[str, str]:
@@ -211,23 +245,6 @@ def _split_file_url(url: str) -> tuple[str, str]:
         host, slash, rest = path[2:].partition("/")
         path = slash + rest
     return "" if host == "localhost" else host, unquote(path)
-
-
-def _validate_root(path: Path, forbidden: Sequence[Path]) -> None:
-    if path == Path("/"):
-        raise InvalidSettingsError(
-            "WARRENER_STAGE_ROOTS names /, which would expose every file: list only the data directories"
-        )
-    for directory in forbidden:
-        if path.is_relative_to(directory):
-            raise InvalidSettingsError(
-                f"WARRENER_STAGE_ROOTS names {path}, which is inside {directory}, "
-                "where Warrener keeps its own files. Choose a directory outside it"
-            )
-    if not path.is_dir():
-        raise InvalidSettingsError(
-            f"WARRENER_STAGE_ROOTS names {path}, which is not a directory: create or mount it, or correct the path"
-        )
 
 
 @asynccontextmanager
@@ -245,6 +262,7 @@ async def open_local_source(
                 stored_bytes=file_stat.st_blocks * 512,
                 mode=file_stat.st_mode & 0o777 | 0o600,  # Scripts stay executable, and the owner can replace them.
                 mtime_s=int(file_stat.st_mtime),
+                descriptor=descriptor,
             )
     except OSError as error:
         raise build_transfer_error(_set_error_path(error, file.path), name, to) from error

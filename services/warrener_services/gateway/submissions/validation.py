@@ -31,6 +31,7 @@ from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunPlan, TaskPlan
 from warrener.workflow.planning.run_admission import SubmissionPlanner, build_definition_row
 from warrener.workflow.scheduling_policy import DEFAULT_POLICY, SchedulingPolicy, apply_task_classes
+from warrener.workflow.sources import find_uses_without_directory
 from warrener.workflow.spec.triggers import AwaitsOrProducesEntry
 from warrener.workflow.targets_config import (
     EMPTY_TARGETS_CONFIG,
@@ -38,6 +39,7 @@ from warrener.workflow.targets_config import (
     apply_targets,
     validate_sub_workflow_jobs,
 )
+from warrener_services.gateway.directory_checks import DirectoryNeed, list_directory_needs
 from warrener_services.gateway.request_errors import InvalidJsonError, MalformedRequestError, build_request_error
 from warrener_services.gateway.rescue_files import RescuePlan, get_reusable_outputs, plan_rescue
 
@@ -73,6 +75,7 @@ class ValidatedSubmission:
     occurrences: Sequence[ScheduleOccurrenceRow] = ()
     """The schedule occurrences of manually triggered runs."""
     windows: Sequence[AwaitsOrProducesEntry] = ()
+    directory_needs: Sequence[DirectoryNeed] = ()
 
 
 SerializedError = tuple[type[InvalidWorkflowError | MalformedRequestError], Sequence[str]]
@@ -101,7 +104,9 @@ def parse_submission(
     annotations: list[RunTagOrNoteRow] = []
     commands: list[NewRunCommand] = []
     problems: list[str] = []
-    violations = format_problems(validate_sub_workflow_jobs(definition, files.targets))
+    violations = format_problems(
+        [*validate_sub_workflow_jobs(definition, files.targets), *find_uses_without_directory(definition)]
+    )
     constrained_tasks: list[TaskPlan] = []
     for n, run_request in enumerate(run_requests):
         request = RunSubmission.model_construct(  # Pass every field, because looking up defaults is slow.
@@ -148,7 +153,16 @@ def parse_submission(
     stored = build_definition_row(definition, now)
     windows = list_run_windows(definition.definition)
     return ValidatedSubmission(
-        stored, rows, annotations, commands, definition.limits, violations, constrained_tasks, strict, windows=windows
+        stored,
+        rows,
+        annotations,
+        commands,
+        definition.limits,
+        violations,
+        constrained_tasks,
+        strict,
+        windows=windows,
+        directory_needs=list_directory_needs(definition),
     )
 
 

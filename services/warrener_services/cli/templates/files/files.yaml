@@ -3,7 +3,7 @@
 #     warrener run files.yaml
 #     ls texts/*.txt > files.txt                     # update the list after adding files
 #
-# Paths are relative to the directory in which `warrener up` was started, so start it here.
+# Paths are relative to the directory of this file.
 
 workflow: files
 

@@ -97,7 +97,13 @@ def _is_blocked_by_circuit(circuit: Circuit, progress: PollingWaitState, now: da
 def check_sensor(check_context: WaitCheckContext, wait: TaskWaitRow, condition: SensorCondition) -> WaitConditionResult:
     """Check whether a file or URL exists and has been unchanged for long enough."""
     progress = condition.progress
-    check = SensorCheck(type=condition.type, location=condition.location, done_marker=condition.done)
+    check = SensorCheck(
+        type=condition.type,
+        location=condition.location,
+        done_marker=condition.done,
+        directory=condition.directory,
+        directory_inode=condition.directory_inode,
+    )
     request = SensorRequest(check, TaskKind.STAGE.value, condition.site, _get_host_circuit(condition.location))
     result, pending = poll_sensor(check_context, wait, request, condition.every, progress)
     if result is not None and result.state == "rejected":

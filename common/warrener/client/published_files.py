@@ -1,0 +1,45 @@
+"""Lists the files that a run has delivered with `publish`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from warrener.core.errors import NotFoundError
+from warrener.core.task_kinds import PUBLISH_TASK_NAME
+from warrener.core.task_states import TaskState
+
+if TYPE_CHECKING:
+    from warrener.client.sync_client import Client
+
+
+class PublishedFiles(NamedTuple):
+    """The results of a run.
+
+    Attributes:
+        directory: The absolute path of the directory that they were delivered to.
+        paths: The absolute paths of the files, sorted. Files that were already up to date are included.
+        omitted: The number of further files. Only about the first thousand are listed.
+    """
+
+    directory: Path
+    paths: list[Path]
+    omitted: int
+
+
+def list_published_files(client: Client, run: str) -> PublishedFiles | None:
+    """Return the files that a run has published, or None if it has no `publish` or has not got that far.
+
+    Args:
+        client: The connection to the server.
+        run: The ID of the run.
+    """
+    try:
+        task = client.get_task(run, PUBLISH_TASK_NAME)
+    except NotFoundError:
+        return None
+    if task.state != TaskState.SUCCEEDED or not isinstance(task.output, dict) or "directory" not in task.output:
+        return None
+    directory = Path(task.output["directory"])
+    paths = [directory / file["path"] for file in task.output["files"]]
+    return PublishedFiles(directory, paths, task.output.get("omitted", 0))

@@ -1,0 +1,196 @@
+"""Which files of its directory a workflow reads, and which missing ones are reported before a run."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+from hypothesis import given
+from hypothesis import strategies as st
+
+from warrener.client.workflow_files import load_workflow_file
+from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
+from warrener.core.task_kinds import PUBLISH_TASK_NAME
+from warrener.transfers.local_access import LocalAccess
+from warrener.workflow.command_words import CommandWord, list_script_words
+from warrener.workflow.job_inputs import resolve_inputs
+from warrener.workflow.loader import load_workflow
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunAttributes
+from warrener.workflow.sources import list_source_files
+from warrener.workflow.spec.data_fields import CACHED_ENV_VAR
+from warrener.workflow.spec.task_kinds import JobSpec
+
+FILES = {
+    "plot.py": "import style, os\nfrom lib import axes", "style.py": "", "lib/axes.py": "", "lib/unused.py": "",
+    "run.sh": "#!/bin/sh\ncat conf.yaml", "conf.yaml": "", "my table.csv": "", "data/A.fq": "", "data/B.fq": "",
+    "results/old": "", ".warrener/db": "", "out.txt": "",
+}  # fmt: skip
+RUN = RunAttributes("0" * 16, "ada")
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Path:
+    for name, text in FILES.items():
+        (path := tmp_path / "project" / name).parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+    return tmp_path / "project"
+
+
+def save(project: Path, tasks: dict[str, Any], **top: Any) -> Path:
+    (project / "w.yaml").write_text(yaml.safe_dump({"workflow": "w", **top, "tasks": tasks}, sort_keys=False))
+    return project / "w.yaml"
+
+
+def list_sources(project: Path, tasks: dict[str, Any], **top: Any) -> list[str]:
+    return [
+        str(path.relative_to(project)) for path in list_source_files(load_workflow(save(project, tasks, **top)), {})
+    ]
+
+
+def find_problems(project: Path, tasks: dict[str, Any], **top: Any) -> list[str]:
+    try:
+        load_workflow_file(save(project, tasks, **top), read_params=lambda _: {})
+    except InvalidWorkflowError as error:
+        return [
+            problem.replace(f"{project}/w.yaml", "w.yaml").replace(str(project), "DIR") for problem in error.problems
+        ]
+    return []
+
+
+@pytest.mark.parametrize(("job", "expected"), [
+    ({"shell": "python plot.py"}, ["lib/axes.py", "plot.py", "style.py"]),
+    ({"argv": ["./run.sh"]}, ["conf.yaml", "run.sh"]),
+    ({"shell": "tool --config=conf.yaml <'my table.csv' >out.txt # run.sh"}, ["conf.yaml", "my table.csv"]),
+    ({"shell": "python -c \"open('conf.yaml'); print('the data')\""}, ["conf.yaml"]),
+    ({"shell": 'cat "data/$S.fq"', "env": {"S": "A"}}, ["data/A.fq"]),
+    ({"shell": "cat data/*.fq"}, ["data/A.fq", "data/B.fq"]),
+    ({"shell": "train --from data/"}, ["data/A.fq", "data/B.fq"]),
+    ({"shell": "ls . ./ .. * .warrener results results/old; mkdir lib"}, []),
+    ({"shell": "ls data out.txt", "inputs": ["data/A.fq"], "outputs": ["out.txt"]}, ["data/A.fq"]),
+    ({"shell": "cat data/{{ item }}.fq", "for_each": ["B"]}, ["data/B.fq"]),
+    ({"shell": "true", "for_each": "data/{s}.fq", "inputs": "data/{{ s }}.fq"}, ["data/A.fq", "data/B.fq"]),
+])  # fmt: skip
+def test_source_files_of_job(project: Path, job: dict[str, Any], expected: list[str]) -> None:
+    assert list_sources(project, {"t": job}) == expected
+
+
+def test_produced_file_is_not_a_source_and_sub_workflows_share_directory(project: Path) -> None:
+    tasks = {
+        "a": {"outputs": "out.txt", "shell": "true"},
+        "b": {"inputs": "out.txt", "shell": "cat out.txt"},
+        "c": {"workflow": "inner", "params": {"f": "conf.yaml"}},
+    }
+    inner = {"params": {"f": {"type": "file"}}, "tasks": {"t": {"shell": "cat {{ params.f }}"}}}
+    assert list_sources(project, tasks, workflows={"inner": inner}) == ["conf.yaml"]
+
+
+@given(st.text(st.characters(exclude_characters="\0", codec="utf-8"), min_size=1, max_size=20), st.text(max_size=20))
+def test_quoted_name_is_found_whatever_follows_it(name: str, rest: str) -> None:
+    if "\\\n" not in name:
+        assert CommandWord(name) in list_script_words(f"cat {shlex.quote(name)} {rest}", {})
+
+
+def test_missing_input_is_reported_with_line_and_suggestion(project: Path) -> None:
+    (problem,) = find_problems(project, {"t": {"shell": "true", "inputs": {"reads": "dta/A.fq"}}})
+    assert problem == (
+        "w.yaml:6: tasks.t.inputs.reads: dta/A.fq does not exist in DIR, and no task produces it; "
+        "did you mean 'data/A.fq'?"
+    )
+
+
+READER = {"shell": "true", "inputs": ["new.txt"]}
+
+
+@pytest.mark.parametrize(("tasks", "is_reported"), [
+    ({"t": {"shell": "true", "for_each": ["A", "C"], "inputs": ["data/{{ item }}.fq"]}}, True),
+    ({"t": {"shell": "true", "for_each": "data/{s}.bam"}}, True),
+    ({"t": {"shell": "true", "inputs": ["../none"]}}, True),
+    ({"t": READER | {"outputs": ["new.txt"]}}, True),
+    ({"a": {"shell": "true", "outputs": ["other"]}, "t": READER | {"needs": ["a"]}}, True),
+    ({"a": {"shell": "true"}, "t": READER}, True),
+    ({"a": {"shell": "true"}, "t": READER | {"needs": ["a"]}}, False),
+    ({"a": {"shell": "true", "outputs": ["*.txt"]}, "t": READER}, False),
+    ({"a": {"stage": [{"from": "https://example.org/a", "to": "new.txt"}]}, "t": READER}, False),
+    ({"t": READER | {"awaits": {"file": "new.txt"}}}, False),
+    ({"t": READER | {"when": "1 > 2"}}, False),
+    ({"t": {"shell": "true", "inputs": ["/only/on/the/cluster"]}}, False),
+])  # fmt: skip
+def test_missing_input_is_reported_unless_it_may_still_appear(project: Path, tasks: Any, is_reported: bool) -> None:
+    assert len(find_problems(project, tasks)) == is_reported
+
+
+def test_file_parameter_is_relative_to_workflow_directory(project: Path) -> None:
+    definition = load_workflow(save(project, {"t": {"shell": "true"}}, params={"f": {"type": "file", "default": "a"}}))
+    assert definition.resolve_params({}) == {"f": f"{project}/a"}
+    assert definition.resolve_params({"f": "../b"}) == {"f": f"{project.parent}/b"}
+
+
+def test_only_jobs_that_use_directory_are_rejected_by_worker_without_it(project: Path) -> None:
+    plan = load_workflow(save(project, {"uses": {"shell": "sh run.sh"}, "other": {"shell": "date"}})).plan({}, run=RUN)
+    uses, other = (JobSpec.model_validate(task.spec) for task in plan.tasks)
+    trusting = LocalAccess(trusts_workflows=True)
+    (project / "w.yaml").unlink()
+    assert len(resolve_inputs(uses, None, trusting)) == 2
+    project.rename(project.with_name("moved"))
+    project.mkdir()
+    (project / "run.sh").touch()
+    for access, message in ((LocalAccess(), "WARRENER_STAGE_ROOTS"), (trusting, "although it has the same path")):
+        assert resolve_inputs(other, None, access) == []
+        with pytest.raises(TaskFailedError, match=message):
+            resolve_inputs(uses, None, access)
+
+
+@pytest.mark.parametrize("name", ["link", "data", "../secret", "{outside}", "{outside}-missing"])
+def test_inputs_cannot_leave_roots_of_fleet(project: Path, name: str) -> None:
+    (outside := project.parent / "secret").touch()
+    (project / "link").symlink_to(outside)
+    (project / "data/link").symlink_to(outside)
+    spec = JobSpec(argv=("true",), inputs=(name.format(outside=outside),), directory=str(project))
+    with pytest.raises(TaskFailedError) as failed:
+        resolve_inputs(spec, None, LocalAccess(readable=(project,)))
+    assert failed.value.cause is FailureCause.REJECTED
+
+
+def test_code_package_wins_and_cached_job_gets_only_what_it_uses(project: Path, tmp_path: Path) -> None:
+    (run_dir := tmp_path / "run").mkdir()
+    code = {"plot.py": "import helper", "helper.py": "", "other.py": ""}
+    for name, text in code.items():
+        (run_dir / name).write_text(text)
+    spec = JobSpec(argv=("python", "plot.py"), outputs=("o",), env={CACHED_ENV_VAR: "1"}, directory=str(project))
+    inputs = resolve_inputs(spec, run_dir, LocalAccess(trusts_workflows=True), code)
+    assert [job_input.path for job_input in inputs] == [run_dir / "helper.py", run_dir / "plot.py"]
+
+
+PRODUCERS = {
+    "call": {"for_each": ["a", "b"], "outputs": ["calls/{{ item }}.vcf"], "shell": "true"},
+    "plot": {"outputs": ["{{ params.to }}/q.svg"], "shell": "true"},
+    "other": {"outputs": ["log"], "shell": "true"},
+}
+
+
+def plan_publish(publish: Any) -> Any:
+    definition = {"workflow": "w", "params": {"to": "plots"}, "publish": publish, "tasks": PRODUCERS}
+    return WorkflowDefinition.parse(definition).plan({}, run=RUN).tasks[-1]
+
+
+@pytest.mark.parametrize(("publish", "needs"), [
+    (["calls/", "plots/*.svg"], (0, 1)), ("calls/a.vcf", (0,)), ({"to": "/x", "files": "{{ params.to }}"}, (1,)),
+])  # fmt: skip
+def test_publish_task_depends_on_producers(publish: Any, needs: tuple[int, ...]) -> None:
+    task = plan_publish(publish)
+    assert (task.name, task.needs) == (PUBLISH_TASK_NAME, needs)
+
+
+@pytest.mark.parametrize(("publish", "message"), [
+    (["log", "cals/"], r"publish\[1\]: no task produces cals/.*did you mean 'calls'"),
+    (["../x"], r"publish\[0\]: .*without '..'"),
+    ({"to": "sftp://host/x", "files": ["log"]}, "publish.to: .*use a stage task"),
+    ({"too": "x", "files": ["log"]}, "did you mean 'to'"),
+])  # fmt: skip
+def test_invalid_publish_is_rejected(publish: Any, message: str) -> None:
+    with pytest.raises(InvalidWorkflowError, match=message):
+        plan_publish(publish)
