@@ -281,6 +281,54 @@ channels:
     parameters:
       token:
         description: 1 to 32 of a-z and 0-9, unique for each request
+  cache-probe-requests:
+    description: A gateway asks one job worker about files for a dry run.
+    address: control.{worker}.{instance_id}
+    messages:
+      cache-probe-request:
+        $ref: '#/components/messages/cache-probe-request'
+    bindings:
+      amqp:
+        is: routingKey
+        exchange:
+          name: ''
+          type: default
+          durable: true
+        bindingVersion: 0.3.0
+    x-queue:
+      name: control.{worker}.{instance_id}
+      durable: false
+      exclusive: true
+      arguments:
+        x-max-priority: 10
+    parameters:
+      worker:
+        description: the worker's name, 1 to 64 of a-z, 0-9 and -
+      instance_id:
+        description: the ID of the current worker instance, as in its heartbeats
+  cache-probe-responses:
+    description: A job worker's answer to a question of a dry run.
+    address: cache-probe.{token}
+    messages:
+      cache-probe:
+        $ref: '#/components/messages/cache-probe'
+    bindings:
+      amqp:
+        is: routingKey
+        exchange:
+          name: warrener.control
+          type: topic
+          durable: true
+        bindingVersion: 0.3.0
+    x-queue:
+      name: control.{who}
+      durable: false
+      exclusive: true
+      arguments:
+        x-max-priority: 10
+    parameters:
+      token:
+        description: 1 to 32 of a-z and 0-9, unique for each request
   run-completion-requests:
     description: A worker that is cleaning up its site asks the schedulers which runs have finished.
     address: run-completions
@@ -581,6 +629,20 @@ operations:
     summary: 'Sent by: worker'
     messages:
     - $ref: '#/channels/run-file-pages/messages/run-file'
+  send-cache-probe-requests:
+    action: send
+    channel:
+      $ref: '#/channels/cache-probe-requests'
+    summary: 'Sent by: gateway'
+    messages:
+    - $ref: '#/channels/cache-probe-requests/messages/cache-probe-request'
+  send-cache-probe-responses:
+    action: send
+    channel:
+      $ref: '#/channels/cache-probe-responses'
+    summary: 'Sent by: worker'
+    messages:
+    - $ref: '#/channels/cache-probe-responses/messages/cache-probe'
   send-run-completion-requests:
     action: send
     channel:
@@ -1121,6 +1183,10 @@ components:
           - $ref: '#/components/schemas/ProgressReport'
           - type: 'null'
           default: null
+        is_uncacheable:
+          default: false
+          title: Is Uncacheable
+          type: boolean
         started:
           default: true
           title: Started
@@ -1284,6 +1350,26 @@ components:
       - pool
       - running
       title: AutoscalerStatus
+      type: object
+    CachedJobOptions:
+      description: What a worker needs to know about a job whose result will be cached, or is being restored from the cache.
+      properties:
+        inputs_stamp:
+          anyOf:
+          - maxLength: 255
+            type: string
+          - type: 'null'
+          default: null
+          title: Inputs Stamp
+        is_fast:
+          default: false
+          title: Is Fast
+          type: boolean
+        may_link:
+          default: false
+          title: May Link
+          type: boolean
+      title: CachedJobOptions
       type: object
     CancelRunsMessage:
       description: A request to cancel runs. It requires the same key and permissions as a submission.
@@ -1665,6 +1751,17 @@ components:
           maxItems: 1000
           title: Stale Outputs
           type: array
+        cache_attempts:
+          default: 0
+          maximum: 2147483647
+          minimum: 0
+          title: Cache Attempts
+          type: integer
+        cache:
+          anyOf:
+          - $ref: '#/components/schemas/CachedJobOptions'
+          - type: 'null'
+          default: null
         code_address:
           anyOf:
           - $ref: '#/components/schemas/CodePackageDownloadLink'
@@ -2410,6 +2507,16 @@ components:
           minimum: 0
           title: Disk Mib
           type: integer
+        file_roots:
+          anyOf:
+          - items:
+              maxLength: 4096
+              type: string
+            maxItems: 50
+            type: array
+          - type: 'null'
+          default: null
+          title: File Roots
         warrener:
           default: ''
           maxLength: 50
@@ -3585,7 +3692,7 @@ components:
 
         `location` is the location of a file, a URL, or the ID of an external job. A check of type `end` kills the job
 
-        first. `job` is the job as it was launched.'
+        first. `job` is the job as it was launched. `directory` and `directory_inode` identify the workflow''s directory.'
       properties:
         type:
           enum:
@@ -3604,6 +3711,19 @@ components:
           maxLength: 2000
           title: Done Marker
           type: string
+        directory:
+          anyOf:
+          - maxLength: 4096
+            type: string
+          - type: 'null'
+          default: null
+          title: Directory
+        directory_inode:
+          anyOf:
+          - type: integer
+          - type: 'null'
+          default: null
+          title: Directory Inode
         external_system:
           default: ''
           maxLength: 255
