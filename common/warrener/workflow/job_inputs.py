@@ -217,7 +217,8 @@ class _InputResolver:
         if name.startswith("/"):
             reason = f"does not exist on this worker's host{suggest_path(Path('/'), name)}"
         elif name in self._spec.produced:
-            reason = "is not in the run directory"
+            reason = "is not in the run directory: no task has written it"
+            reason += ", for example because the map that would write it has no items" if "*" in name else ""
         elif self._directory is None:
             reason = f"is not in the run directory, and {self.directory_error}"
         else:

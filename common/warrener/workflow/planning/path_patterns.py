@@ -18,6 +18,7 @@ from jinja2 import nodes
 
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
+from warrener.fs.job_files import matches_glob
 from warrener.workflow.spec.globs import to_star_pattern
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.compiler import Template, TemplateReferences, compile_template
@@ -184,6 +185,17 @@ def compare_paths(read: PathPattern, written: PathPattern) -> Overlap:
     if read == written:
         return Overlap.SAME
     check_cpu_limit()
+    if isinstance(read, str) and isinstance(written, str) and "*" not in written:  # The common case is much faster.
+        patterns, names = read.split("/"), written.split("/")
+        if not all(map(matches_glob, patterns, names)):
+            return Overlap.NONE
+        if len(patterns) <= len(names):
+            return Overlap.CONTAINS
+        return Overlap.INSIDE if read.startswith(f"{written}/") else Overlap.POSSIBLE
+    return _compare_patterns(read, written)
+
+
+def _compare_patterns(read: PathPattern, written: PathPattern) -> Overlap:
     shared = {part for part in read if isinstance(part, Unknown)}.intersection(written)
     first, second = _freeze(read, shared), _freeze(written, shared)
     if first[: len(second) + 1] == (*second, "/"):

@@ -16,7 +16,7 @@ from warrener.workflow.templates.compiler import compile_expression
 from warrener.workflow.templates.filters import TemplateError
 
 _WILDCARD_PATTERN = re.compile(r"(\*|\{[A-Za-z_][A-Za-z0-9_]{0,63}\})")
-_TEMPLATE_PATTERN = re.compile(r"(\{\{(?:(?!\}\}|\{\{).)*+\}\})", re.DOTALL)
+_TEMPLATE_PATTERN = re.compile(r"(\{\{(?:(?!\}\}|\{\{).)*\}\})", re.DOTALL)
 MAX_GLOB_LENGTH = 4_096
 
 

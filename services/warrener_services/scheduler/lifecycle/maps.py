@@ -119,7 +119,7 @@ def _compute_items_and_open(tick: Tick, row: TaskRow, fields: dict[str, Any], co
 
 def _open_with_items(tick: Tick, row: TaskRow, fields: dict[str, Any], size: int, items: list[Json]) -> None:
     if not size:
-        succeed_task(tick, row, TaskTransition.RESOLVE, cause=None, output="[]")
+        succeed_task(tick, row, TaskTransition.RESOLVE, cause=None, message="it has no items", output="[]")
         return
     first = tick.get_last_task_number(row.run) + 1
     is_natural = "natural_keys" in fields or has_natural_keys(fields, items)

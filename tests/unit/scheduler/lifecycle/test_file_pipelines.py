@@ -147,6 +147,12 @@ def test_chain_continues_after_exclusive_maps(pipeline: Pipeline, conditions: An
     assert pipeline.state == RunState.SUCCEEDED
 
 
+def test_empty_map_and_its_follower_say_that_they_have_no_items(pipeline: Pipeline) -> None:
+    pipeline.submit(a=job("", "a/@", for_each=SAMPLES | {"over": []}), b=job("a/@"))
+    assert pipeline.state == RunState.SUCCEEDED
+    assert {pipeline.harness.get_task(pipeline.run, n).message for n in (0, 1)} == {"it has no items"}
+
+
 def test_follower_keeps_the_settings_of_its_own_for_each(pipeline: Pipeline) -> None:
     own = SAMPLES | {"max_parallel": 1, "tolerate": 1}
     pipeline.submit(a=job("", "a/@", for_each=SAMPLES), b=job("a/@", for_each=own))
