@@ -725,8 +725,8 @@ def _parse_for_each(n: int, graph: _DeclaredGraph, list_owners: Mapping[int, int
         in_run = bool(graph.edges[n] or files.writers or task.policy.is_finally or task.policy.is_cleanup)
         directory = dict(graph.directory_fields)
         directory["needs_directory"] = get_glob_path(for_each.glob) in directory.pop("source_paths", ())
-        listing = GlobListingSpec(pattern=stored.pop("over"), in_run=in_run, ignored=files.glob_ignored, **directory)
-        stored["glob"] = listing.to_payload()
+        listing = {"pattern": stored.pop("over"), "in_run": in_run, "ignored": files.glob_ignored}
+        stored["glob"] = GlobListingSpec(**listing, **graph.directory_fields).to_payload()
     condition = TemplateReferences() if task.when is None else compile_expression(task.when).references
     is_when_per_item = (
         any(need.condition == ON_EACH for need in task.needs)
