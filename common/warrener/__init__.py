@@ -2,15 +2,19 @@
 
 This package exports the public Python API:
 
-    from warrener import Client, WorkflowBuilder    # submit workflows and monitor their runs
-    from warrener import Worker              # register functions for `call` tasks
+    from warrener import task, workflow     # write workflows as Python functions, with `shell` and `branch`
+    from warrener import Client             # submit workflows and monitor their runs
+    from warrener import Worker             # register functions for `call` tasks
+    from warrener import WorkflowBuilder    # generate workflow definitions from a program
 
 The public exceptions, such as `InvalidWorkflowError`, are exported too. Each name is imported lazily, on first use.
 """
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
+from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -32,6 +36,8 @@ if TYPE_CHECKING:
         UnavailableError,
         WarrenerError,
     )
+    from warrener.sdk.decorators import branch, shell, task, workflow
+    from warrener.sdk.options import Dataset, File
     from warrener.sdk.progress import last_progress, progress
     from warrener.worker.functions.worker import Worker
 
@@ -40,6 +46,8 @@ __all__ = [
     "Client",
     "ClientClosedError",
     "ConflictError",
+    "Dataset",
+    "File",
     "GatewayUnavailableError",
     "InvalidRequestError",
     "InvalidSettingsError",
@@ -53,8 +61,12 @@ __all__ = [
     "WarrenerError",
     "Worker",
     "WorkflowBuilder",
+    "branch",
     "last_progress",
     "progress",
+    "shell",
+    "task",
+    "workflow",
 ]  # fmt: skip
 
 _EXPORT_MODULES = {
@@ -63,6 +75,8 @@ _EXPORT_MODULES = {
     "RunRequest": "warrener.api.runs",
     "Worker": "warrener.worker.functions.worker",
     "WorkflowBuilder": "warrener.client.workflow_builder",
+    **dict.fromkeys(("branch", "shell", "task", "workflow"), "warrener.sdk.decorators"),
+    **dict.fromkeys(("Dataset", "File"), "warrener.sdk.options"),
     **dict.fromkeys(("last_progress", "progress"), "warrener.sdk.progress"),
     **dict.fromkeys(
         (
@@ -73,6 +87,17 @@ _EXPORT_MODULES = {
         "warrener.core.errors",
     ),
 }  # fmt: skip
+
+
+class _Package(ModuleType):
+    """Keeps the attribute `workflow` for the decorator. Python would assign the subpackage of that name to it."""
+
+    def __setattr__(self, name: str, value: object) -> None:
+        if name != "workflow" or not isinstance(value, ModuleType):
+            super().__setattr__(name, value)
+
+
+sys.modules[__name__].__class__ = _Package
 
 
 def __getattr__(name: str) -> Any:

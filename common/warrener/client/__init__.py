@@ -13,6 +13,9 @@
     resuming.py                 decides whether to resume a run, and stops abandoned runs
     run_progress.py             follows a run, with its tasks' output and their reasons for waiting
     run_summary.py              what a finished run did, and what failed first
+    python_files.py             imports a Python file and finds its workflows
+    python_runs.py              `my_workflow.run()`
+    tracing/                    turns a decorated workflow function into a definition
     gateway_address.py          finds the gateway's address
     requests.py                 validates and serializes the arguments of requests
     responses.py                parses responses, and decides when to retry

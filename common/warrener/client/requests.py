@@ -24,8 +24,9 @@ from warrener.core.validation_messages import find_non_json, format_error_detail
 
 if TYPE_CHECKING:
     from warrener.client.workflow_builder import WorkflowBuilder
+    from warrener.sdk.decorators import WorkflowFunction
 
-    WorkflowSource = WorkflowBuilder | Mapping[str, Json] | Path | str
+    WorkflowSource = WorkflowFunction[..., Any] | WorkflowBuilder | Mapping[str, Json] | Path | str
 
 
 TIMEOUT_S = 30.0
@@ -91,6 +92,15 @@ class HttpRequest:
         return {"params": params, "content": content, "headers": {"Content-Type": "application/json"}}
 
 
+def is_python_workflow(workflow: object) -> bool:
+    """Return whether a workflow is a decorated function, or is given as `FILE.py` or `FILE.py:NAME`."""
+    from warrener.sdk.decorators import WorkflowFunction
+
+    if isinstance(workflow, (str, Path)):
+        return re.search(r"\.py(:[\w-]+)?\Z", str(workflow)) is not None
+    return isinstance(workflow, WorkflowFunction)
+
+
 def load_definition(workflow: WorkflowSource) -> dict[str, Json]:
     """Return a workflow's definition as a dict, given a `WorkflowBuilder`, a mapping or the path of a YAML file.
 
@@ -99,16 +109,20 @@ def load_definition(workflow: WorkflowSource) -> dict[str, Json]:
     """
     if isinstance(workflow, Mapping):
         return dict(workflow)
+    if is_python_workflow(workflow):
+        raise InvalidWorkflowError(["a Python workflow needs its code on the gateway; pass client.prepare(workflow)"])
     if isinstance(workflow, (str, Path)):
         from warrener.workflow.loader import load_workflow
 
         return load_workflow(Path(workflow)).definition
-    if not hasattr(workflow, "definition"):
+    build = getattr(workflow, "definition", None)
+    if build is None:
         type_name = type(workflow).__name__
         raise InvalidWorkflowError(
-            [f"expected a WorkflowBuilder, a mapping, or the path of a YAML file, got a {type_name}"]
+            [f"expected a @workflow function, a WorkflowBuilder, a mapping, or a path, got a {type_name}"]
         )
-    return workflow.definition()
+    definition: dict[str, Json] = build()
+    return definition
 
 
 def build_submission(

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import redirect_stdout
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
-from warrener.core.validation_messages import ValidationProblem
+from warrener.core.validation_messages import ValidationProblem, format_problems
 from warrener.fs.code_package import CodePackage
-from warrener.workflow.loader import load_workflow
+from warrener.sdk.decorators import WorkflowFunction
+from warrener.workflow.loader import load_workflow, set_directory
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.sources import find_missing_inputs
 from warrener.workflow.spec.params import ParamSpec
+
+PYTHON_SUFFIX = ".py"
 
 ParamsReader = Callable[[Mapping[str, ParamSpec]], Mapping[str, Json]]
 """Returns the parameter values of a run, given the parameters that the workflow declares."""
@@ -45,7 +51,7 @@ def load_workflow_file(
     """Load and validate one workflow from a file.
 
     Args:
-        path: The workflow file.
+        path: A YAML or Python file.
         name: The name of the workflow. It may be omitted if the file defines only one.
         read_params: Supplies the parameter values if the workflow is loaded for a single run. The tasks of a Python
             workflow can depend on these values, so they are read while it is loaded. The run's inputs must then exist.
@@ -58,6 +64,13 @@ def load_workflow_file(
     """
     if path.is_dir():
         raise InvalidWorkflowError([f"{path}: is a directory; specify a workflow file"])
+    if path.suffix == PYTHON_SUFFIX:
+        first, *others = find_python_workflows(path, name)
+        if others:
+            names = ", ".join(workflow.name for workflow in (first, *others))
+            raise InvalidWorkflowError([f"{path}: the file defines {names}; choose one, as in {path}:{first.name}"])
+        with redirect_stdout(sys.stderr):
+            return load_python_workflow(first, read_params=read_params, check=check, overrides=overrides)
     params: dict[str, Json] = {}
 
     def check_run(definition: WorkflowDefinition) -> list[ValidationProblem]:
@@ -70,3 +83,52 @@ def load_workflow_file(
     if name not in (None, definition.name):
         raise InvalidWorkflowError([f"{path}: there is no workflow {name!r}; the file defines {definition.name}"])
     return LoadedWorkflow(definition, None, path.absolute().parent, params)
+
+
+def split_workflow_name(file: Path | str) -> tuple[Path, str | None]:
+    """Split `FILE:NAME` into the file and the name of a workflow. The name is None if there is only a file."""
+    path, _, name = str(file).rpartition(":")
+    has_name = bool(name) and not Path(file).exists() and (path.endswith(PYTHON_SUFFIX) or Path(path).is_file())
+    return (Path(path), name) if has_name else (Path(file), None)
+
+
+def find_python_workflows(path: Path, name: str | None = None) -> list[WorkflowFunction[..., Any]]:
+    """Import a Python file, and return its workflows, or the one with this name.
+
+    Raises:
+        InvalidWorkflowError: If the file cannot be imported, or has no such workflow.
+    """
+    from warrener.client.python_files import list_workflows, select_workflows
+
+    with redirect_stdout(sys.stderr):  # What the file prints must not end up in the JSON output of a command.
+        return select_workflows(path, list_workflows(path), name)
+
+
+def load_python_workflow(
+    workflow: WorkflowFunction[..., Any],
+    *,
+    read_params: ParamsReader | None = None,
+    check: DefinitionCheck = lambda _: (),
+    overrides: Mapping[str, Json] | None = None,
+) -> LoadedWorkflow:
+    """Trace and validate a decorated workflow. The keyword arguments are those of `load_workflow_file`.
+
+    With `read_params`, which may return Python values, the definition is valid only for these values, and has no
+    schedule or trigger. Without it, the definition is valid for all values.
+
+    Raises:
+        InvalidWorkflowError: If the workflow or its parameters are invalid. Each problem has its file and line.
+    """
+    from warrener.client.tracing.compiler import WorkflowCompiler
+
+    compiler, overrides = WorkflowCompiler(workflow), dict(overrides or {})
+    compiled = compiler.compile(None if read_params is None else read_params(compiler.declare_params()))
+    if compiled.package is not None and overrides.pop("code", None) and "directory" not in overrides:
+        raise InvalidWorkflowError([f"{compiled.locate(())}: the code of tasks is packaged automatically; omit --dir"])
+    directory = Path.cwd() if compiler.file is None else compiler.file.parent
+    fields = compiled.definition if "directory" in overrides else set_directory(compiled.definition, directory)
+    definition = WorkflowDefinition.parse({**fields, **overrides}, locate=compiled.locate)
+    missing = [] if read_params is None else find_missing_inputs(definition, compiled.params, compiled.package)
+    if problems := [*check(definition), *missing]:
+        raise InvalidWorkflowError(format_problems(problems, compiled.locate))
+    return LoadedWorkflow(definition, compiled.package, directory, compiled.params)

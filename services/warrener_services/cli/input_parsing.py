@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from warrener.client.endpoints.code_packages import SubmissionCodeAndValues, prepare_attachments
-from warrener.client.workflow_files import LoadedWorkflow, load_workflow_file
+from warrener.client.requests import is_python_workflow
+from warrener.client.workflow_files import LoadedWorkflow, load_workflow_file, split_workflow_name
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.core.field_types import to_utc
 from warrener.core.json_utils import Json
@@ -37,14 +38,20 @@ def read_definition(
     attachments = attachments or SubmissionCodeAndValues()
     if file == "-":
         return load_workflow(read_stdin(), "stdin", check, attachments.workflow_fields)
-    path = attachments.resolve_path(file)
-    if path.is_dir():
-        raise InvalidWorkflowError([f"{file}: is a directory; specify a workflow file"])
-    return load_workflow(path, str(Path(file)), check, attachments.workflow_fields)
+    path, name = split_workflow_name(file)
+    if attachments.checkout is not None:
+        return load_workflow(attachments.resolve_path(path), str(path), check, attachments.workflow_fields)
+    return load_workflow_file(path, name, check=check, overrides=attachments.workflow_fields).definition
 
 
 def read_workflow(
-    file: str, code_dir: Path | None, env: str | None, pairs: Sequence[str], params_file: Path | None
+    file: str,
+    code_dir: Path | None,
+    env: str | None,
+    pairs: Sequence[str],
+    params_file: Path | None,
+    *,
+    is_sweep: bool = False,
 ) -> LoadedWorkflow:
     """Load the workflow for a run, with its code and parameters. This needs no server.
 
@@ -54,21 +61,24 @@ def read_workflow(
         env: The name of the set of `values` to use.
         pairs: Parameters as `name=value`.
         params_file: A file with further parameters.
+        is_sweep: Whether the workflow is for several runs, which will set further parameters.
     """
     read = partial(read_params, pairs=pairs, file=params_file)
     with prepare_attachments(code_dir, env) as attachments:
         if file == "-":
             definition = read_definition(file, lambda d: find_missing_inputs(d, None, attachments.package), attachments)
             return LoadedWorkflow(definition, attachments.package, Path.cwd(), read(definition.params))
-        path, colon, name = file.rpartition(":")
-        has_name = bool(colon and name) and Path(path).is_file() and not Path(file).exists()
+        path, name = split_workflow_name(file)
+        is_symbolic = is_sweep and is_python_workflow(file)
         workflow = load_workflow_file(
-            Path(path if has_name else file),
-            name if has_name else None,
-            read_params=read,
+            path,
+            name,
+            read_params=None if is_symbolic else read,
             overrides=attachments.workflow_fields,
             code=attachments.package,
         )
+    if is_symbolic:
+        workflow = replace(workflow, params=read(workflow.definition.params))
     return replace(workflow, package=attachments.package or workflow.package)
 
 

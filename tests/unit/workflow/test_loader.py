@@ -12,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.core.errors import InvalidWorkflowError
+from warrener.workflow import loader as loader_module
 from warrener.workflow.loader import _LOADER, MAX_NODES, load_workflow, parse_plain_scalar, parse_yaml
 from warrener.workflow.planning.plan import RunAttributes
 
@@ -133,7 +134,7 @@ tasks:
 )
 @pytest.mark.parametrize("loader", [yaml.SafeLoader, _LOADER])
 def test_invalid_or_unsupported_yaml_is_reported_with_line_number(text, description, loader, monkeypatch):
-    monkeypatch.setattr("warrener.workflow.loader._LOADER", loader)
+    monkeypatch.setattr(loader_module, "_LOADER", loader)
     found = problems(text)
     assert len(found) == 1
     assert description in found[0]

@@ -27,7 +27,7 @@ from warrener.api.admin import (
     WorkerView,
 )
 from warrener.api.alerts import AlertDetailView, AlertView, DeadLetterDetailView, DeadLetterView, EmailAddressView
-from warrener.client.endpoints.base import ClientApiBase
+from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.requests import as_list, build_path, build_run_request, build_submission
 from warrener.core.json_utils import Json
 
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from warrener.client.requests import WorkflowSource
 
 
-class AdminApi(ClientApiBase):
+class AdminApi(CodePackageApi):
     """The client methods that administer the installation."""
 
     async def get_health(self) -> GatewayHealthView:
@@ -269,6 +269,7 @@ class AdminApi(ClientApiBase):
         Raises:
             InvalidWorkflowError: If the workflow or the parameters are invalid.
         """
+        workflow, params = await self._prepare_python_run(workflow, params, upload=False)
         submission = build_submission(workflow, owner=owner or self._owner, runs=[build_run_request(params, **extra)])
         return await self._send(RunPlanView, replace(submission, path="/plans"))
 

@@ -5,20 +5,21 @@ from __future__ import annotations
 import hashlib
 import os
 from base64 import urlsafe_b64encode
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from warrener.api.code_packages import MissingChunksResponse
 from warrener.client.endpoints.base import ClientApiBase
-from warrener.client.requests import build_path, load_definition
+from warrener.client.requests import as_dict, build_path, is_python_workflow, load_definition
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
 from warrener.fs.code_package import GIT_PREFIX, PACKAGE_CHUNK_BYTES, CodePackage, build_package, checkout_git_source
 
 if TYPE_CHECKING:
     from warrener.client.requests import WorkflowSource
+    from warrener.client.workflow_files import LoadedWorkflow, ParamsReader
 
 
 class CodePackageApi(ClientApiBase):
@@ -30,8 +31,8 @@ class CodePackageApi(ClientApiBase):
         """Upload a workflow's code, and return a definition that is ready for `submit` or `deploy`.
 
         Args:
-            workflow: A `WorkflowBuilder`, a definition as a mapping, or the path of a YAML file. If `code` is a Git
-                URL, the path is relative to the root of the repository.
+            workflow: Anything that `submit` accepts. If `code` is a Git URL, a path is relative to the root of the
+                repository.
             code: A directory, or a commit given as `git+URL@COMMIT`. The gateway stores its files.
             env: The name of the set of `values` to use.
 
@@ -42,6 +43,29 @@ class CodePackageApi(ClientApiBase):
         if package is not None:
             await self.upload_package(package)
         return definition
+
+    async def _prepare_python(self, workflow: WorkflowSource, *, upload: bool = True) -> WorkflowSource:
+        """Trace a Python workflow for any parameter values, and upload its code. Return other workflows unchanged."""
+        if not is_python_workflow(workflow):
+            return workflow
+        return (await self._trace(workflow, None, upload=upload)).definition.definition
+
+    async def _prepare_python_run(
+        self, workflow: WorkflowSource, params: Mapping[str, Any] | None, *, upload: bool = True
+    ) -> tuple[WorkflowSource, Mapping[str, Json] | None]:
+        """Like `_prepare_python`, but for a single run. Also return the parameters as JSON."""
+        if not is_python_workflow(workflow):
+            return workflow, params
+        loaded = await self._trace(workflow, lambda _: as_dict("params", params), upload=upload)
+        return loaded.definition.definition, loaded.params
+
+    async def _trace(
+        self, workflow: WorkflowSource, read_params: ParamsReader | None, *, upload: bool
+    ) -> LoadedWorkflow:
+        loaded = await self._connection.run_blocking(lambda: _load_python(workflow, read_params))
+        if upload and loaded.package is not None:
+            await self.upload_package(loaded.package)
+        return loaded
 
     async def upload_package(self, package: CodePackage) -> None:
         """Upload a code package to the gateway. Only the chunks that the gateway does not have yet are sent."""
@@ -98,12 +122,29 @@ def prepare_attachments(code: Path | str | None, env: str | None) -> Iterator[Su
         yield SubmissionCodeAndValues(None if code is None else build_package(Path(code)), env)
 
 
+def _load_python(
+    workflow: Any, read_params: ParamsReader | None, attachments: SubmissionCodeAndValues | None = None
+) -> LoadedWorkflow:
+    from warrener.client.workflow_files import load_python_workflow, load_workflow_file, split_workflow_name
+
+    attachments = attachments or SubmissionCodeAndValues()
+    if not isinstance(workflow, (str, Path)):
+        return load_python_workflow(workflow, read_params=read_params, overrides=attachments.workflow_fields)
+    path, name = split_workflow_name(workflow)
+    return load_workflow_file(
+        attachments.resolve_path(path), name, read_params=read_params, overrides=attachments.workflow_fields
+    )
+
+
 def _prepare_definition(
     workflow: WorkflowSource, code: Path | str | None, env: str | None
 ) -> tuple[dict[str, Json], CodePackage | None]:
     from warrener.workflow.loader import load_workflow
 
     with prepare_attachments(code, env) as attachments:
+        if is_python_workflow(workflow):
+            loaded = _load_python(workflow, None, attachments)
+            return loaded.definition.definition, loaded.package or attachments.package
         if isinstance(workflow, (str, Path)):
             return load_workflow(
                 attachments.resolve_path(workflow), str(workflow), overrides=attachments.workflow_fields

@@ -33,7 +33,7 @@ from warrener.api.tasks import (
     TaskPage,
 )
 from warrener.client.connection import GatewayConnection
-from warrener.client.endpoints.base import ClientApiBase
+from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.requests import (
     LARGE_TIMEOUT_S,
     LONG_POLL_S,
@@ -45,6 +45,7 @@ from warrener.client.requests import (
     build_raw_submission,
     build_run_request,
     build_submission,
+    is_python_workflow,
     load_definition,
     serialize_definition,
     serialize_run,
@@ -68,7 +69,7 @@ class HasRunId(Protocol):
     id: str
 
 
-class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
+class RunApi(CodePackageApi, ABC, Generic[RunHandle]):
     """The client methods for runs and their tasks."""
 
     async def submit(
@@ -92,7 +93,8 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
         If the gateway is overloaded, this method waits and retries.
 
         Args:
-            workflow: A `WorkflowBuilder`, a definition as a mapping, or the path of a YAML file.
+            workflow: A `@workflow` function, the path of a YAML or Python file, a `WorkflowBuilder`, or a definition as
+                a mapping. The code of a Python workflow is uploaded.
             params: The values of the workflow's parameters.
             key: An idempotency key. Submitting again with the same owner and key returns the same run.
             owner: The owner of the run. The default is the current user's name.
@@ -113,6 +115,7 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
             GatewayUnavailableError: If the gateway is unreachable.
             OverloadedError: If the gateway is still overloaded after `overload_timeout_s`.
         """
+        workflow, params = await self._prepare_python_run(workflow, params)
         run_request = build_run_request(
             params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue,
             force=force, **extra,
@@ -131,7 +134,7 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
         """Submit several runs of one workflow in one transaction, so that either all or none are accepted.
 
         Args:
-            workflow: A `WorkflowBuilder`, a definition as a mapping, or the path of a YAML file.
+            workflow: Anything that `submit` accepts. A Python workflow is traced as for `deploy`.
             runs: One `RunRequest` per run, or a mapping of its fields such as `{"params": {"day": 1}, "key": "day-1"}`.
             owner: The owner of the runs. The default is the current user's name.
 
@@ -141,6 +144,7 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
         Raises:
             InvalidWorkflowError: If the workflow or one of the runs is invalid.
         """
+        workflow = await self._prepare_python(workflow)
         response = await self._send(SubmitResponse, build_submission(workflow, owner=owner or self._owner, runs=runs))
         return [self._create_handle(run) for run in response.runs]
 
@@ -163,6 +167,7 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
             InvalidWorkflowError: If the workflow or an argument is invalid.
             ConflictError: If the run is too large for a dry run.
         """
+        workflow, params = await self._prepare_python_run(workflow, params)
         run_request = build_run_request(params, force=force, **extra)
         submission = build_submission(workflow, owner=owner or self._owner, runs=[run_request])
         return await self._send(DryRunView, replace(submission, path="/dry-runs", timeout_s=LARGE_TIMEOUT_S))
@@ -299,6 +304,9 @@ class RunApi(ClientApiBase, ABC, Generic[RunHandle]):
         Raises:
             ConflictError: If there is nothing to rerun, or the state of the run or a task does not allow it.
         """
+        if workflow is not None and is_python_workflow(workflow):
+            current = await self.get_status(run, max_tasks=0)
+            run, (workflow, _) = current.id, await self._prepare_python_run(workflow, current.params)
         return await self._send_command(
             "rerun",
             run,

@@ -16,7 +16,7 @@ from warrener.api.schedules import (
     ScheduleOccurrencePage,
     ScheduleView,
 )
-from warrener.client.endpoints.base import ClientApiBase
+from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.requests import as_dict, build_path, load_definition
 from warrener.core.json_utils import Json
 
@@ -24,14 +24,14 @@ if TYPE_CHECKING:
     from warrener.client.requests import WorkflowSource
 
 
-class ScheduleApi(ClientApiBase):
+class ScheduleApi(CodePackageApi):
     """The client methods for deployed workflows, schedules and backfills."""
 
     async def deploy(self, /, workflow: WorkflowSource, *, project: str | None = None, **extra: Any) -> DeployResponse:
         """Register a workflow under its name, and activate its schedule.
 
         Args:
-            workflow: A `WorkflowBuilder`, a definition as a mapping, or the path of a YAML file.
+            workflow: Anything that `submit` accepts. A Python workflow is traced without values for its parameters.
             project: The workflow's project, if it is not the default project.
             **extra: Further fields of `DeployRequest`: `owner`, `after` and `dry_run`.
 
@@ -39,6 +39,7 @@ class ScheduleApi(ClientApiBase):
             InvalidWorkflowError: If the workflow is invalid.
             ConflictError: If `after` is not the current version, or another user deployed at the same time.
         """
+        workflow = await self._prepare_python(workflow, upload=not extra.get("dry_run"))
         body = {"by": self._owner, "workflow": load_definition(workflow), **extra}
         return await self._post(DeployResponse, "/schedules", body, project=project)
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stdout
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -39,6 +40,7 @@ _EPILOG = r"""
 [bold]Examples[/bold]
   warrener deploy nightly.yaml --dry-run
   warrener deploy workflows/*.yaml
+  warrener deploy etl.py               # all of its workflows, with their code
   warrener deploy nightly.yaml --dir . --env prod
   warrener deploy git+https://example.org/lab/plots.git@4f2a9c1 nightly.yaml
 
@@ -49,7 +51,7 @@ commit are uploaded for the jobs. All workflows are validated before any is depl
 
 @command(_EPILOG)
 def deploy(
-    files: Annotated[list[str], typer.Argument(metavar="FILE", help="Workflow files (YAML), or - for stdin.")],
+    files: Annotated[list[str], typer.Argument(metavar="FILE", help="YAML or Python files, or - for stdin.")],
     *,
     owner: Annotated[str | None, typer.Option(help="The owner of the runs. Default: unchanged, or you.")] = None,
     project: WorkflowProjectOption = None,
@@ -59,7 +61,7 @@ def deploy(
     as_json: JsonOption = False,
 ) -> None:
     """Register workflows and activate their schedules and triggers."""
-    definitions, package = _read_with_code(files, code_dir, env)
+    definitions, packages = _read_with_code(files, code_dir, env)
     problems, found = list[str](), {}
     with open_client(next(iter(definitions.values())).definition.get("directory")) as client:
         for file, definition in definitions.items():
@@ -67,7 +69,7 @@ def deploy(
                 found[file] = client.deploy(definition.definition, project=project, owner=owner, dry_run=True)
         if problems:
             raise InvalidWorkflowError(problems)
-        if package is not None and not dry_run:
+        for package in () if dry_run else packages:
             client.upload_package(package)
         for file, view in found.items():
             if not as_json:
@@ -115,7 +117,7 @@ def _describe_triggers(definition: WorkflowDefinition, view: DeployResponse) -> 
 
 def _read_with_code(
     files: Sequence[str], directory: Path | None, env: str | None
-) -> tuple[dict[str, WorkflowDefinition], CodePackage | None]:
+) -> tuple[dict[str, WorkflowDefinition], list[CodePackage]]:
     from warrener.client.endpoints.code_packages import prepare_attachments
     from warrener.fs.code_package import GIT_PREFIX
 
@@ -126,25 +128,39 @@ def _read_with_code(
     with prepare_attachments(sources[0] if sources else None, env) as attachments:
         return _read_definitions(
             [path for path in files if not path.startswith(GIT_PREFIX)] or ["workflow.yaml"], attachments
-        ), attachments.package
+        )
 
 
-def _read_definitions(files: Sequence[str], attachments: SubmissionCodeAndValues) -> dict[str, WorkflowDefinition]:
+def _read_definitions(
+    files: Sequence[str], attachments: SubmissionCodeAndValues
+) -> tuple[dict[str, WorkflowDefinition], list[CodePackage]]:
+    """Return the definitions by their file, or by `FILE:FUNCTION` for Python, and the packages that they need."""
+    from warrener.client.requests import is_python_workflow
+    from warrener.client.workflow_files import find_python_workflows, load_python_workflow, split_workflow_name
+    from warrener.workflow.planning.definition import WorkflowDefinition
     from warrener_services.cli.input_parsing import read_definition
 
     definitions, problems, first = {}, list[str](), dict[str, str]()
+    packages, check = [attachments.package], WorkflowDefinition.find_static_problems
     for file in dict.fromkeys(files):
         with _collect_problems(problems):
-            definition = definitions[file] = read_definition(
-                file, lambda read: read.find_static_problems(), attachments
+            if not is_python_workflow(file):
+                definitions[file] = read_definition(file, check, attachments)
+                continue
+            path, name = split_workflow_name(file)
+            for workflow in find_python_workflows(attachments.resolve_path(path), name):
+                with _collect_problems(problems), redirect_stdout(sys.stderr):
+                    loaded = load_python_workflow(workflow, check=check, overrides=attachments.workflow_fields)
+                    definitions[f"{path}:{workflow.__name__}"] = loaded.definition
+                    packages.append(loaded.package)
+    for file, definition in definitions.items():
+        if first.setdefault(definition.name, file) != file:
+            problems.append(
+                f"{file}: {first[definition.name]} also defines the workflow {definition.name}; rename one of them"
             )
-            if first.setdefault(definition.name, file) != file:
-                problems.append(
-                    f"{file}: {first[definition.name]} also defines the workflow {definition.name}; rename one of them"
-                )
     if problems:
         raise InvalidWorkflowError(problems)
-    return definitions
+    return definitions, [package for package in dict.fromkeys(packages) if package is not None]
 
 
 @contextmanager

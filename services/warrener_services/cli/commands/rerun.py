@@ -26,6 +26,7 @@ from warrener_services.cli.options import (
 if TYPE_CHECKING:
     from warrener.api.runs import RunCommandResponse
     from warrener.client.sync_client import Client
+    from warrener.core.json_utils import Json
 
 
 _MAX_CONCURRENT_COMMANDS = 16
@@ -80,6 +81,7 @@ def rerun(
 
     The run may still be active. Its workflow stays the same unless you use --with.
     """
+    from warrener.client.requests import is_python_workflow
     from warrener_services.cli.input_parsing import read_and_upload
 
     if from_ and only:
@@ -94,7 +96,11 @@ def rerun(
         with open_client() as client:
             write_rescue_file(client, runs[0], rescue_to)
         return
-    workflow = None if workflow_file is None else read_and_upload(workflow_file, code_dir, env).definition
+    is_python = workflow_file is not None and is_python_workflow(workflow_file)
+    if is_python and (code_dir or env):
+        raise InvalidRequestError("--dir and --env do not apply to a Python workflow; omit them")
+    workflow = None if workflow_file is None or is_python else read_and_upload(workflow_file, code_dir, env).definition
+    traced = _trace_for_runs(workflow_file, runs) if workflow_file and is_python else {}
 
     def send(client: Client, run: str) -> RunCommandResponse:
         return client.rerun(
@@ -103,7 +109,7 @@ def rerun(
             skip_downstream=bool(only),
             cancel=cancel,
             fresh_items=fresh_items,
-            workflow=workflow,
+            workflow=traced.get(run, workflow),
             reason=reason,
         )
 
@@ -124,6 +130,21 @@ def rerun(
         for run in accepted:
             print_line(run.pending or f"Rerunning tasks of {run.id}. To follow it: warrener status {run.id} --watch")
     raise typer.Exit(2 if problems else 0)
+
+
+def _trace_for_runs(file: str, runs: Sequence[str]) -> dict[str, dict[str, Json]]:
+    """Trace a Python workflow with the parameters of each run, upload its code, and return the definitions by run."""
+    from warrener.client.workflow_files import load_workflow_file, split_workflow_name
+
+    (path, name), definitions = split_workflow_name(file), {}
+    with open_client() as client:
+        for run in runs:
+            current = client.get_status(run, max_tasks=0)
+            loaded = load_workflow_file(path, name or current.workflow, read_params=lambda _: current.params)  # noqa: B023
+            if loaded.package is not None:
+                client.upload_package(loaded.package)
+            definitions[run] = loaded.definition.definition
+    return definitions
 
 
 def _send_concurrently(

@@ -5,6 +5,9 @@ from __future__ import annotations
 import gc
 import json
 import sys
+from collections.abc import Mapping
+from contextlib import redirect_stdout
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -34,6 +37,11 @@ from warrener_services.cli.options import (
 if TYPE_CHECKING:
     from warrener.api.admin import PlannedTaskView, RunPlanView
     from warrener.client.workflow_files import LoadedWorkflow
+    from warrener.core.json_utils import Json
+    from warrener.core.validation_messages import ValidationProblem
+    from warrener.sdk.decorators import WorkflowFunction
+    from warrener.workflow.planning.definition import WorkflowDefinition
+    from warrener.workflow.spec.params import ParamSpec
 
 
 _EPILOG = """
@@ -121,7 +129,7 @@ def submit(
     )
 
     moment = None if logical_time is None else parse_datetime(logical_time)
-    workflow = read_workflow(file, code_dir, env, param or [], params)
+    workflow = read_workflow(file, code_dir, env, param or [], params, is_sweep=param_file is not None)
     options: dict[str, Any] = {
         "key": key,
         "priority": priority,
@@ -219,7 +227,7 @@ expected durations or from earlier runs, and are unknown for a task that is paus
 
 @command(_PLAN_EPILOG)
 def plan(
-    file: Annotated[str, typer.Argument(metavar="FILE", help="A workflow file (YAML), or - for stdin.")],
+    file: WorkflowFileArgument,
     *,
     param: ParamOption = None,
     params: ParamsFileOption = None,
@@ -231,11 +239,10 @@ def plan(
     as_json: JsonOption = False,
 ) -> None:
     """Estimate where and when a workflow's tasks would run, without submitting."""
-    from warrener.client.endpoints.code_packages import SubmissionCodeAndValues
-    from warrener_services.cli.input_parsing import read_definition, read_params
+    from warrener_services.cli.input_parsing import read_workflow
 
-    definition = read_definition(file, attachments=SubmissionCodeAndValues(env=env))
-    values = read_params(definition.params, param or [], params)
+    workflow = read_workflow(file, None, env, param or [], params)
+    definition, values = workflow.definition, workflow.params
     with open_client() as client:
         found = client.plan(
             definition.definition, values, owner=owner, project=project, task_class=task_class, priority=priority
@@ -270,6 +277,7 @@ def _format_plan_row(task: PlannedTaskView) -> tuple[str, ...]:
 _VALIDATE_EPILOG = """
 [bold]Examples[/bold]
   warrener validate plots.yaml
+  warrener validate etl.py
   warrener validate --schema > workflow.schema.json      # for your editor
 
 The exit code is 2 if the workflow is invalid.
@@ -281,6 +289,7 @@ def validate(
     file: Annotated[str | None, typer.Argument(metavar="FILE", help="A workflow file, or - for stdin.")] = None,
     *,
     schema: Annotated[bool, typer.Option("--schema", help="Print the JSON schema of workflows.")] = False,
+    param: ParamOption = None,
     env: EnvOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -296,32 +305,97 @@ def validate(
     if file is None:
         raise typer.BadParameter("specify a workflow FILE, or --schema")
 
-    from warrener.client.endpoints.code_packages import SubmissionCodeAndValues
-    from warrener.workflow.sources import find_missing_inputs
     from warrener.workflow.spec.schedule import iter_schedule_warnings, load_schedule, serialize_schedule
-    from warrener_services.cli.input_parsing import read_definition
-    from warrener_services.cli.target_and_limit_checks import find_unknown_references
 
     gc.disable()  # The process exits soon, and garbage collection is slow for very large workflows.
     try:
-        definition = read_definition(
-            file,
-            lambda read: [*read.find_static_problems(), *find_unknown_references(read), *find_missing_inputs(read, {})],
-            SubmissionCodeAndValues(env=env),
-        )
+        definitions = _read_for_validation(file, env, param or [])
     except InvalidWorkflowError as error:
         if not as_json:
             raise
         print_json({"problems": error.problems})
         raise typer.Exit(2) from None
-    rule = serialize_schedule(definition.definition)
-    for warning in iter_schedule_warnings(definition.definition, load_schedule(rule)) if rule else ():
-        print_stderr(f"warning: schedule: {warning}")
-    tasks = definition.task_names
-    required = [name for name, param in definition.params.items() if param.required]
+    summaries = []
+    for definition in definitions:
+        rule = serialize_schedule(definition.definition)
+        for warning in iter_schedule_warnings(definition.definition, load_schedule(rule)) if rule else ():
+            print_stderr(f"warning: schedule: {warning}")
+        tasks = definition.task_names
+        # A Python workflow that was traced with its parameter values accepts only those, and so declares no type.
+        required = [
+            name
+            for name, declared in definition.params.items()
+            if declared.required and (declared.type or len(declared.choices or ()) != 1)
+        ]
+        summaries.append({"workflow": definition.name, "tasks": tasks, "required": required})
+        if not as_json:
+            print_line(
+                f"{file} is valid: workflow {definition.name}, {len(tasks)} task{'' if len(tasks) == 1 else 's'}."
+            )
+        if required and not as_json:
+            print_line(f"Required parameters: {' '.join(f'-p {name}=…' for name in required)}")
     if as_json:
-        print_json({"problems": [], "workflow": definition.name, "tasks": tasks, "required": required})
-        return
-    print_line(f"{file} is valid: workflow {definition.name}, {len(tasks)} task{'' if len(tasks) == 1 else 's'}.")
-    if required:
-        print_line(f"Required parameters: {' '.join(f'-p {name}=…' for name in required)}")
+        print_json({"problems": [], **(summaries[0] if len(summaries) == 1 else {"workflows": summaries})})
+
+
+def _read_for_validation(file: str, env: str | None, pairs: list[str]) -> list[WorkflowDefinition]:
+    """Return the valid workflows of a file, or raise `InvalidWorkflowError` with the problems of all of them."""
+    from warrener.client.endpoints.code_packages import SubmissionCodeAndValues
+    from warrener.client.requests import is_python_workflow
+    from warrener.client.workflow_files import find_python_workflows, split_workflow_name
+    from warrener.workflow.spec.params import resolve_params
+    from warrener_services.cli.input_parsing import read_definition, read_params
+
+    attachments = SubmissionCodeAndValues(env=env)
+    if not is_python_workflow(file):
+        definition = read_definition(file, _find_problems, attachments)
+        if pairs:
+            resolve_params(definition.params, read_params(definition.params, pairs, None))
+        return [definition]
+    definitions, problems = [], list[str]()
+    for workflow in find_python_workflows(*split_workflow_name(file)):
+        try:
+            with redirect_stdout(sys.stderr):
+                definitions.append(_trace_for_validation(workflow, attachments.workflow_fields, pairs))
+        except InvalidWorkflowError as error:
+            problems += error.problems
+    if problems:
+        raise InvalidWorkflowError([*dict.fromkeys(problems)])
+    return definitions
+
+
+def _find_problems(definition: WorkflowDefinition) -> list[ValidationProblem]:
+    from warrener.workflow.sources import find_missing_inputs
+    from warrener_services.cli.target_and_limit_checks import find_unknown_references
+
+    return [
+        *definition.find_static_problems(),
+        *find_unknown_references(definition),
+        *find_missing_inputs(definition, {}),
+    ]
+
+
+def _trace_for_validation(
+    workflow: WorkflowFunction[..., Any], overrides: dict[str, Json], pairs: list[str]
+) -> WorkflowDefinition:
+    """Trace a Python workflow as for a deployment or, if it needs the values of its parameters, as for a run."""
+    from warrener.client.tracing.errors import ParameterValueNeededError
+    from warrener.client.workflow_files import load_python_workflow
+    from warrener_services.cli.input_parsing import read_params
+
+    load = partial(load_python_workflow, workflow, check=_find_problems, overrides=overrides)
+    if pairs:
+        return load(read_params=lambda declared: read_params(declared, pairs, None)).definition
+    try:
+        return load().definition
+    except ParameterValueNeededError as error:
+        if workflow.settings.get("schedule") or workflow.settings.get("on_dataset"):
+            raise
+        print_stderr(f"warning: {workflow.name} can be run, but not deployed: {error}")
+
+    def use_defaults(declared: Mapping[str, ParamSpec]) -> dict[str, Json]:
+        if missing := " ".join(f"-p {name}=…" for name, param in declared.items() if param.required):
+            raise InvalidWorkflowError([f"{workflow.name} can be checked only with its parameters; add {missing}"])
+        return {}
+
+    return load(read_params=use_defaults).definition

@@ -16,6 +16,7 @@ from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
 from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.spec import task_parser
 
 
 def submit(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> RunId:
@@ -142,7 +143,7 @@ def test_unknown_group_is_rejected() -> None:
 
 def test_only_first_few_unknown_groups_are_checked_for_misspelling(monkeypatch: pytest.MonkeyPatch) -> None:
     compared: list[str] = []
-    monkeypatch.setattr("warrener.workflow.spec.task_parser.suggest_name", lambda name, _: compared.append(name) or "")
+    monkeypatch.setattr(task_parser, "suggest_name", lambda name, _: compared.append(name) or "")
     tasks = {f"a{n}": call(group=f"other-{n}") for n in range(100)}
     WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, "groups": {"few": {"max": 2}}})
     assert compared == [f"other-{n}" for n in range(10)]

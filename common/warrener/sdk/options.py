@@ -1,0 +1,149 @@
+"""The options of `@task`, `@workflow` and `shell`, and the conditions that a task can wait for.
+
+This module is imported by every function job, so it uses only the standard library.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Literal, TypedDict
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from datetime import timedelta
+    from os import PathLike
+    from typing import TypeAlias
+
+    Duration: TypeAlias = timedelta | float | str
+    """A `timedelta`, a number of seconds, or text such as `"90s"` or `"2h"`."""
+    FilePath: TypeAlias = str | PathLike[str]
+    Files: TypeAlias = FilePath | Sequence[FilePath] | Mapping[str, FilePath | Sequence[FilePath]]
+    Condition: TypeAlias = "File | Dataset | str | Mapping[str, Any]"
+
+
+class File:
+    """A file, directory or URL that a task waits for, as in `wait_for=File("incoming/{day}.csv")`.
+
+    Args:
+        path: The path, which can contain placeholders for the task's arguments. A relative path also becomes an input
+            of the task. An HTTP or HTTPS URL is ready when it responds with the status 200.
+        timeout: How long to wait before the task fails. By default, there is no limit.
+        every: The interval between checks. The default is 30 seconds.
+        stable: How long the file must stay unchanged.
+    """
+
+    def __init__(
+        self,
+        path: FilePath,
+        *,
+        timeout: Duration | None = None,
+        every: Duration | None = None,
+        stable: Duration | None = None,
+    ) -> None:
+        self.path = path
+        self.settings = {"timeout": timeout, "every": every, "stable": stable}
+
+    def __repr__(self) -> str:
+        return f"File({self.path!r})"
+
+
+class Dataset:
+    """A partition of a data set that a task waits for, as in `wait_for=Dataset("sales/{day}")`.
+
+    Args:
+        path: The name of the data set and the partition, which can contain placeholders for the task's arguments.
+        timeout: How long to wait before the task fails. By default, there is no limit.
+        max_age: The maximum age of the partition's version.
+        quality: Whether any announced version is enough, or it must have passed its checks.
+    """
+
+    def __init__(
+        self,
+        path: str,
+        *,
+        timeout: Duration | None = None,
+        max_age: Duration | None = None,
+        quality: Literal["announced", "checked"] | None = None,
+    ) -> None:
+        self.path = path
+        self.settings = {"timeout": timeout, "max_age": max_age, "quality": quality}
+
+    def __repr__(self) -> str:
+        return f"Dataset({self.path!r})"
+
+
+class TaskOptions(TypedDict, total=False):
+    """The keyword arguments of `@task` and of `options`. None stands for Warrener's default."""
+
+    name: str | None
+    """The name of the task in a run. The default is the name of the function, or of the command's program."""
+    after: object
+    """The result of a task, or a list of results, to wait for without receiving the value. Only for `options`."""
+    retries: int | None
+    """The maximum number of retries after the first attempt. The default is 0."""
+    retry_delay: Duration | None
+    """The delay before the first retry, which doubles with each further one. The default is 10 seconds."""
+    timeout: Duration | None
+    """How long one attempt may run."""
+    cache: bool | Duration | None
+    """Whether to reuse the result of an identical call, or for how long."""
+    cpus: float | None
+    """The number of CPU cores."""
+    memory: str | int | None
+    """The memory, as text such as `"8GiB"` or in bytes."""
+    gpus: int | None
+    """The number of GPUs."""
+    disk: str | int | None
+    """The disk space for the files that the task writes, as text such as `"50GB"` or in bytes."""
+    priority: int | None
+    """A priority from 0 to 9, where 9 starts first."""
+    task_class: str | None
+    """The scheduling class, such as `"urgent"` or `"batch"`."""
+    deadline: Duration | None
+    """When the result is due, counted from the start of the run."""
+    limits: str | Sequence[str] | Mapping[str, int] | None
+    """Concurrency limits that all runs share, by name, or with the number of units of each."""
+    max_parallel: int | None
+    """The maximum number of items of a `map` that run at the same time."""
+    target: str | None
+    """The target to run on, such as a cluster."""
+    target_options: Mapping[str, str] | None
+    """Options for the target's batch system, such as `{"partition": "gpu"}`."""
+    env: Mapping[str, object] | None
+    """Environment variables."""
+    secrets: Mapping[str, str] | None
+    """Environment variables that the worker fills from its secrets, each with the name of the secret."""
+    requirements: Sequence[str] | None
+    """Python packages, such as `"pandas==3.1.1"`. The task runs in an environment that has them."""
+    inputs: Files | None
+    """The files that the task reads. Paths can contain placeholders for the task's arguments, such as `{day}`."""
+    outputs: Files | None
+    """The files that the task writes. Paths can contain placeholders."""
+    wait_for: Condition | Sequence[Condition] | None
+    """What to wait for before the task starts: a `File`, a `Dataset`, a URL, or an entry of `awaits` as a mapping."""
+    produces: str | Sequence[str] | None
+    """The data set partitions that the task announces when it succeeds. They can contain placeholders."""
+
+
+class WorkflowOptions(TypedDict, total=False):
+    """The keyword arguments of `@workflow`."""
+
+    name: str | None
+    """The name of the workflow. The default is the name of the function, with `-` instead of `_`."""
+    schedule: str | timedelta | Mapping[str, Any] | None
+    """When the deployed workflow runs: a cron expression, an interval, or the fields of `schedule` as a mapping."""
+    timezone: str | None
+    """The IANA time zone of the schedule. The default is UTC."""
+    logical_date: str | None
+    """The name of the parameter that receives the date, or the `datetime`, for which a run is scheduled."""
+    on_dataset: str | Sequence[str] | None
+    """The data sets whose announcements start the deployed workflow. A segment such as `{day}` sets that parameter."""
+    publish: str | Sequence[str] | None
+    """The output files and directories that are delivered to `results/`."""
+    concurrency: int | None
+    """The maximum number of active runs of the workflow. Further runs wait."""
+    max_parallel: int | None
+    """The maximum number of tasks of one run that run at the same time."""
+    defaults: TaskOptions | None
+    """Options for all tasks that do not set them."""
+    on_failure: str | Sequence[str] | None
+    """Whom to notify when a run fails: `"mailto:ADDRESS"`, or the URL of a webhook."""

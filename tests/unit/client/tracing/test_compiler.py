@@ -1,0 +1,355 @@
+"""Tests of the definitions that Python workflows are compiled to, and of their errors."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from datetime import date, timedelta
+from decimal import Decimal
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import python_examples as examples
+from python_examples import Window, add, add_two, count_to, echo, total
+from warrener import File, InvalidWorkflowError, branch, shell, task, workflow
+from warrener.client.tracing.compiler import WorkflowCompiler
+from warrener.client.workflow_files import load_python_workflow, load_workflow_file
+from warrener.workflow.planning.plan import RunAttributes
+
+RUN = RunAttributes("0123456789abcdef", "ana")
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _leave_the_tests_out_of_code_packages() -> Iterator[None]:
+    """Treat workflows in this module as if they were defined next to their tasks."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(globals(), "__file__", examples.__file__)
+        yield
+
+
+def compile_body(body: Callable[..., Any], **options: Any) -> dict[str, Any]:
+    return load_python_workflow(workflow(as_function(body), **options)).definition.definition
+
+
+def as_function(body: Callable[..., Any]) -> Callable[..., Any]:
+    body.__name__ = "example"
+    return body
+
+
+def list_edges(body: Callable[..., Any]) -> dict[str, set[str]]:
+    definition = load_python_workflow(workflow(as_function(body))).definition
+    return {plan.name: {definition.task_names[n] for n in plan.needs} for plan in definition.task_templates}
+
+
+def test_outside_a_workflow_a_task_is_an_ordinary_function() -> None:
+    assert (add(1), add.options(retries=1)(1, b=2), add.map([1, 2], b=5), total(1, 2)) == (2, 3, [6, 7], 3)
+    assert asyncio.run(count_to(2)) == [0, 1]
+    assert branch(False, lambda: 1, lambda: 2) == 2
+    assert [*inspect.signature(add).parameters] == ["a", "b"]
+    with pytest.raises(RuntimeError, match="only in a workflow"):
+        shell("true")
+
+
+def test_decorators_load_only_the_standard_library_and_survive_the_subpackage() -> None:
+    script = """
+import sys
+before = {*sys.modules}
+from warrener import Dataset, File, branch, shell, task, workflow
+loaded = {name.partition(".")[0] for name in {*sys.modules} - before}
+assert loaded <= {*sys.stdlib_module_names, "warrener"} - {"inspect", "asyncio"}, loaded
+import warrener.workflow
+from warrener import workflow as again
+assert again is workflow
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)
+
+
+def test_dependencies_come_from_nested_arguments_and_from_after() -> None:
+    def body() -> None:
+        first, second, third = add(1), add(2), add(3)
+        echo({"a": [(first,)], "b": Window(second)})  # type: ignore[arg-type]
+        echo.options(after=[third, add_two(first)], name="last")(0)
+
+    assert list_edges(body) == {
+        "add": set(),
+        "add-2": set(),
+        "add-3": set(),
+        "echo": {"add", "add-2"},
+        "add-two.add": {"add"},
+        "add-two.add-2": {"add-two.add"},
+        "last": {"add-3", "add-two.add-2"},
+    }
+
+
+@settings(max_examples=25, deadline=None)
+@given(st.lists(st.sampled_from(["a", "a-2", "a-3", "_a", "ä", "a b", "a" * 200]), min_size=1, max_size=8))
+def test_names_are_valid_and_distinct_and_do_not_depend_on_later_calls(names: list[str]) -> None:
+    def list_names(wanted: list[str]) -> list[str]:
+        return [*compile_body(lambda: [shell.options(name=name)("true") for name in wanted])["tasks"]]
+
+    assert len(found := list_names(names)) == len(names)
+    assert list_names([*names, "a"])[:-1] == found
+
+
+def test_map_follows_a_map_unless_it_also_needs_all_items() -> None:
+    def body() -> None:
+        first = add.map(range(1_001))
+        add.map(first)
+        add.map(first, b=first[0])
+
+    tasks = compile_body(body)["tasks"]
+    assert tasks["add-2"]["needs"] == [{"task": "add", "each": True}]
+    assert "needs" not in tasks["add-3"]
+    assert tasks["add-3"]["for_each"]["max_items"] == 1_000_000
+
+
+def test_branch_adds_a_job_for_its_result_only_if_that_is_used() -> None:
+    assert list_edges(lambda: [branch(echo(True), lambda: add(1)), None][1]) == {
+        "echo": set(),
+        "branch": {"echo"},
+        "add": {"branch"},
+    }
+    assert list_edges(lambda: branch(echo(True), lambda: add(1)))["branch-result"] == {"branch", "add"}
+
+
+def test_options_become_fields() -> None:
+    def body(day: date) -> None:
+        configured = echo.options(
+            retry_delay=timedelta(seconds=5),
+            timeout="1h",
+            cache="7d",
+            cpus=2,
+            memory="1GiB",
+            priority=7,
+            deadline=600,
+            limits={"api": 2},
+            target="hpc",
+            target_options={"partition": "long"},
+            env={"A": "secret://a", "DAY": day},
+            secrets={"KEY": "key"},
+            requirements=["tqdm==4.66.0"],
+            inputs="in/{value}.csv",
+            outputs={"out": "out/{value:%Y}.csv"},
+            wait_for=["https://example.org/{value}", File("new/{value}", timeout="1h")],
+        )
+        configured(day)
+        add.options(outputs="sum.txt", retries=None, requirements=["tqdm==4.66.0"])(1)
+
+    tasks = compile_body(body, defaults={"retries": 2})["tasks"]
+    day, job = "{{ params['day'] }}", tasks["echo"].pop("job")
+    assert [*tasks] == ["environment", "echo", "add"]
+    assert tasks["echo"] == {
+        "retry": {"count": 2, "delay": 5},
+        "timeout": "1h",
+        "priority": 7,
+        "deadline": 600,
+        "cache": {"ttl": "7d"},
+        "limits": [{"name": "api", "units": 2}],
+        "awaits": [{"http": f"https://example.org/{day}"}, {"file": f"new/{day}", "timeout": "1h"}],
+    }
+    assert job["env"] == {"A": "{{ 'secret\\x3a//a' }}", "DAY": day, "KEY": "secret://key"}
+    assert (job["resources"], job["target"], job["options"]) == (
+        {"cpus": 2, "memory": "1GiB"},
+        "hpc",
+        {"partition": "long"},
+    )
+    assert job["inputs"] == [f"in/{day}.csv", f"new/{day}"]
+    assert job["outputs"] == ["out/{{ (params['day'] | date('%Y')) }}.csv"]
+    assert job["environment"] == tasks["add"]["job"]["environment"] == "environment"
+    assert (tasks["add"]["cache"], tasks["add"].get("retry")) == (False, None)
+
+
+def test_workflow_options_become_fields() -> None:
+    definition = load_python_workflow(examples.daily_sales).definition.definition
+    assert definition["workflow"] == "daily-sales"
+    assert definition["schedule"] == {
+        "cron": "0 2 * * *",
+        "zone": "Europe/Berlin",
+        "params": {"day": "{{ logical | date }}"},
+    }
+    assert definition["concurrency"] == {"key": "daily-sales", "max": 1}
+    assert definition["directory"] == str(Path(examples.__file__).resolve().parent)
+
+    def report(year: int, region: str) -> None:
+        echo([year, region])
+
+    assert compile_body(report, on_dataset="sales/{region}/all/{year}")["on"] == {
+        "datasets": ["sales/*/all/*"],
+        "params": {"region": "{{ announcement.segments[0] }}", "year": "{{ announcement.segments[2] | int }}"},
+    }
+
+
+def test_on_failure_becomes_a_notification() -> None:
+    decorated = workflow(
+        as_function(lambda: shell("true")), on_failure=["mailto:me@example.org", "https://example.org/h"]
+    )
+    notify = WorkflowCompiler(decorated).compile(None).definition["notify"]
+    assert notify == {"on": ["failed"], "to": ["me@example.org", "https://example.org/h"]}
+
+
+def test_parameters_come_from_the_signature() -> None:
+    params = load_python_workflow(examples.typed_parameters).definition.params
+    assert {name: (param.type, param.required, param.default, param.choices) for name, param in params.items()} == {
+        **dict.fromkeys(("day", "moment", "path"), ("string", True, None, None)),
+        **dict.fromkeys(("window", "site"), ("object", True, None, None)),
+        "mode": ("string", False, "fast", ("fast", "exact")),
+        "rate": ("number", False, 1, None),
+        "level": ("integer", False, 2, (1, 2)),
+        "days": ("list", False, [], None),
+        "note": ("string", False, None, None),
+    }
+
+
+def test_definition_for_one_run_rejects_other_parameter_values() -> None:
+    loaded = load_python_workflow(examples.daily_sales, read_params=lambda _: {"day": date(2026, 12, 1)})
+    assert loaded.params == {"day": "2026-12-01"}
+    assert loaded.definition.plan(loaded.params, run=RUN)
+    with pytest.raises(InvalidWorkflowError, match="2026-12-01"):
+        loaded.definition.plan({"day": "2026-12-02"}, run=RUN)
+
+
+@pytest.mark.parametrize(
+    ("params", "message"),
+    [
+        ({"day": "2026-13-01"}, "parameter day: '2026-13-01' cannot be converted to date"),
+        ({"day": "2026-12-01", "anything": date(2026, 1, 1)}, "parameter anything: .* annotate"),
+        ({"day": "2026-12-01", "n": None}, "parameter n: None is not allowed"),
+        ({"day": "2026-12-01", "n": "many"}, "params.n: expected a whole number"),
+        ({"dai": "2026-12-01"}, "no such parameter; did you mean 'day'"),
+    ],
+)
+def test_invalid_parameter_value_is_rejected(params: dict[str, Any], message: str) -> None:
+    def body(day: date, n: int = 1, anything=None) -> None:
+        echo(day)
+
+    with pytest.raises(InvalidWorkflowError, match=message):
+        load_python_workflow(workflow(body), read_params=lambda _: params)
+
+
+@workflow
+def print_text(text: str) -> None:
+    shell.options(env={"TEXT": text})("printf %s {text}", text=text)
+
+
+@settings(max_examples=40, deadline=None)
+@given(st.lists(st.sampled_from([*"a '\"\\$;{}%#\n\r*é", "{{ 1 }}", "{% if %}", "secret://a"])).map("".join))
+def test_text_is_data_whether_it_is_a_constant_or_a_parameter(text: str) -> None:
+    for read_params in (None, lambda _: {"text": text}):
+        definition = load_python_workflow(print_text, read_params=read_params).definition
+        spec = definition.plan({"text": text}, run=RUN).tasks[0].spec
+        assert shlex.split(spec["argv"][-1]) == ["printf", "%s", text]
+        assert (spec["env"], spec.get("secrets")) == ({"TEXT": text}, None)
+
+
+@pytest.mark.parametrize(
+    ("body", "message"),
+    [
+        (lambda: add(), "add: missing a required argument: 'a'; its parameters are: a, b"),  # noqa: PLW0108
+        (lambda: add(1, after=add(2)), r"add: .* write add.options\(after=…\)"),
+        (lambda: add_two(1, 2), "add_two: too many positional arguments"),
+        (lambda: add.map([1], a=1, b=1), "add: no parameter is left"),
+        (lambda: add.map("abc"), "add: map takes a list of items"),
+        (lambda: echo([object()]), r"echo: the argument value\[0\] has the type object"),
+        (lambda: echo(add), r"echo: add is passed without being called"),
+        (lambda: add.options(after=add)(1), "add: after= takes the results of tasks"),
+        (lambda: add.options(inputs="{c}.csv")(1), r"add: there is no value for \{c\}"),
+        (lambda: add.options(wait_for="a.csv")(1), "add: wait_for takes File"),
+        (lambda: add.options(retrys=1)(1), "TypeError: there is no option 'retrys'; did you mean 'retries'"),
+        (lambda: add.options(retries=-1)(1), "add: retries: "),
+        (lambda: add.options(memory="much")(1), "add: memory: "),
+        (lambda: add.options(outputs="../up")(1), "add: outputs: "),
+        (lambda: shell("awk '{print $1}'"), "shell: .* for literal braces"),
+        (lambda: shell("echo '{x}'", x=1), "echo: command: .* single quotes"),
+        (lambda: shell("true", retries=2), r"shell: .* write shell.options\(retries=…\)"),
+        (lambda: shell("cat {a}", a=1, inputs={"a": "b"}), r"shell: \{a\} is ambiguous"),
+        (lambda: branch(1, lambda: add(1)), "branch: the condition must be True or False"),
+        (lambda: 1 / 0, "ZeroDivisionError"),
+        (lambda: None, "example: the workflow calls no task"),
+        (lambda *args: add(1), "parameter args: a workflow cannot take"),
+        (lambda x=object(): add(1), "parameter x: "),  # noqa: B008
+    ],
+)
+def test_error_names_the_line(body: Callable[..., Any], message: str) -> None:
+    with pytest.raises(InvalidWorkflowError, match=rf"^\S*test_compiler.py:{body.__code__.co_firstlineno}: {message}"):
+        compile_body(body)
+
+
+def generate() -> Iterator[int]:
+    yield 1
+
+
+@pytest.mark.parametrize(
+    ("decorate", "function", "message"),
+    [
+        (task, lambda: 1, "a lambda cannot be a task"),
+        (task, Path().exists, "a bound method cannot be a task"),
+        (task, generate, "generate is a generator"),
+        (task, partial(max, 1), "functools.partial.* cannot be a task"),
+        (task, Decimal, ".*Decimal.* cannot be a task"),
+        (task, add, "add is already a task"),
+        (workflow, count_to.function, "the workflow count_to cannot use async"),
+    ],
+)
+def test_unsuitable_function_is_rejected(decorate: Callable[..., Any], function: Any, message: str) -> None:
+    with pytest.raises(TypeError, match=rf"test_compiler.py:\d+: {message}"):
+        decorate(function)
+
+
+@pytest.fixture
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    monkeypatch.chdir(tmp_path)
+    yield Path()
+    for name in ("flows", "flow_helpers"):
+        sys.modules.pop(name, None)
+
+
+FLOWS = """\
+from warrener import shell, workflow
+from python_examples import add_two
+@workflow
+def first_one(): shell("true")
+@workflow
+def _inner(): shell("true")
+"""
+
+
+def test_workflow_of_a_file_is_chosen_by_name(project: Path) -> None:
+    (file := project / "flows.py").write_text(FLOWS)
+    assert load_workflow_file(file).definition.name == "first-one"
+    file.write_text(FLOWS.replace("_inner", "second"))
+    assert load_workflow_file(file, "first_one").definition.name == "first-one"
+    with pytest.raises(InvalidWorkflowError, match=r"defines first-one, second; choose one, as in flows\.py:first-one"):
+        load_workflow_file(file)
+    with pytest.raises(InvalidWorkflowError, match="did you mean 'second'"):
+        load_workflow_file(file, "secnd")
+
+
+@pytest.mark.parametrize(
+    ("code", "message"),
+    [
+        ("import flow_helpers", "flow_helpers.py:1: ModuleNotFoundError: No module named 'not_installed'"),
+        ("def (", "flows.py:7: SyntaxError"),
+        ("raise SystemExit(3)", "flows.py:7: SystemExit: 3"),
+        ("first_one.run()", "flows.py:7: this line runs first_one whenever the file is imported"),
+    ],
+)
+def test_import_error_shows_only_the_users_code(project: Path, code: str, message: str) -> None:
+    (project / "flow_helpers.py").write_text("import not_installed")
+    (file := project / "flows.py").write_text(FLOWS + code)
+    with pytest.raises(InvalidWorkflowError, match=f"^{message}") as raised:
+        load_workflow_file(file)
+    assert {Path(name).name for name in re.findall(r'File "(.*)"', str(raised.value))} <= {
+        "flows.py",
+        "flow_helpers.py",
+    }
