@@ -119,8 +119,9 @@ def test_failed_call_raises_error_with_cause_and_message(client: Client) -> None
     assert raised.value.cause is FailureCause.ERROR
     with pytest.raises(
         TaskFailedError, match=r"the output has 70,002 bytes as JSON \(maximum: 65,536\): write the data"
-    ):
+    ) as raised:
         client.call("sums.breaks", how="large").result(60)
+    assert raised.value.cause is FailureCause.REJECTED  # It is not retried.
     with pytest.raises(TaskFailedError, match=r"no function 'sums\.ad'; did you mean sums\.add") as raised:
         client.call("sums.ad", a=1).result(60)
     assert raised.value.cause is FailureCause.REJECTED

@@ -128,6 +128,8 @@ def _get_import_name(function: Function) -> str | None:
     namespace = vars(sys.modules[module]) if module in sys.modules else getattr(plain, "__globals__", {})
     if module is None or inspect.ismethod(plain) or get_module_name(module) == "__main__":
         return None
+    if module == "__main__" and _is_in_main_block(plain):
+        return None
     first, *attributes = qualname.split(".")
     found = namespace.get(first)
     for attribute in attributes:
@@ -136,6 +138,15 @@ def _get_import_name(function: Function) -> str | None:
     wrappers = (found, getattr(found, "function", None))
     is_same = any(wrapper is not None and inspect.unwrap(wrapper) is plain for wrapper in wrappers)
     return f"{get_module_name(module)}:{qualname}" if is_same else None
+
+
+def _is_in_main_block(function: Function) -> bool:
+    """Return whether a script defines a function only when it is run, and not when it is imported."""
+    code = function.__code__
+    with suppress(OSError):
+        blocks = filter(_is_main_block, parse_source(Path(code.co_filename).read_bytes()).body)
+        return any(block.lineno <= code.co_firstlineno <= (block.end_lineno or 0) for block in blocks)
+    return False
 
 
 def _iter_start_files(
@@ -267,6 +278,12 @@ def _pickle(function: Function) -> tuple[bytes, set[str]]:
                 used.add(item.__name__)
             elif isinstance(item, type) and item.__module__ == "__main__" != script and "<" not in item.__qualname__:
                 return find_object, (f"{script}:{item.__qualname__}",)
+            elif (
+                type(item).__module__ == "warrener.sdk.decorators"
+                and hasattr(item, "function")
+                and not _get_import_name(item.function)
+            ):
+                return type(item), (item.function, {})  # A task is normally pickled by its name, which the job lacks.
             reduced = super().reducer_override(item)
             if reduced is NotImplemented and isinstance(item, (type, types.FunctionType)):
                 used.add(item.__module__ or "")  # It is pickled by reference.

@@ -67,7 +67,9 @@ def find_object(name: str, *, may_import: bool = True) -> Any:
         for attribute in qualname.split("."):
             found = getattr(found, attribute)
     except AttributeError:
-        raise SerializationError(f"the module {module} has no {qualname}") from None
+        raise SerializationError(
+            f"the module {module} has no {qualname}; define it at the top level, outside `if __name__ == '__main__'`"
+        ) from None
     return found
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import importlib
 import os
 import subprocess
 import sys
@@ -22,7 +23,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.thread_pool import FunctionThreadPool, run_in_thread
-from warrener.worker.functions.worker import FunctionCallExecutor, Worker
+from warrener.worker.functions.worker import FunctionCallExecutor, Worker, _SourceWatcher
 from warrener.worker.results import build_failure_from_error
 
 worker = Worker("images")
@@ -246,3 +247,14 @@ async def test_thread_pool_respects_maximum_size() -> None:
     await asyncio.gather(*(run_in_thread(threads, note, print) for _ in range(50)))
     assert len(seen) <= 2
     threads.shutdown()
+
+
+def test_edited_module_gives_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (path := tmp_path / "edited_app.py").write_text('from warrener import Worker\nworker = Worker("edited")\n')
+    monkeypatch.syspath_prepend(tmp_path)
+    app = importlib.import_module("edited_app").worker
+    monkeypatch.setitem(sys.modules, "edited_app", sys.modules.pop("edited_app"))
+    before, after = _SourceWatcher(app), _SourceWatcher(app)
+    assert before.get_warning() == ""
+    path.write_text("# Edited.")
+    assert after.get_warning() == "edited_app.py has changed since the worker started; restart the worker to use it"
