@@ -140,6 +140,17 @@ def test_client_on_another_host_downloads_the_result(
         client.download_file(flow.handle.id, "../../site-id", tmp_path / "stolen")
 
 
+def test_cache_hit_restores_stored_values_and_follows_their_content(client: Client, code: ModuleType) -> None:
+    def run(sizes: list[int], variant: int) -> list[str]:
+        flow = Flow(client)
+        table = flow.call("extract", code.extract, sizes=sizes)
+        rows = flow.call("cached", code.echo, {"cache": True}, value=table.select("rows"))
+        assert flow.run([rows, variant]) == [code.extract(sizes).rows, variant]
+        return [task.name for task in flow.handle.status().tasks if task.cache_hit]
+
+    assert [run([40_000] * 2, 1), run([40_000] * 2, 2), run([40_001] * 2, 3)] == [[], ["cached"], []]
+
+
 @pytest.mark.slow
 def test_fan_in_of_a_map_that_exceeds_a_message(client: Client, code: ModuleType) -> None:
     flow, sizes = Flow(client), [3_800] * 150

@@ -24,6 +24,8 @@ from warrener.core.doctor_findings import DoctorCheckStatus
 from warrener.core.errors import FailureCause, UnavailableError
 from warrener.fs.code_package import build_package
 from warrener.messages.dispatches import RunSite
+from warrener.sdk.serialization import Decoder
+from warrener.sdk.storage import ValueStore
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.host.site_inventory import get_site_dir_id
 from warrener_plugins.hpc.remote.site_client import CrossSiteJob, RemoteSiteClient
@@ -328,3 +330,23 @@ async def test_cross_site_job_receives_code_package_with_inputs(
         assert "declare the job's `inputs`" in str(
             await west.expect_failure(west.make_assignment(attempt=2, code=package.digest))
         )
+
+
+@pytest.mark.parametrize("behind_ssh", [False, pytest.param(True, marks=pytest.mark.slow)])
+async def test_stored_values_of_functions_are_transferred(sites: TwoSites, tmp_path: Path, behind_ssh: bool) -> None:
+    (code := tmp_path / "code").mkdir()
+    (code / "etl.py").write_text("def repeat(value):\n    return [b'x' * 50_000, value] * 300\n")
+    west = await sites.west(target_url=f"ssh://127.0.0.1:{sites.proxy.port}{tmp_path}/third" if behind_ssh else "")
+    package, output = build_package(code), None
+    west.site.packages_dir.mkdir(parents=True, exist_ok=True)
+    (west.site.packages_dir / package.digest).write_bytes(package.content)
+    for attempt in (1, 2):
+        job = sites.make_cross_site_job(west, "", attempt=attempt)
+        first = {"$type": "part", "value": output, "key": 0} if output else None
+        body = {"function": "etl:repeat", "kwargs": {"value": first and [first]}, "code": package.digest}
+        job.dispatch = job.dispatch.model_copy(update={"body": body})
+        previous, output = output, await west.executor.execute(job)
+        await west.executor.clean_up(job.ref)
+    decoder = Decoder(ValueStore(sites.run / ".values"))
+    assert decoder.decode(previous) == [b"x" * 50_000, None] * 300
+    assert decoder.decode(output) == [b"x" * 50_000, [b"x" * 50_000]] * 300

@@ -19,8 +19,10 @@ import re
 import socket
 import sys
 import sysconfig
+import time
 import types
 import warnings
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -59,6 +61,8 @@ _SECRET_PATTERNS = (
 _DYNAMIC_LOOKUPS = frozenset({"globals", "vars", "eval", "exec", "modules", "__globals__", "import_module"})
 """Code that uses one of these names may call any function of its module."""
 _DYNAMIC_IMPORT_PATTERN = re.compile(rb"import_module|__import__|pkgutil|entry_points")
+_CLOCK_SKEW_S = 60.0
+"""How far the clock of a file server may lag behind."""
 _FUNCTION_NODES = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 
@@ -223,9 +227,11 @@ def _is_package_data(path: Path, name: str) -> bool:
 
 
 def _check_unchanged(name: str, module: LocalModule) -> None:
-    """Raise `InvalidRequestError` if a loaded module's functions differ from those in its file."""
+    """Raise `InvalidRequestError` if a loaded module's functions or literal constants differ from those in its file."""
     loaded = sys.modules.get("__main__" if name == get_module_name("__main__") else name)
     if loaded is None or getattr(loaded, "__file__", None) is None:
+        return
+    if module.path.stat().st_ctime < _get_process_start_s():
         return
     # A test runner may compile its modules differently, for example to rewrite their assertions.
     if not isinstance(getattr(loaded, "__loader__", None), importlib.machinery.SourceFileLoader):
@@ -235,12 +241,38 @@ def _check_unchanged(name: str, module: LocalModule) -> None:
             current = {*_iter_code(compile(module.source, module.path, "exec", dont_inherit=True))}
     except (SyntaxError, ValueError):
         current = set()
-    for function in _iter_functions(loaded):
-        if function.__code__.co_filename == loaded.__file__ and function.__code__ not in current:
-            raise InvalidRequestError(
-                f"{module.path}:{function.__code__.co_firstlineno}: {function.__qualname__} has been edited since it "
-                "was imported, so its workflow may be out of date; restart Python, or reload the module"
-            )
+    edited = [
+        (function.__code__.co_firstlineno, function.__qualname__)
+        for function in _iter_functions(loaded)
+        if function.__code__.co_filename == loaded.__file__ and function.__code__ not in current
+    ]
+    for line, edited_name in [*edited, *_iter_edited_constants(parse_source(module.source), vars(loaded))]:
+        raise InvalidRequestError(
+            f"{module.path}:{line}: {edited_name} has been edited since it was imported, so its workflow may be out "
+            "of date; restart Python, or reload the module"
+        )
+
+
+def _iter_edited_constants(tree: ast.Module, namespace: Mapping[str, Any]) -> Iterator[tuple[int, str]]:
+    """Yield the line and the name of each top-level `NAME = literal` whose loaded value is different."""
+    names = (node for node in ast.walk(tree) if isinstance(node, ast.Name))
+    assignments = Counter(node.id for node in names if isinstance(node.ctx, ast.Store))
+    for node in tree.body:
+        match node:
+            case (
+                ast.Assign(targets=[ast.Name(id=name)], value=ast.Constant(value=value))
+                | ast.AnnAssign(target=ast.Name(id=name), value=ast.Constant(value=value))
+            ) if assignments[name] == 1 and repr(namespace.get(name, value)) != repr(value):
+                yield node.lineno, name
+
+
+def _get_process_start_s() -> float:
+    """Return a Unix time shortly before this process started, or 0 if that is unknown."""
+    with suppress(OSError, AttributeError):
+        ticks = int(Path("/proc/self/stat").read_text().rpartition(")")[2].split()[19])
+        age_s = time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK")
+        return time.time() - age_s - _CLOCK_SKEW_S
+    return 0.0
 
 
 def _iter_code(code: types.CodeType) -> Iterator[types.CodeType]:

@@ -99,6 +99,8 @@ class _Call:
         if (code := getattr(plain, "__code__", None)) is not None:
             self._location = f"{self._get_display_name(code.co_filename)}:{code.co_firstlineno}: {plain.__name__}()"
         kwargs = {name: self._decode_argument(plain, name, node) for name, node in self._request["kwargs"].items()}
+        if code is not None and "logging" in code.co_names:
+            importlib.import_module("logging")
         _configure_logging()
         result = _call(function, code, kwargs)
         del kwargs
@@ -157,7 +159,7 @@ class _Call:
         full = os.path.abspath(path)
         if not (os.path.isfile(full) or os.path.isdir(full)) or _is_inside(self._directory, full):
             return None
-        if _is_inside(full, self._store.directory) or _is_inside(full, self._request["inputs"]):
+        if _is_inside(full, self._store.directory) or _is_inside(full, os.path.realpath(self._request["inputs"])):
             return {TAG: "file", VALUE: self._store.add_path(full, link=True)}
         is_private = bool(self._request.get("is_private")) and _is_inside(full, self._directory)
         if not (is_private or self._is_new(full)):

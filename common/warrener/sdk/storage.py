@@ -70,8 +70,8 @@ class ValueStore:
         self, directory: str | os.PathLike[str], fallbacks: Sequence[str | os.PathLike[str]] = (), *, sync: bool = True
     ) -> None:
         self._sync = _sync if sync else lambda _: None
-        self.directory = os.path.abspath(directory)
-        self._search_path = [self.directory, *map(os.path.abspath, fallbacks)]
+        self.directory = os.path.realpath(directory)
+        self._search_path = [self.directory, *map(os.path.realpath, fallbacks)]
 
     def contains(self, digest: str) -> bool:
         """Return whether the store's own directory has a value."""
@@ -203,7 +203,7 @@ def copy_tree(source: str, target: str, *, link: bool) -> None:
         return
     if not os.path.isfile(source):
         raise SerializationError(f"{source} is neither a file nor a directory; remove it before the function returns")
-    if link and not os.path.islink(source):
+    if link and os.path.realpath(source) == source:  # A symbolic link may lead to one of the user's own files.
         with contextlib.suppress(OSError):
             os.link(source, target)
             return

@@ -119,6 +119,8 @@ class FunctionJobs:
         with _translate_errors("cannot stage the function's code and arguments"):
             if self._is_away(dispatch) and not spec.declares_files:
                 await run_in_thread(work_dir.prepare, run_dir, dispatch.iteration)
+                if dispatch.run_site is not None:  # This also prepares the attempt at the run's site.
+                    await self._stager.get_cross_site_stager(dispatch).stage_inputs(dispatch, (), run_dir, report_wait)
             names = await run_in_thread(_install_sdk, run_dir / CODE_DIR)
             if spec.code is not None:
                 installed = await self._stager.code_fetcher.install(

@@ -101,7 +101,7 @@ async def test_every_executor_failure_becomes_report() -> None:
         FailureCause.STAGE,
         FailureCause.ERROR,
         FailureCause.ERROR,
-        FailureCause.ERROR,
+        FailureCause.REJECTED,  # A retry would return an output of the same size.
         FailureCause.ERROR,
         FailureCause.TIMEOUT,
         FailureCause.ERROR,

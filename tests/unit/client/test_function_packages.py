@@ -115,6 +115,10 @@ def test_module_that_was_edited_after_its_import_is_rejected(load: Loader, tmp_p
     (tmp_path / "src/lab/maths.py").write_text("def fit(x):\n    return -x\n")
     with pytest.raises(InvalidRequestError, match=r"maths\.py:1: fit has been edited since it was imported"):
         build(module)
+    module = load()
+    (tmp_path / "etl.py").write_text(ETL.replace("LIMIT = 1", "LIMIT = 2"))
+    with pytest.raises(InvalidRequestError, match=r"etl\.py:3: LIMIT has been edited"):
+        build(module)
 
 
 def test_function_that_cannot_be_imported_is_pickled_with_its_modules(load: Loader) -> None:
