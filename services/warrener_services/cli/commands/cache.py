@@ -18,7 +18,7 @@ from warrener_services.cli.formatting.terminal import (
 from warrener_services.cli.options import JsonOption, ProjectOption, fetch_all_pages, open_client, parse_duration_option
 
 _EPILOG = """\
-A task with [bold]cache: true[/bold] reuses the result of an identical task, or waits for one that is still running.
+A job that declares outputs, or a task with [bold]cache: true[/bold], reuses the result of an identical task.
 
 [bold]Examples[/bold]
   warrener data cache stats
