@@ -162,6 +162,19 @@ def test_deferred_job_is_completed_by_callback_with_its_token(client: Client, ad
     wait_until_sync(lambda: client.get_task(run, "a").output == 7)
 
 
+def test_cached_job_runs_as_first_attempt_and_its_log_serves_later_hits(client: Client, tmp_path: Path) -> None:
+    (tmp_path / "in").touch()
+    job = {"shell": "env | grep _ATTEMPT= | tee out", "inputs": ["in"], "outputs": ["out"]}
+    workflow = {"workflow": "logged", "directory": str(tmp_path), "tasks": {"a": job}}
+    runs = []
+    for _ in range(2):
+        runs.append(client.submit(workflow, project="logged"))  # Another test checks the default statistics.
+        runs[-1].wait()
+    pages = [client.get_log_page(run.id, "a") for run in runs]
+    assert [(page.attempt, page.cached_from) for page in pages] == [(1, None), (1, runs[0].id)]
+    assert [page.chunks[0].text for page in pages] == ["WARRENER_ATTEMPT=1\n"] * 2
+
+
 def test_job_cache_depends_on_input_and_output_files(terminal: Terminal, client: Client, tmp_path: Path) -> None:
     for text, then in (("a", ""), ("a", ""), ("b", "&& echo spoilt > out"), ("b", "")):
         tasks = run_tasks(

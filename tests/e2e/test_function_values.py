@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import importlib.util
+import os
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -111,6 +112,21 @@ def test_map_over_a_stored_list_and_its_parts(client: Client, code: ModuleType) 
     assert flow.run((lengths, table.select("rows").select(2).select(0))) == (sizes, 2)
     assert flow.handle.logs("show") == "sales"
     assert client.get_output(flow.handle.id, "extract")["value"]["rows"]["format"] == "lines"
+
+
+def test_cached_function_gets_its_stored_value_unless_that_is_damaged(client: Client, code: ModuleType) -> None:
+    def run() -> str | None:
+        flow = Flow(client)
+        table = flow.call("cached", code.extract, {"cache": True}, sizes=[70_000])
+        assert flow.run(flow.call("measure", code.measure, row=table.select("rows").select(0))) == 70_000
+        runs.append(flow.handle.id)
+        return client.get_task(flow.handle.id, "cached").cache_miss
+
+    runs: list[str] = []
+    assert [run(), run()] == ["no earlier result", None]
+    (stored,) = Path(os.environ["WARRENER_STATE"]).glob(f"site/runs/{runs[-1]}/.values/*/*")
+    stored.unlink()
+    assert "was deleted" in run()
 
 
 def test_results_parameters_and_constants_that_exceed_a_message(client: Client, code: ModuleType) -> None:

@@ -9,6 +9,7 @@ work_directory.py   the private directory of an attempt, and committing its outp
 tree_removal.py     measuring and removing directory trees whose content is controlled by jobs
 cleanup_policy.py   the rules that select what a site cleanup removes
 cache_eviction.py   eviction for content-addressed file caches
+file_digests.py     the remembered digests of large files
 code_package.py     archives of user code, built from a directory or a git repository
 secrets.py          reading secrets from files
 threads.py          running blocking file operations in threads, safely under cancellation

@@ -18,6 +18,7 @@ body. Reports and heartbeats carry the claim token of each attempt that they men
     heartbeats.py          worker heartbeats
     usage_and_progress.py  resource usage and progress of attempts
     sensors.py             sensor checks and their results
+    cache.py               cache attempts, and the questions of dry runs about files
     control.py             advisory messages between services, and run completion requests
     events.py              state change events and alerts
 
