@@ -708,6 +708,26 @@ operations:
     - $ref: '#/channels/task-events/messages/events'
 components:
   messages:
+    cache-probe-request:
+      name: cache-probe-request/1
+      summary: A gateway's request to a job worker during a dry run. The worker changes nothing.
+      contentType: application/json
+      payload:
+        $ref: '#/components/schemas/CacheProbeRequest'
+      bindings:
+        amqp:
+          messageType: cache-probe-request/1
+          bindingVersion: 0.3.0
+    cache-probe:
+      name: cache-probe/1
+      summary: A job worker's response to a `CacheProbeRequest`. `problem` names a missing input or a damaged output.
+      contentType: application/json
+      payload:
+        $ref: '#/components/schemas/CacheProbeResponse'
+      bindings:
+        amqp:
+          messageType: cache-probe/1
+          bindingVersion: 0.3.0
     events:
       name: events/1
       summary: A batch of run events or task events, published with the routing key `runs` or `tasks`.
@@ -1351,6 +1371,143 @@ components:
       - running
       title: AutoscalerStatus
       type: object
+    CacheProbeRequest:
+      description: 'A gateway''s request to a job worker during a dry run. The worker changes nothing.
+
+
+        With `job`, the worker hashes the inputs that the job would have if the attempts in `holders` were restored first.
+
+        With `glob`, it lists the items of a map in the same situation. Otherwise it checks that their outputs are intact.
+
+        The response is published to the topic `cache-probe.<token>`.'
+      properties:
+        to:
+          default: ''
+          maxLength: 255
+          title: To
+          type: string
+        expires_at:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Expires At
+        kid:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Kid
+          type: string
+        project:
+          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          title: Project
+          type: string
+        kind:
+          const: cache-probe-request/1
+          default: cache-probe-request/1
+          title: Kind
+          type: string
+        token:
+          pattern: ^[0-9a-z]{1,32}$
+          title: Token
+          type: string
+        probe:
+          pattern: ^[0-9a-z]{1,32}$
+          title: Probe
+          type: string
+        holders:
+          items:
+            $ref: '#/components/schemas/AttemptScopedModel'
+          maxItems: 20000
+          title: Holders
+          type: array
+        job:
+          anyOf:
+          - additionalProperties: true
+            type: object
+          - type: 'null'
+          default: null
+          title: Job
+        glob:
+          anyOf:
+          - additionalProperties: true
+            type: object
+          - type: 'null'
+          default: null
+          title: Glob
+        is_fast:
+          default: false
+          title: Is Fast
+          type: boolean
+        code_address:
+          anyOf:
+          - $ref: '#/components/schemas/CodePackageDownloadLink'
+          - type: 'null'
+          default: null
+      required:
+      - holders
+      - kind
+      - probe
+      - project
+      - token
+      title: CacheProbeRequest
+      type: object
+    CacheProbeResponse:
+      description: A job worker's response to a `CacheProbeRequest`. `problem` names a missing input or a damaged output.
+      properties:
+        to:
+          default: ''
+          maxLength: 255
+          title: To
+          type: string
+        expires_at:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Expires At
+        kid:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Kid
+          type: string
+        project:
+          default: default
+          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          title: Project
+          type: string
+        kind:
+          const: cache-probe/1
+          default: cache-probe/1
+          title: Kind
+          type: string
+        is_pending:
+          default: false
+          title: Is Pending
+          type: boolean
+        inputs:
+          anyOf:
+          - $ref: '#/components/schemas/InputDigests'
+          - type: 'null'
+          default: null
+        items:
+          anyOf:
+          - items: {}
+            maxItems: 20001
+            type: array
+          - type: 'null'
+          default: null
+          title: Items
+        problem:
+          default: ''
+          maxLength: 1000
+          title: Problem
+          type: string
+      title: CacheProbeResponse
+      type: object
+      required:
+      - kind
     CachedJobOptions:
       description: What a worker needs to know about a job whose result will be cached, or is being restored from the cache.
       properties:
@@ -2528,6 +2685,32 @@ components:
           title: Build
           type: string
       title: HostAttributes
+      type: object
+    InputDigests:
+      description: 'The digests of a job''s input files.
+
+
+        `files` maps each path to a digest of its content. Too many files are combined by directory. `stamp` also covers
+
+        their inodes and timestamps, so it reveals a file that was changed and then changed back.'
+      properties:
+        files:
+          additionalProperties:
+            maxLength: 255
+            type: string
+          maxProperties: 200
+          propertyNames:
+            maxLength: 200
+          title: Files
+          type: object
+        stamp:
+          maxLength: 255
+          title: Stamp
+          type: string
+      required:
+      - files
+      - stamp
+      title: InputDigests
       type: object
     LeaseExtension:
       description: The reply to a heartbeat. The leases of these attempts restart at the time when heartbeat `seq` was sent.
