@@ -33,6 +33,7 @@ params:
   label: {type: string, default: a}
 tasks:
   first:
+    inputs: [source.txt]
     env: {CONTROL: "{{ params.control }}"}
     shell: echo x >> "$CONTROL/count"
   second:
@@ -186,6 +187,16 @@ def test_success_of_killed_command_is_reported_once(client: Client, project: Pro
     client.get_run(killed.run.id).wait()
     with run_to_end(project.load()) as reported, run_to_end(project.load()) as fresh:
         assert reported.id == killed.run.id != fresh.id
+
+
+def test_run_is_not_continued_if_its_published_results_are_gone(client: Client, project: Project, server: Path) -> None:
+    workflow = project.load_text("publish: [out]\ntasks:\n  make: {outputs: out, shell: echo new > out}\n")
+    with RunStarter(RunFollower(client), workflow, server, {}) as killed:
+        client.get_run(killed.start().id).wait()
+    (result := project.directory / "results/out").unlink()
+    with run_to_end(workflow) as finished:
+        assert finished.summary.format_headline().endswith(": 0 ran, 1 cached.")
+        assert (finished.summary.published, result.read_text()) == ([str(result)], "new\n")
 
 
 @pytest.mark.usefixtures("client")

@@ -33,6 +33,7 @@ from typing import Any, Self
 
 from warrener.api.runs import RunDetailView, RunView
 from warrener.client.gateway_address import get_default_owner
+from warrener.client.published_files import list_published_files
 from warrener.client.run_progress import RunFollower
 from warrener.client.sync_client import Client, Run
 from warrener.client.workflow_files import LoadedWorkflow
@@ -40,6 +41,7 @@ from warrener.core.errors import ConflictError, WarrenerError
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.fs.safe_io import close_on_fork
 from warrener.messages.base import MAX_PARALLEL
+from warrener.workflow.sources import list_source_files
 
 INTERRUPTED = "the command that started the run was interrupted"
 _UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STATES]
@@ -134,24 +136,18 @@ def _digest(*values: object) -> str:
     return hashlib.blake2b(json.dumps(values, sort_keys=True, default=str).encode(), digest_size=8).hexdigest()
 
 
-def _list_files(directory: Path) -> Iterator[str]:
-    """Yield the relative paths of the files that a run could read from a workflow's directory."""
-    for parent, directories, files in os.walk(directory):
-        directories[:] = [name for name in directories if name[0] != "." and name not in ("results", "__pycache__")]
-        yield from (os.path.relpath(Path(parent, name), directory) for name in files)
-
-
 def _stat_sources(workflow: LoadedWorkflow) -> _SourceFiles:
     """Return the size, modification time and change time of each source file, or `None` if it is missing."""
     found: _SourceFiles = {}
-    for name in _list_files(workflow.directory):
+    for path in list_source_files(workflow.definition, workflow.params):
+        name = os.path.relpath(path, workflow.directory)
         try:
-            status = (workflow.directory / name).stat()
+            status = path.stat()
         except OSError:
-            found[str(name)] = None
+            found[name] = None
         else:
             # Unlike the modification time, the change time cannot be preserved by a copy.
-            found[str(name)] = (status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+            found[name] = (status.st_size, status.st_mtime_ns, status.st_ctime_ns)
     return found
 
 
@@ -288,10 +284,12 @@ class RunStarter:
         """Return why continuing a run could give other results than a new run, or an empty string if it cannot."""
         if not run.key.startswith(key_prefix):
             return f"{_describe_change(sources, run)} since it started"
-        if self._workflow.definition.definition.get("publish"):
-            for later in self._client.list_runs(tags=[f"dir:{self._place}"], workflow=run.workflow, limit=1).runs:
-                if later.id != run.id and (run.is_finished or later.is_finished):
-                    return f"run {later.id} may have replaced the results that it had published"
+        # A run that has published its results does not do so again.
+        if (published := list_published_files(self._client, run.id)) is not None:
+            if later := [other for other in self._list_runs(f"dir:{self._place}") if other.id != run.id]:
+                return f"run {later[0].id} may have replaced the results that it had published"
+            if run.is_finished and not all(map(os.path.exists, published.paths)):
+                return "some of the results that it had published are gone"
         return ""
 
     def _continue(self, run: RunDetailView, jobs: int | None, *, detach: bool) -> StartedRun:

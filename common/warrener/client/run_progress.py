@@ -25,6 +25,7 @@ from warrener.core.control_characters import strip_control_characters
 from warrener.core.durations import format_elapsed
 from warrener.core.errors import NotFoundError, UnavailableError
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 
 T = TypeVar("T")
@@ -82,8 +83,8 @@ ProgressCallback = Callable[[RunProgress], None]
 
 
 def is_internal(task: TaskView) -> bool:
-    """Return whether Warrener added a task to the workflow, for example to list the items of a map."""
-    return task.name.endswith("[]")
+    """Return whether Warrener added a task to the workflow, to list the items of a map or to publish results."""
+    return task.name.endswith("[]") or task.name == PUBLISH_TASK_NAME
 
 
 def list_top_level_tasks(run: RunDetailView) -> list[TaskView]:

@@ -133,8 +133,6 @@ def _count_tasks(client: Client, run: RunDetailView) -> Counter[str]:
 
 
 def _count_task(client: Client, task: TaskView) -> Counter[str]:
-    if task.name == PUBLISH_TASK_NAME and task.state is not TaskState.FAILED:
-        return Counter()
     if task.child_run is not None and not task.cache_hit:
         return _count_tasks(client, client.get_status(task.child_run))
     if task.state is TaskState.SUCCEEDED and not (task.attempt or task.cache_hit):

@@ -12,6 +12,7 @@ from contextlib import suppress
 from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import NamedTuple
+from urllib.parse import unquote
 
 from pydantic import ValidationError
 
@@ -44,9 +45,10 @@ _MAX_SUB_WORKFLOW_CALLS = 100
 
 
 def list_source_files(definition: WorkflowDefinition, params: Mapping[str, Json]) -> list[Path]:
-    """Return the local files that the jobs of a run would read, as far as they are known before the run.
+    """Return the local files that a run would read, as far as they are known before the run.
 
-    These are the declared inputs that no task produces and the files that commands name, also in sub-workflows.
+    These are the declared inputs that no task produces, the files that commands name, the matches of globs in
+    `for_each`, and the files that stage tasks copy from `file:` URLs, also in sub-workflows.
 
     Args:
         definition: The workflow.
@@ -57,6 +59,10 @@ def list_source_files(definition: WorkflowDefinition, params: Mapping[str, Json]
     """
     found: set[Path] = set()
     for run in _iter_runs(definition, params):
+        directory = Path(definition.directory or "/")
+        for pattern in run.iter_copied_and_listed_paths():
+            for path in (directory / name for name in match_source_paths(directory, pattern)):
+                found.update(filter(Path.is_file, path.rglob("*") if path.is_dir() else [path]))
         for job in (task for task in run.templates if task.kind is TaskKind.JOB):
             for item in run.list_items(job.n):
                 with suppress(ValidationError, TaskFailedError, OSError):
@@ -199,7 +205,7 @@ class _KnownRun:
 
     @staticmethod
     def _reads_files(task: TaskPlan) -> bool:
-        return task.kind in (TaskKind.JOB, TaskKind.WORKFLOW)
+        return task.kind in (TaskKind.JOB, TaskKind.WORKFLOW) or bool(task.spec.get("items"))
 
     def _follow_dependencies(self, *, is_preceded: bool) -> None:
         raw = self._definition.definition
@@ -246,6 +252,16 @@ class _KnownRun:
             task.kind, task.spec, context, (), problems, eval_budget=TemplateCostBudget(), keep_deferred=True
         )
         return task.spec if problems else spec
+
+    def iter_copied_and_listed_paths(self) -> Iterator[str]:
+        """Yield the local paths or patterns that stage tasks copy from, and that maps list."""
+        for task in self.templates:
+            if (glob := self._get_glob(task.n)) is not None and not glob.in_run:
+                yield to_star_pattern(glob.pattern)
+            for item in self.list_items(task.n) if task.kind is TaskKind.STAGE else ():
+                transfers = self.render(task, item).get("items", ())
+                urls = (str(transfer.get("from")) for transfer in transfers if isinstance(transfer, dict))
+                yield from (unquote(url[5:].removeprefix("//localhost")) for url in urls if url.startswith("file:"))
 
     def find_missing_inputs(self, code_files: Collection[str]) -> Iterator[ValidationProblem]:
         """Yield a problem for each declared input of a job, and each glob of a map, that matches nothing."""

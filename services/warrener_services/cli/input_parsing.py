@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from warrener.client.endpoints.code_packages import SubmissionCodeAndValues, prepare_attachments
-from warrener.client.requests import is_python_workflow
 from warrener.client.workflow_files import LoadedWorkflow, load_workflow_file, split_workflow_name
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.core.field_types import to_utc
@@ -69,15 +68,14 @@ def read_workflow(
             definition = read_definition(file, lambda d: find_missing_inputs(d, None, attachments.package), attachments)
             return LoadedWorkflow(definition, attachments.package, Path.cwd(), read(definition.params))
         path, name = split_workflow_name(file)
-        is_symbolic = is_sweep and is_python_workflow(file)
         workflow = load_workflow_file(
             path,
             name,
-            read_params=None if is_symbolic else read,
+            read_params=None if is_sweep else read,
             overrides=attachments.workflow_fields,
             code=attachments.package,
         )
-    if is_symbolic:
+    if is_sweep:
         workflow = replace(workflow, params=read(workflow.definition.params))
     return replace(workflow, package=attachments.package or workflow.package)
 

@@ -78,6 +78,15 @@ def test_source_files_of_job(project: Path, job: dict[str, Any], expected: list[
     assert list_sources(project, {"t": job}) == expected
 
 
+def test_staged_files_and_matches_of_for_each_are_sources(project: Path) -> None:
+    tasks = {
+        "copy": {"stage": [{"from": "file:{{ params.dir }}/", "to": "in/"}, {"from": "in/x", "to": "file:out.txt"}]},
+        "each": {"for_each": "data/{sample}.fq", "shell": "echo {{ sample }}"},
+    }
+    found = list_sources(project, tasks, params={"dir": "lib"})
+    assert found == ["data/A.fq", "data/B.fq", "lib/axes.py", "lib/unused.py"]
+
+
 def test_produced_file_is_not_a_source_and_sub_workflows_share_directory(project: Path) -> None:
     tasks = {
         "a": {"outputs": "out.txt", "shell": "true"},
