@@ -726,7 +726,7 @@ def _parse_for_each(n: int, graph: _DeclaredGraph, list_owners: Mapping[int, int
         directory = dict(graph.directory_fields)
         directory["needs_directory"] = get_glob_path(for_each.glob) in directory.pop("source_paths", ())
         listing = {"pattern": stored.pop("over"), "in_run": in_run, "ignored": files.glob_ignored}
-        stored["glob"] = GlobListingSpec(**listing, **graph.directory_fields).to_payload()
+        stored["glob"] = GlobListingSpec(**listing, **directory).to_payload()
     condition = TemplateReferences() if task.when is None else compile_expression(task.when).references
     is_when_per_item = (
         any(need.condition == ON_EACH for need in task.needs)
