@@ -21,11 +21,12 @@ from tests.support.ssh import get_shared_sshd
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorCheckStatus
-from warrener.core.errors import FailureCause, UnavailableError
+from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
 from warrener.fs.code_package import build_package
 from warrener.messages.dispatches import RunSite
 from warrener.sdk.serialization import Decoder
 from warrener.sdk.storage import ValueStore
+from warrener.transfers.local_access import LocalAccess
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.host.site_inventory import get_site_dir_id
 from warrener_plugins.hpc.remote.site_client import CrossSiteJob, RemoteSiteClient
@@ -350,3 +351,25 @@ async def test_stored_values_of_functions_are_transferred(sites: TwoSites, tmp_p
     decoder = Decoder(ValueStore(sites.run / ".values"))
     assert decoder.decode(previous) == [b"x" * 50_000, None] * 300
     assert decoder.decode(output) == [b"x" * 50_000, [b"x" * 50_000]] * 300
+
+
+
+
+async def test_source_files_come_from_run_site_within_roots_of_worker(
+    sites: TwoSites, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def deny(*_: object) -> Path:  # Only the helper process at the run's site sees the directory.
+        raise TaskFailedError(FailureCause.REJECTED, "it does not exist on this host")
+
+    (project := tmp_path / "project").mkdir()
+    (project / "words").write_text("source\n")
+    (project / "join.sh").write_text("cat words made > out")
+    (project / "leak").symlink_to("/etc/passwd")
+    (sites.run / "made").write_text("made\n")
+    monkeypatch.setattr(LocalAccess, "resolve_workflow_directory", deny)
+    west = await sites.west(stage_roots=[project])
+    fields: dict[str, Any] = {"directory": str(project), "needs_directory": True, "outputs": ["out"]}
+    await west.executor.execute(sites.make_cross_site_job(west, "sh join.sh", inputs=["made", "words"], **fields))
+    assert (sites.run / "out").read_text() == "source\nmade\n"
+    leaking = sites.make_cross_site_job(west, "true", inputs=["leak"], attempt=2, **fields)
+    assert "WARRENER_STAGE_ROOTS" in str(await west.expect_failure(leaking))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import venv
 from pathlib import Path
 from typing import Any
 
@@ -141,3 +142,10 @@ async def test_failure_mentions_file_that_is_not_an_input(project: Project) -> N
     assignment = project.assign("name=small; cat $name.txt", outputs=["out"])
     await project.worker.expect_failure(assignment)
     assert assignment.failure_note.startswith("small.txt exists in the workflow's directory, but is not an input")
+
+
+@pytest.mark.parametrize("files", [{}, {"inputs": ["small.txt"]}])
+async def test_virtual_environment_of_project_is_used_in_place(project: Project, files: dict[str, Any]) -> None:
+    venv.create(project.path / ".venv", symlinks=True)
+    prefix = await project.run(".venv/bin/python -c 'import os, sys; print(os.path.realpath(sys.prefix))'", **files)
+    assert prefix == f"{project.path}/.venv\n"

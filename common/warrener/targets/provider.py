@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path
-from typing import ClassVar, Final, Protocol
+from typing import Any, ClassVar, Final, Protocol
 from urllib.parse import urlsplit
 
 from pydantic import BaseModel, ConfigDict
@@ -58,6 +58,16 @@ class CrossSiteStager(AsyncCloseable, Protocol):
         self, dispatch: Dispatch, names: Sequence[str], directory: Path, report_wait: WaitReporter
     ) -> None:
         """Download those of a job's inputs that exist at the run's site into a directory."""
+        ...
+
+    async def stage_sources(
+        self, dispatch: Dispatch, query: Mapping[str, Any], directory: Path, report_wait: WaitReporter,
+        skip: Collection[str],
+    ) -> Sequence[str]:  # fmt: skip
+        """Download a job's files from the workflow's directory at the run's site, and return their names.
+
+        This is called after `stage_inputs`. `query` comes from `build_source_query`, and `skip` names files to omit.
+        """
         ...
 
     async def deliver_outputs(

@@ -6,6 +6,8 @@ the same path, the run directory wins. An absolute path, or one that starts with
 
 The workflow's directory belongs to the user, so its symlinks are followed, as far as `LocalAccess` allows. Symlinks in
 the run directory are never followed.
+
+This module also runs at the other site of a cross-site job, where it can import only the standard library.
 """
 
 from __future__ import annotations
@@ -18,7 +20,8 @@ from collections.abc import Collection, Iterator, MutableMapping, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
 from pathlib import Path, PurePosixPath
-from typing import Literal, NamedTuple
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, cast
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import is_external_path, normalize_path
@@ -44,14 +47,20 @@ from warrener.workflow.command_words import (
     list_redirect_targets,
     list_script_words,
 )
-from warrener.workflow.spec.data_fields import CACHED_ENV_VAR
-from warrener.workflow.spec.task_kinds import JobSpec
+
+if TYPE_CHECKING:
+    from warrener.workflow.spec.task_kinds import JobSpec
 
 _MISSING_MODULE_PATTERN = re.compile(r"No module named '([\w.]+)'")
 _QUOTED_PATTERN = re.compile(r"""['"‘]([^'"‘’\n]+)['"’]""")
 _IGNORED_NAMES = frozenset({".warrener", ".git", "__pycache__"})
 """Directories that change by themselves. They are left out when a directory that contains them is an input."""
 _MAX_SUGGESTIONS = 2_000
+_QUERY_FIELDS = (
+    "argv", "args", "before", "after", "env", "produced", "outputs", "directory", "directory_inode", "needs_directory",
+    "results_dir",
+)  # fmt: skip
+"""The fields of a job, besides `inputs` and `files`, that determine its source files."""
 _MAX_SCRIPT_BYTES = 1024 * 1024
 
 
@@ -101,9 +110,34 @@ def resolve_inputs(
         if not resolver.add_declared(name) and not missing_ok:
             raise resolver.build_missing_error(name)
     resolver.add_named(list_job_words(spec))
-    if not spec.declares_files or spec.function is not None or CACHED_ENV_VAR not in spec.env:
+    if code_files and not _gets_only_used_code(spec):
         resolver.add_code(code_files)
     return [resolver.found[name] for name in sorted(resolver.found)]
+
+
+def _gets_only_used_code(spec: JobSpec) -> bool:
+    from warrener.workflow.spec.data_fields import CACHED_ENV_VAR
+
+    return spec.declares_files and spec.function is None and CACHED_ENV_VAR in spec.env
+
+
+def build_source_query(spec: JobSpec, access: LocalAccess) -> dict[str, Any]:
+    """Return JSON with which another site can list a job's source files, within this worker's `access`."""
+    job = spec.model_dump(mode="json", include={*_QUERY_FIELDS})
+    job["inputs"] = [name for name in spec.inputs if not is_external_path(name)]
+    job["files"] = list(spec.files)
+    paths = {"readable": [*map(str, access.readable)], "forbidden": [*map(str, access.forbidden)]}
+    return {"job": job, **paths, "trusts_workflows": access.trusts_workflows}
+
+
+def answer_source_query(query: dict[str, Any], run_dir: Path, site_dir: Path) -> list[JobInput]:
+    """Return the files that a query from `build_source_query` selects in the workflow's directory on this host."""
+    hooks = {name: query["job"][name] and SimpleNamespace(**query["job"][name]) for name in ("before", "after")}
+    spec = cast("JobSpec", SimpleNamespace(**{**query["job"], **hooks}))
+    forbidden = (*map(Path, query["forbidden"]), site_dir.resolve())
+    access = LocalAccess(tuple(map(Path, query["readable"])), (), forbidden, query["trusts_workflows"])
+    inputs = resolve_inputs(spec, run_dir, access, missing_ok=True)
+    return [job_input for job_input in inputs if job_input.origin == "workflow" and job_input.file.kind != "link"]
 
 
 def hash_input(job_input: JobInput, digest_cache: MutableMapping[StatSignature, str] | None = None) -> JobFile:
@@ -262,6 +296,8 @@ class _InputResolver:
         """Add the files that a word names. Return those that it names directly, and not through their directory."""
         added = []
         for name in self._match_word(word.text):
+            if self._add_virtual_env(name):
+                continue
             is_directory = self._is_directory(name)
             if is_directory and (word.is_fragment or self._contains_declared_path(name)):
                 continue
@@ -274,6 +310,16 @@ class _InputResolver:
             if not is_directory and name in self.found:
                 added.append(self.found[name])
         return added
+
+    def _add_virtual_env(self, name: str) -> bool:
+        """If a path such as `.venv/bin/python` is in a virtual environment, which cannot be copied, link to that."""
+        root = name.rpartition("/bin/")[0]
+        if not root or self._directory is None or not (self._directory / root / "pyvenv.cfg").is_file():
+            return False
+        if not name.startswith("/"):
+            path = self._access.resolve(self._directory / root)
+            self._add([JobInput(JobFile(root, "link", link=str(path)), path, "workflow")])
+        return True
 
     def _match_word(self, text: str) -> list[str]:
         """Return the paths in the workflow's directory or the code package that a word of a command names."""
@@ -326,13 +372,13 @@ class _InputResolver:
                     yield CommandWord(str(path if name.startswith("/") else path.relative_to(base)))
 
     def _add(self, inputs: Sequence[JobInput]) -> None:
+        if len(self.found) + sum(job_input.file.name not in self.found for job_input in inputs) > MAX_JOB_FILES:
+            raise _build_too_many_error("the job's inputs")
         for job_input in inputs:
             name = job_input.file.name
             parents = (self.found.get(str(parent)) for parent in PurePosixPath(name).parents)
             if all(parent is None or parent.file.kind == "directory" for parent in parents):
                 self.found.setdefault(name, job_input)
-        if len(self.found) > MAX_JOB_FILES:
-            raise _build_too_many_error("the job's inputs")
 
     def _collect_from_run(self, name: str) -> list[JobInput]:
         run_dir = self._run_dir

@@ -85,6 +85,10 @@ def find_missing_inputs(
     """
     if definition.directory is not None and not Path(definition.directory).is_dir():
         return []  # The workflow names a directory on the workers.
+    tasks = (task for workflow in (definition, *definition.children.values()) for task in workflow.task_templates)
+    has_maps = '"for_each"' in dump_json(definition.definition)
+    if not has_maps and not any(task.spec.get("inputs") for task in tasks):
+        return []  # Planning a large workflow takes seconds.
     code_files = [] if code is None else [file.name for file in list_package_files(code.content)]
     problems: dict[tuple[JsonPath, str], ValidationProblem] = {}
     for run in _iter_runs(definition, params):
@@ -113,12 +117,12 @@ def find_source_paths(definition: Mapping[str, Json], directory: Path) -> list[s
     written = [*(path for job in jobs for path in list_paths(job.get("outputs"))), *staged]
     not_sources = [normalize_path(to_wildcards(path)) for path in written if isinstance(path, str)]
     not_sources += [name for job in jobs if isinstance(job.get("files"), dict) for name in job["files"]]
-    found = set()
+    index, found = PathIndex([*filter(None, not_sources), "results", ".warrener"]), set[str]()
     for word in words:
-        matches = match_source_paths(directory, word.text)[:1]
-        is_named = matches and not (word.is_fragment and (directory / matches[0]).is_dir())
-        if is_named and not has_overlap(matches, [*filter(None, not_sources), "results", ".warrener"]):
-            found.add(word.text)
+        for match in match_source_paths(directory, word.text)[:1]:
+            is_written = has_overlap([match], map(str, index.iter_candidates(match)))
+            if not is_written and not (word.is_fragment and (directory / match).is_dir()):
+                found.add(word.text)
     return sorted(found)
 
 

@@ -47,7 +47,7 @@ from warrener.transfers.base import TransferSourceFile
 from warrener.transfers.confined_paths import confine_to_run_dir
 from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.receiver import receive_file
-from warrener.workflow.job_inputs import JobInput, explain_missing_files, hash_input, resolve_inputs
+from warrener.workflow.job_inputs import JobInput, build_source_query, explain_missing_files, hash_input, resolve_inputs
 from warrener.workflow.spec.task_kinds import JobSpec
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher, list_installed_code
 from warrener_services.job_submission.input_links import (
@@ -132,6 +132,12 @@ class JobFileStager:
         if dispatch.run_site is not None:
             names = [name for name in spec.inputs if name not in code_files and not is_external_path(name)]
             await self.get_cross_site_stager(dispatch).stage_inputs(dispatch, names, run, report_wait)
+            if await run_in_thread(self._is_directory_elsewhere, spec):
+                # Like the code package, these files are then part of the run directory's stand-in.
+                query = build_source_query(spec, self.access)
+                stager = self.get_cross_site_stager(dispatch)
+                code_files |= {*await stager.stage_sources(dispatch, query, run, report_wait, code_files)}
+                spec = spec.model_copy(update={"needs_directory": False})
         inputs = await run_in_thread(resolve_inputs, spec, run, self.access, code_files)
         if self._remote_store is None:
             await run_in_steps(
@@ -140,6 +146,15 @@ class JobFileStager:
         else:
             await run_in_thread(record_originals, inputs, spec, work_dir.directory)
             await self._upload_when_space(self._remote_store, dispatch, inputs, report_wait)
+
+    def _is_directory_elsewhere(self, spec: JobSpec) -> bool:
+        """Return whether this worker may use the workflow's directory, but does not find it on its own host."""
+        is_allowed = False
+        with suppress(TaskFailedError):
+            is_allowed = spec.directory is not None and bool(self.access.resolve(spec.directory))
+            self.access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+            return False
+        return is_allowed
 
     async def _stage_shared_inputs(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> None:
         if spec.code is not None and self.remote_site is not None:
@@ -279,11 +294,11 @@ class JobFileStager:
     async def _upload_when_space(
         self, remote_store: TargetFileStore, dispatch: Dispatch, inputs: Sequence[JobInput], report_wait: WaitReporter
     ) -> None:
-        # An absolute path is used in place, so the target must have it too.
+        # An absolute path is used in place, so the target must have it too. A local virtual environment is of no use.
         files = {
             await run_in_thread(hash_input, job_input, self._digests): job_input
             for job_input in inputs
-            if job_input.origin != "external"
+            if job_input.origin == "run" or (job_input.origin == "workflow" and job_input.file.kind != "link")
         }
         backoff = Backoff(initial_s=1.0, max_s=_MAX_DISK_FULL_BACKOFF_S)
         while True:

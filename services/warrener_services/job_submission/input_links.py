@@ -109,7 +109,9 @@ def place_shared_inputs(inputs: Sequence[JobInput], attempt_dir: Path, run_dir: 
         is_large = file.size_bytes >= MIN_LINKED_BYTES
         if get_source_version(run_dir, file.name) != version:
             temp_name = secrets.token_hex(8)
-            if is_large:
+            if file.kind == "link":
+                create_entry(attempt_dir, file._replace(name=temp_name))
+            elif is_large:
                 _clone_or_link(job_input, attempt_dir, temp_name)
             else:
                 with open_file(*job_input.location) as opened:

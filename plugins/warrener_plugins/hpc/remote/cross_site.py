@@ -99,6 +99,21 @@ class SshCrossSiteStager(CrossSiteStager):
         # Check the result, because the other site could send a symlink to anywhere.
         await self._run_in_pool(collect_files, directory, names)
 
+    async def stage_sources(
+        self, dispatch: Dispatch, query: Mapping[str, Any], directory: Path, report_wait: WaitReporter,
+        skip: Collection[str],
+    ) -> Sequence[str]:  # fmt: skip
+        job, files = await self._register_job(dispatch), list[JobFile]()
+
+        async def download() -> None:
+            response = await self._sites[job.site].run_step("list_sources", job, query)
+            offered = await self._run_in_pool(_parse_offered_inputs, response, ["*", ".*"])
+            files[:] = [file for file in offered if file.kind != "link" and file.name not in skip]
+            await self._download_files(job, files, directory, report_wait)
+
+        await self._retry_while_unavailable(dispatch, download, report_wait)
+        return [file.name for file in files if file.kind == "file"]
+
     async def deliver_outputs(
         self, dispatch: Dispatch, names: Sequence[str], directory: Path, report_wait: WaitReporter
     ) -> None:
@@ -174,6 +189,11 @@ class SshCrossSiteStager(CrossSiteStager):
         files = await self._run_in_pool(
             _parse_offered_inputs, await self._sites[job.site].run_step("prepare", job, names, iteration), names
         )
+        await self._download_files(job, files, directory, report_wait)
+
+    async def _download_files(
+        self, job: CrossSiteJob, files: Sequence[JobFile], directory: Path, report_wait: WaitReporter
+    ) -> None:
         by_digest = {file.sha256: file for file in files if file.kind == "file"}
         rounds = 0
         while missing := [

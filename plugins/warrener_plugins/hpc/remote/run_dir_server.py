@@ -6,6 +6,7 @@ that attempt runs. Every request is idempotent.
 
     work/<attempt>/lock          created only by `prepare`, so it is missing once a later attempt has started
     work/<attempt>/.<name>.part  an output that is being uploaded
+    work/<attempt>/<name>.source a symlink to an input from the workflow's directory
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.fs.source_copies import is_source_copy
 from warrener.fs.work_directory import AttemptWorkDirectory, build_superseded_error
 from warrener.targets.base import DiskFullError
+from warrener.workflow.job_inputs import answer_source_query, hash_input
 from warrener_plugins.hpc.remote import codec
 from warrener_plugins.hpc.remote.file_cache import read_file_chunk
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
@@ -117,8 +119,24 @@ class _CrossSiteAttemptFiles:
         files = collect_files(self._run_dir, names, exclude=lambda file: is_source_copy(self._run_dir, file.name))
         return [hash_file(self._run_dir, file, self._digests) for file in files.values()]
 
+    def list_sources(self, query: dict[str, Any]) -> list[JobFile]:
+        """Return the job's inputs from the workflow's directory with their digests, and let `read` serve them."""
+        sources = answer_source_query(query, self._run_dir, self._site.root)
+        for source in sources:
+            link = self._get_source_link(source.file.name)
+            link.unlink(missing_ok=True)
+            link.symlink_to(source.path)
+        return [hash_input(source, self._digests) for source in sources]
+
     def read(self, name: str, at: int, max_bytes: int) -> str:
-        return b64encode(read_file_chunk(self._run_dir, name, at, max_bytes)).decode()
+        directory = self._run_dir
+        with suppress(FileNotFoundError):
+            source = self._get_source_link(name).readlink()
+            directory, name = source.parent, source.name
+        return b64encode(read_file_chunk(directory, name, at, max_bytes)).decode()
+
+    def _get_source_link(self, name: str) -> Path:
+        return self._work_dir.directory / f"{hashlib.sha256(os.fsencode(name)).hexdigest()}.source"
 
     def list_missing(self, raw_files: list[Any]) -> dict[str, int]:
         """Return the outputs that still have to be uploaded, each with the number of bytes received so far."""

@@ -23,7 +23,6 @@ from warrener.fs.code_package import MAX_PACKAGE_CHUNKS, list_package_files
 from warrener.messages.base import DigestText, RunIdText, Token
 from warrener.messages.signing import is_same_token
 from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.spec.params import resolve_params
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_run, find_task
 from warrener_services.gateway.queries.tasks import build_output_page
@@ -125,8 +124,8 @@ async def download_run_value(
         if request.task is not None:
             return build_output_page(tx, find_task(tx, request.run, request.task)[1], request.start)
         run = find_run(tx, request.run)
-        declared = WorkflowDefinition.load_stored(tx.runs.get_definition(run.digest) or "{}").params
-        return JsonTextPage(text=dump_json(resolve_params(declared, json.loads(run.params)).get(request.parameter)))
+        definition = WorkflowDefinition.load_stored(tx.runs.get_definition(run.digest) or "{}")
+        return JsonTextPage(text=dump_json(definition.resolve_params(json.loads(run.params)).get(request.parameter)))
 
     return await gateway.read(read)
 
