@@ -353,8 +353,6 @@ async def test_stored_values_of_functions_are_transferred(sites: TwoSites, tmp_p
     assert decoder.decode(output) == [b"x" * 50_000, [b"x" * 50_000]] * 300
 
 
-
-
 async def test_source_files_come_from_run_site_within_roots_of_worker(
     sites: TwoSites, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -72,6 +72,7 @@ def read_workflow(
             path,
             name,
             read_params=None if is_sweep else read,
+            check=lambda definition: find_missing_inputs(definition, None, attachments.package) if is_sweep else (),
             overrides=attachments.workflow_fields,
             code=attachments.package,
         )

@@ -343,14 +343,13 @@ def _read_for_validation(file: str, env: str | None, pairs: list[str]) -> list[W
     from warrener.client.endpoints.code_packages import SubmissionCodeAndValues
     from warrener.client.requests import is_python_workflow
     from warrener.client.workflow_files import find_python_workflows, split_workflow_name
-    from warrener.workflow.spec.params import resolve_params
     from warrener_services.cli.input_parsing import read_definition, read_params
 
     attachments = SubmissionCodeAndValues(env=env)
     if not is_python_workflow(file):
-        definition = read_definition(file, _find_problems, attachments)
+        definition = read_definition(file, partial(_find_problems, pairs=pairs), attachments)
         if pairs:
-            resolve_params(definition.params, read_params(definition.params, pairs, None))
+            definition.resolve_params(read_params(definition.params, pairs, None))
         return [definition]
     definitions, problems = [], list[str]()
     for workflow in find_python_workflows(*split_workflow_name(file)):
@@ -364,14 +363,15 @@ def _read_for_validation(file: str, env: str | None, pairs: list[str]) -> list[W
     return definitions
 
 
-def _find_problems(definition: WorkflowDefinition) -> list[ValidationProblem]:
+def _find_problems(definition: WorkflowDefinition, pairs: list[str]) -> list[ValidationProblem]:
     from warrener.workflow.sources import find_missing_inputs
+    from warrener_services.cli.input_parsing import read_params
     from warrener_services.cli.target_and_limit_checks import find_unknown_references
 
     return [
         *definition.find_static_problems(),
         *find_unknown_references(definition),
-        *find_missing_inputs(definition, {}),
+        *find_missing_inputs(definition, read_params(definition.params, pairs, None)),
     ]
 
 
@@ -383,7 +383,7 @@ def _trace_for_validation(
     from warrener.client.workflow_files import load_python_workflow
     from warrener_services.cli.input_parsing import read_params
 
-    load = partial(load_python_workflow, workflow, check=_find_problems, overrides=overrides)
+    load = partial(load_python_workflow, workflow, check=partial(_find_problems, pairs=[]), overrides=overrides)
     if pairs:
         return load(read_params=lambda declared: read_params(declared, pairs, None)).definition
     try:

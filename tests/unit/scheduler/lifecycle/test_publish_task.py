@@ -35,7 +35,8 @@ def test_nothing_is_published_if_a_producer_cannot_run(
 def test_skipped_producer_does_not_hold_back_other_results(harness: SchedulerHarness, worker: FakeWorker) -> None:
     run = submit(harness, {"a": write("out/a"), "b": write("out/b", when=False)})
     finish_job(harness, worker, "a")
-    assert harness.get_states(run)[PUBLISH_TASK_NAME] is TaskState.DISPATCHED, [harness.get_task(run, n) for n in range(3)]
+    harness.advance(seconds=1)
+    assert harness.get_states(run)[PUBLISH_TASK_NAME] is TaskState.DISPATCHED
     assert harness.last_dispatch(PUBLISH_TASK_NAME).body == {"publish": {"files": ["out"]}, "directory": "/project"}
 
 
