@@ -13,7 +13,9 @@ from typing import Any
 import pytest
 
 from tests.support.job_executor_harness import JobExecutorHarness
+from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.sshd import SshServer
+from tests.support.slurm import make_batch_target
 from tests.support.ssh import close_hosts, get_shared_sshd, make_remote_target
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import WorkerName
@@ -141,6 +143,11 @@ async def test_values_and_files_are_transferred_to_and_from_a_remote_target(
     assert (remote_worker.run_dir / "report.txt").read_text() == "first"
     await call(remote_worker, "square", {"x": 2}, directory=str(tmp_path))
     assert f"this function runs in {tmp_path}/there/runs/" in remote_worker.output["stderr"]
+
+
+@pytest.mark.slow
+async def test_functions_run_under_slurm(slurm: SlurmServer, tmp_path: Path) -> None:
+    await check_values_and_files(JobExecutorHarness(tmp_path, target=make_batch_target(tmp_path / "site", slurm.env)))
 
 
 async def test_exception_ends_the_log_with_the_users_frames(worker: JobExecutorHarness) -> None:
