@@ -18,6 +18,7 @@ from warrener.fs.code_package import CodePackage, list_package_files
 from warrener.sdk.encoding import VALUES_DIR, SerializationError, get_digest, iter_references, wrap_templates
 from warrener.sdk.serialization import Decoder
 from warrener.sdk.storage import MissingValueError, ValueStore, iter_all_references
+from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.templates.compiler import compile_template, iter_strings
 from warrener.workflow.templates.evaluator import evaluate
 from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
@@ -55,8 +56,10 @@ def load_run_result(
     tasks = {name: _get_result(client, detail.id, name) for name in {n for t in templates for n in t.references.tasks}}
     logical_time = detail.logical_time and detail.logical_time.isoformat()
     attributes = {"id": detail.id, "owner": detail.owner, "workflow": detail.workflow, "logical_time": logical_time}
+    uses_params = any(template.references.params for template in templates)
+    params = WorkflowDefinition.parse(definition).resolve_params(detail.params) if uses_params else {}
     try:
-        node = _render(template, {"params": detail.params, "run": attributes, "tasks": tasks})
+        node = _render(template, {"params": params, "run": attributes, "tasks": tasks})
     except TemplateError as error:
         raise SerializationError(f"the result of run {run} cannot be computed: {error}") from None
     if not any(iter_references(node)):

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import binascii
 import collections
+import functools
 import importlib
 import io
 import itertools
@@ -94,6 +95,7 @@ class Encoder:
     ) -> None:
         self._store, self._get_placeholder, self._capture_path = store, get_placeholder, capture_path
         self._for_definition = for_definition
+        self._get_class_name = functools.cache(get_class_name)
 
     def encode(self, value: Any, limit: int = INLINE_BYTES, *, name: str = "value") -> Any:
         """Return the JSON form of a value, with about `limit` bytes at most. `name` is used in errors.
@@ -273,7 +275,7 @@ class Encoder:
             name = kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
             advice = "convert it with list(…)" if is_iterator and not isinstance(value, io.IOBase) else _ADVICE
             raise _UnsupportedError(f"has the type {name}, which cannot be passed between tasks; {advice}")
-        name = get_class_name(kind)
+        name = self._get_class_name(kind)
         if tag == "enum":
             member = value.name if value.name in kind.__members__ else None
             try:
@@ -283,9 +285,7 @@ class Encoder:
         if tag == "namedtuple":
             fields, details = value._asdict(), {"fields": list(value._fields)}
         elif tag == "dataclass":
-            import dataclasses
-
-            names = [field.name for field in dataclasses.fields(value) if hasattr(value, field.name)]
+            names = [name for name in _list_dataclass_fields(kind) if hasattr(value, name)]
             fields = {**{name: getattr(value, name) for name in names}, **getattr(value, "__dict__", {})}
         else:
             fields = {name: value.__dict__[name] for name in kind.model_fields if name in value.__dict__}
@@ -296,9 +296,20 @@ class Encoder:
         return _wrap(tag, self._encode_fields(fields, limit), **details, **{"class": name})
 
 
+@functools.lru_cache(maxsize=256)
+def _list_dataclass_fields(cls: Any) -> list[str]:
+    import dataclasses
+
+    return [field.name for field in dataclasses.fields(cls)]
+
+
 def _wrap(tag: str, inner: Sized, **details: Any) -> Sized:
-    details = {name: detail for name, detail in details.items() if detail is not None}
-    return {TAG: tag, VALUE: inner[0], **details}, inner[1] + len(tag) + 22 + (len(_dump(details)) if details else 0)
+    node, size = {TAG: tag, VALUE: inner[0]}, inner[1] + len(tag) + 22
+    for name, detail in details.items():
+        if detail is not None:
+            node[name] = detail
+            size += len(name) + 4 + len(_quote(detail) if isinstance(detail, str) else _dump(detail))
+    return node, size
 
 
 def _get_sort_key(item: Any) -> tuple[str, Any]:
@@ -360,6 +371,7 @@ class Decoder:
 
     def __init__(self, store: ValueStore, *, may_import: bool = True) -> None:
         self._store, self._may_import = store, may_import
+        self._classes: dict[tuple[str, str], Any] = {}
 
     def decode_definition(self, node: Any) -> Any:
         """Decode a value from a definition, in which the tags `data` and `call` may name types and functions.
@@ -438,11 +450,15 @@ class Decoder:
         if tag in ("bytes", "npy", "arrow"):
             return _read_binary(tag, io.BytesIO(binascii.a2b_base64(value)))
         if tag in ("enum", "namedtuple", "dataclass", "pydantic"):
-            cls = find_object(node["class"], may_import=self._may_import)
-            if get_class_tag(cls) != tag:
-                raise SerializationError(f"{node['class']} is not a class of the kind {tag}")
-            return _build_object(cls, tag, value, node)
+            return _build_object(self._find_class(tag, node["class"]), tag, value, node)
         return arrays.build(tag, value, node)
+
+    def _find_class(self, tag: str, name: str) -> Any:
+        if (tag, name) not in self._classes:
+            if get_class_tag(cls := find_object(name, may_import=self._may_import)) != tag:
+                raise SerializationError(f"{name} is not a class of the kind {tag}")
+            self._classes[tag, name] = cls
+        return self._classes[tag, name]
 
 
 def _get_part(value: Any, node: dict[str, Any]) -> Any:
