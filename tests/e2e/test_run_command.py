@@ -107,7 +107,7 @@ class Command:
     alive: ExitStack = field(default_factory=ExitStack)
 
     def interrupt(self) -> None:
-        self.starter.stop(self.run, self.notices.append)
+        self.starter.stop(self.notices.append)
 
 
 @pytest.fixture
@@ -320,6 +320,45 @@ def test_second_interrupt_does_not_wait_for_finally_task(project: Project) -> No
         assert process.wait() == 130
     project.open_gate()
     assert terminal.check_output("run", "other.yaml").startswith(("Resuming run", "Waiting for run"))
+
+
+@pytest.mark.slow
+def test_detached_run_survives_interruption_of_command_that_follows_it(project: Project) -> None:
+    terminal, args = _create_terminal(project), ("gated.yaml", "-p", f"control={project.root}")
+    run = terminal.check_output("run", *args, "--detach").strip()
+    with _run_until(terminal, f"Run {run} of gated is already doing the same work", *args) as process:
+        process.send_signal(signal.SIGINT)
+        assert f"Run {run} continues" in process.communicate()[0]
+    project.open_gate()
+    assert ": 2 ran, 0 cached.\nRun directory: .warrener/" in terminal.check_output("status", run, "--watch")
+
+
+@pytest.mark.slow
+def test_command_outlasts_restart_of_shared_server(project: Project) -> None:
+    with tempfile.TemporaryDirectory(prefix="warrener-") as directory, ExitStack() as first_server:
+        terminal = Terminal.create(project.directory, WARRENER_STATE=directory, WARRENER_STOP_TIMEOUT="1s")
+        first_server.enter_context(terminal.run_up())
+        with _run_until(terminal, "second | begun", "gated.yaml", "-p", f"control={project.root}") as process:
+            first_server.close()
+            assert process.stdout is not None
+            assert any(line.startswith("The server is unavailable") for line in process.stdout)
+            project.open_gate()
+            with terminal.run_up():
+                assert process.wait() == 0
+    assert project.first_task_runs == 1
+
+
+@pytest.mark.slow
+def test_summary_shows_return_value_of_python_workflow(project: Project) -> None:
+    (project.directory / "etl.py").write_text(
+        "from warrener import task, workflow\n"
+        "@task\ndef double(x):\n    print('doubling')\n    return {'twice': 2 * x}\n"
+        "@workflow\ndef daily(n: int):\n    return double(n)\n"
+        "@workflow\ndef other():\n    double(0)\n"
+    )
+    shown = _create_terminal(project).check_output("run", "etl.py:daily", "-p", "n=21")
+    assert "double | doubling\n" in shown
+    assert "Returned: {'twice': 42}\n" in shown
 
 
 @pytest.mark.slow

@@ -186,6 +186,8 @@ class RunStarter:
         )
         self._locks = FollowerLocks(state_dir / "followers", self._place)
         self._nonce = secrets.token_hex(8)
+        self._run: RunView | Run | None = None
+        """The command's run. It is set as soon as it is known, because `start` may be interrupted."""
 
     def __enter__(self) -> Self:
         return self
@@ -235,13 +237,13 @@ class RunStarter:
         """Record that the end of a run has been seen, so that the same command starts a new run."""
         self._locks.remove(run.key)
 
-    def stop(self, run: StartedRun | None, notify: Callable[[str], None]) -> None:
+    def stop(self, notify: Callable[[str], None]) -> None:
         """Stop following, and stop the run unless it is detached or another command follows it.
 
         Args:
-            run: The result of `start`, or `None` if that was interrupted.
             notify: Receives the messages for the user. It must not fail, because the terminal may be gone.
         """
+        run = self._run
         try:
             with self._locks.exclusive():
                 self._locks.release()
@@ -293,7 +295,7 @@ class RunStarter:
         return ""
 
     def _continue(self, run: RunDetailView, jobs: int | None, *, detach: bool) -> StartedRun:
-        run = self._client.get_status(run.id, max_tasks=0)
+        run = self._run = self._client.get_status(run.id, max_tasks=0)
         takes_over = run.is_finished or self._locks.get_follower(run.key) is Follower.GONE
         if takes_over or self._locks.get_follower(run.key) is Follower.LIVE:
             self._locks.hold(run.key)
@@ -323,7 +325,7 @@ class RunStarter:
         tags = [*self._options.get("tags", ()), f"dir:{self._place}", f"work:{self._work}"]
         # Every run gets a limit, because a run without one cannot be given one when it is resumed.
         options = {**self._options, "key": key, "tags": tags, "max_parallel": jobs or MAX_PARALLEL, "force": force}
-        run = submit_workflow(self._client, self._workflow, **options)
+        run = self._run = submit_workflow(self._client, self._workflow, **options)
         if run.new:
             name = self._workflow.definition.name
             self._follower.notify(f"Started run {run.id} of {name}.")

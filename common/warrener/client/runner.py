@@ -97,7 +97,7 @@ def run_to_end(
                 summary = follower.retry(partial(summarize_run, connection.client, run.id))
             except BaseException as error:
                 if run is not None or isinstance(error, KeyboardInterrupt):
-                    starter.stop(run, partial(_notify_if_possible, follower))
+                    starter.stop(partial(_notify_if_possible, follower))
                 raise
             starter.finish(run)
         if check and not summary.has_succeeded:

@@ -49,6 +49,7 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
     render_state,
 )
+from warrener_services.cli.options import read_settings
 
 EXIT_RUN_FAILED, EXIT_INTERRUPTED = 1, 130
 """The exit codes for a run that did not succeed, and for a command that was interrupted with Ctrl-C."""
@@ -216,7 +217,7 @@ def print_summary(
         client: The client for the run's server.
         summary: The run's summary.
         as_json: Whether to print JSON.
-        state_dir: The state directory of a server on this machine. The default is the configured one.
+        state_dir: The state directory of a server on this machine. The default is the current project's.
         values: The values to show, by label. The default is the outputs of the run's last tasks.
         retry_hint: Says how to continue after a failure. The default suggests `warrener rerun`.
     """
@@ -272,7 +273,8 @@ def _format_outputs(client: Client, run: RunDetailView) -> dict[str, str]:
 
 def _find_run_dir(run: RunDetailView, state_dir: Path | None) -> Path | None:
     """Return a run's directory, if it has one that is visible from this machine."""
-    settings = Settings.read() if state_dir is None else Settings.read(state=state_dir)
+    settings = read_settings(Settings, opens_state=False)
+    settings = settings.model_copy(update={"state": state_dir or settings.state})
     path = SiteLayout(settings.site, settings.site_dir).get_run_dir(RunId(run.id), run.project)
     return path if os.path.isdir(path) else None  # noqa: PTH112 - unlike `Path.is_dir`, it never raises
 
