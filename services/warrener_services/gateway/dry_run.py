@@ -21,7 +21,7 @@ from warrener.api.runs import DryRunAction, DryRunTaskView
 from warrener.core.errors import ConflictError, InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.core.timezones import SECOND
 from warrener.core.validation_messages import has_scheme
@@ -205,6 +205,9 @@ class _RunPredictor:
         tasks = self._plan.tasks
         order = TopologicalSorter({task.n: task.needs for task in tasks}).static_order()
         for task in sorted((tasks[n] for n in order), key=lambda task: task.policy.is_finally):
+            if task.name == PUBLISH_TASK_NAME:  # Warrener adds this task, and the summary of a run omits it too.
+                self._outcomes[task.n] = _TaskOutcome([_Prediction(task.name, "run")])
+                continue
             ancestors = sum(1 << n for n in self._outcomes) if task.policy.is_finally else 0
             for need in task.needs:
                 ancestors |= self._outcomes[need].ancestors | 1 << need

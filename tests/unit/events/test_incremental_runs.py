@@ -324,6 +324,18 @@ def test_dry_run_lists_globs_of_source_files_and_of_cached_outputs(harness: Cach
     assert [name for name in harness.dry_run(tasks) if name.startswith("part")] == ["part[1]", "part[2]"]
 
 
+def test_dry_run_omits_the_task_that_publishes(harness: CacheHarness) -> None:
+    assert [*harness.dry_run(ONE_JOB, {"publish": ["out"]})] == ["a"]
+
+
+def test_corrected_data_runs_a_triggered_job_again(harness: CacheHarness) -> None:
+    harness.deploy_workflow("w", {"a": step("out")}, on={"datasets": ["d"]})
+    for digest, reason in (("first", NEW), ("corrected", "the logical time changed")):
+        harness.client.announce_many([{"dataset": "d", "digest": digest}])
+        harness.advance_and_settle(minutes=1)
+        assert harness.finish() == {"a": reason}
+
+
 def test_plan_counts_no_time_for_cached_tasks(harness: CacheHarness) -> None:
     tasks = {"a": ONE_JOB["a"] | {"expected_duration": "1h"}}
     harness.run(tasks)
