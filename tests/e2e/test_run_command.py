@@ -238,7 +238,8 @@ def test_output_is_capped_with_pointers_to_logs(client: Client, project: Project
 
 
 def _create_terminal(project: Project) -> Terminal:
-    terminal = Terminal.create(project.directory, XDG_STATE_HOME=str(project.root / "home"))
+    """Create a terminal without a configured state, and with a home directory in which no server is running."""
+    terminal = Terminal.create(project.directory, HOME=str(project.root / "home"))
     del terminal.environment["WARRENER_STATE"]
     return terminal
 
