@@ -198,7 +198,10 @@ def _build_revised_definition(text: str, change: ChangeRunRequest, added: Mappin
             raise InvalidWorkflowError([message])
         names = ("code", "values_for", *(() if "directory" in change.workflow else WORKFLOW_DIRECTORY_FIELDS))
         inherited = {name: definition[name] for name in names if name in definition}
-        return restore_generated_tasks(inherited | change.workflow, definition)
+        revised = inherited | change.workflow
+        if revised.get("code"):  # The client did not know that the files it saw will come from the run's code package.
+            revised.pop("source_paths", None)
+        return restore_generated_tasks(revised, definition)
     if added is not None:
         return add_tasks(definition, added)
     return definition if change.task is None else update_task_fields(definition, change.task, change.fields)
