@@ -1,5 +1,5 @@
 # A science gateway experiment with the five steps of Apache Airavata: set up the environment, stage in, submit, monitor,
-# and stage out. It runs unchanged on this host, over SSH and on Slurm. See docs/laptop-to-cluster.md for the settings.
+# and stage out. It runs unchanged on this host, over SSH and on Slurm. See docs/how-to/laptop-to-cluster.md for the settings.
 #
 #     cd examples && seq 1000 > samples.txt
 #     warrener run experiment.yaml

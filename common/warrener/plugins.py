@@ -2,7 +2,7 @@
 
 Each plug-in interface declares one `PluginGroup` beside its base class. The implementations that ship with Warrener
 are registered in `pyproject.toml`, in the same way as those of other packages. A plug-in is imported only when it is
-used, so a broken plug-in does not affect anything else. See docs/plugins.md.
+used, so a broken plug-in does not affect anything else. See docs/reference/plugins.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Generate the layer diagram and the package table in docs/architecture.md from the import contracts."""
+"""Generate the layer diagram and the package table in docs/explanation/architecture.md from the import contracts."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 from generators.base import replace_section
 
-FILE = "architecture.md"
+FILE = "explanation/architecture.md"
 ROOT = Path(__file__).parents[2]
 SOURCES = {"warrener": ROOT / "common/warrener", "warrener_services": ROOT / "services/warrener_services"}
 PLUGINS = ROOT / "plugins/warrener_plugins"

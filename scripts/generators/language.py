@@ -1,11 +1,11 @@
-"""Generate the list of workflow fields that are not implemented yet, in docs/workflows.md."""
+"""Generate the list of workflow fields that are not implemented yet, in docs/reference/workflows.md."""
 
 from __future__ import annotations
 
 from generators.base import replace_section
 from warrener.workflow.spec.base import UNSUPPORTED_FIELDS
 
-FILE = "workflows.md"
+FILE = "reference/workflows.md"
 _PLACES = {"workflow": "at the top", "task": "in a task or in `defaults`"}
 
 

@@ -10,7 +10,7 @@ from warrener_services.cli.settings_reference import (
     list_setting_names,
 )
 
-FILE = "operating/settings.md"
+FILE = "reference/settings.md"
 
 
 def render_tables() -> str:

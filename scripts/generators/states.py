@@ -1,4 +1,4 @@
-"""Generate docs/states.md: the transitions of tasks and runs as Mermaid diagrams and tables, and the join tables."""
+"""Generate docs/reference/states.md: diagrams and tables of task and run transitions, and the join tables."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from warrener.core.task_states import (
 )
 from warrener.scheduling.joins import EDGE_VERDICTS, JOIN_RULES, DependencyVerdict, JoinDecision
 
-FILE = "states.md"
+FILE = "reference/states.md"
 S = TypeVar("S", bound=StrEnum)
 M = TypeVar("M", bound=StrEnum)
 

@@ -1,4 +1,4 @@
-"""The plans of the chaos campaigns. Each one corresponds to a row of the table in docs/reliability.md."""
+"""The plans of the chaos campaigns. Each one corresponds to a row of the table in docs/explanation/reliability.md."""
 
 from __future__ import annotations
 

@@ -75,7 +75,9 @@ def terminal(tmp_path_factory: pytest.TempPathFactory, external_server: str, add
     }
     terminal = Terminal.create(directory, **{f"WARRENER_{name}": str(value) for name, value in settings.items()})
     for page in ("data", "events"):
-        for n, text in enumerate(re.findall(r"```yaml\n(.*?)```", (DOCS / f"{page}.md").read_text(), re.DOTALL)):
+        for n, text in enumerate(
+            re.findall(r"```yaml\n(.*?)```", (DOCS / f"reference/{page}.md").read_text(), re.DOTALL)
+        ):
             (directory / f"{page}{n}.yaml").write_text(text)
     with terminal.run_up():
         yield terminal

@@ -23,7 +23,9 @@ from warrener import Client, TaskFailedError
 from warrener.client.results import load_run_result
 
 DOC_EXAMPLES = re.findall(
-    r"^```python\n(.*?)^```$", (Path(__file__).parents[2] / "docs/python.md").read_text(), re.MULTILINE | re.DOTALL
+    r"^```python\n(.*?)^```$",
+    (Path(__file__).parents[2] / "docs/reference/python.md").read_text(),
+    re.MULTILINE | re.DOTALL,
 )
 CHAIN = DOC_EXAMPLES[0]
 

@@ -1,4 +1,4 @@
-"""The example client and worker from docs/amqp.md, which do not import Warrener, against a real installation."""
+"""The client and worker from docs/reference/amqp.md, which do not import Warrener, against a real installation."""
 
 from __future__ import annotations
 

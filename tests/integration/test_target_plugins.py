@@ -165,7 +165,9 @@ async def test_doctor_reports_missing_plugin(tmp_path: Path) -> None:
 async def test_example_in_documentation_runs_job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     module = ModuleType("warrener_nice")
     monkeypatch.setitem(sys.modules, module.__name__, module)
-    (source,) = re.findall(r"```python\n(# warrener_nice.py\n.*?)```", (DOCS / "plugins.md").read_text(), re.DOTALL)
+    (source,) = re.findall(
+        r"```python\n(# warrener_nice.py\n.*?)```", (DOCS / "reference/plugins.md").read_text(), re.DOTALL
+    )
     exec(source, vars(module))
     register_plugin(monkeypatch, "warrener.targets", "nice", "warrener_nice:NiceProvider")
     spec = plan_job({"type": "nice", "config": {"niceness": 19}}, "nice")

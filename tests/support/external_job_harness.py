@@ -1,4 +1,4 @@
-"""An events harness with the real executor for one external system, and the examples of docs/external-jobs.md."""
+"""An events harness with the real executor for one system, and the examples of docs/reference/external-jobs.md."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from warrener_plugins.external.executor import ExternalJobSettings, load_externa
 
 
 def read_doc_example(language: str, prefix: str = "") -> str:
-    page = (Path(__file__).parents[2] / "docs/external-jobs.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/external-jobs.md").read_text()
     return prefix + page.partition(f"```{language}\n{prefix}")[2].partition("```")[0]
 
 

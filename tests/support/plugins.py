@@ -20,8 +20,8 @@ def register_plugin(monkeypatch: pytest.MonkeyPatch, group: str, name: str, refe
 
 
 def register_documented_plugin(monkeypatch: pytest.MonkeyPatch, heading: str) -> None:
-    """Load the example module in a section of docs/plugins.md, and add the entry points that the section lists."""
-    section = (Path(__file__).parents[2] / "docs/plugins.md").read_text().partition(f"\n## {heading}\n")[2]
+    """Load the example module in a section of docs/reference/plugins.md, and add the entry points that it lists."""
+    section = (Path(__file__).parents[2] / "docs/reference/plugins.md").read_text().partition(f"\n## {heading}\n")[2]
     code, project = (section.partition(f"```{language}\n")[2].partition("```")[0] for language in ("python", "toml"))
     for group, entry_points in tomllib.loads(project)["project"]["entry-points"].items():
         for name, reference in entry_points.items():

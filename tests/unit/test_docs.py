@@ -82,7 +82,7 @@ def test_every_python_example_compiles(text: str) -> None:
 
 def test_workflows_built_in_python_examples_are_valid() -> None:
     found: dict[str, object] = {}
-    for content, text in _BLOCK.findall((DOCS / "workflows.md").read_text()):
+    for content, text in _BLOCK.findall((DOCS / "reference/workflows.md").read_text()):
         if content == "python":
             exec(text, found)
     built, sweep = found["wf"], found["sweep"]
@@ -110,25 +110,29 @@ def test_asyncapi_contract_covers_every_message_and_has_valid_refs() -> None:
 
 @pytest.mark.parametrize(
     ("example", "page"),
-    [("submit_by_amqp.py", "amqp.md"), ("worker_by_amqp.py", "amqp.md"), ("calls.py", "client.md")],
+    [
+        ("submit_by_amqp.py", "reference/amqp.md"),
+        ("worker_by_amqp.py", "reference/amqp.md"),
+        ("calls.py", "reference/client.md"),
+    ],
 )
 def test_documented_examples_match_example_files(example: str, page: str) -> None:
     assert (ROOT / "examples" / example).read_text() in (DOCS / page).read_text()
 
 
 def test_every_task_state_and_setting_is_documented() -> None:
-    explained = (DOCS / "states.md").read_text()
+    explained = (DOCS / "reference/states.md").read_text()
     assert [state for state in TaskState if f"| `{state}` |" not in explained] == []
     assert get_descriptions().keys() == ALL_SETTINGS.model_fields.keys()
 
 
 def test_every_alert_kind_is_documented_with_its_severity() -> None:
-    explained = re.findall(r"^\| `([\w-]+)` \| (\w+) \|", (DOCS / "alerts.md").read_text(), re.MULTILINE)
+    explained = re.findall(r"^\| `([\w-]+)` \| (\w+) \|", (DOCS / "operating/alerts.md").read_text(), re.MULTILINE)
     assert dict(explained) == {kind: rule.severity for kind, rule in ALERT_KIND_INFO.items()}
 
 
 def _glossary() -> set[str]:
-    args = re.findall(r"^\| \*\*(.+?)\*\* \|", (DOCS / "glossary.md").read_text(), re.MULTILINE)
+    args = re.findall(r"^\| \*\*(.+?)\*\* \|", (DOCS / "reference/glossary.md").read_text(), re.MULTILINE)
     assert len(args) == len(set(args)), "a term is defined twice"
     return {token for row in args for token in row.split(", ")}
 
@@ -145,7 +149,7 @@ def test_every_glossary_term_is_used() -> None:
 
 
 def test_every_workflow_field_and_filter_is_documented() -> None:
-    page = "".join(path.read_text() for path in DOCS.glob("*.md"))
+    page = "".join(path.read_text() for path in DOCS.glob("reference/*.md"))
     schema = build_json_schema()
     named = set(schema["properties"]) | set(filters.FILTERS)
     for definition in schema["$defs"].values():
@@ -162,7 +166,7 @@ def test_paths_in_architecture_and_extending_pages_exist() -> None:
     places = {"library": "common/warrener", "scheduler": "services/warrener_services/scheduler",
               "gateway": "services/warrener_services/gateway", "services": "services/warrener_services"}  # fmt: skip
     hypothetical = {"gateway/pages/", "warrener_services/"}
-    for page in ("architecture.md", "extending.md"):
+    for page in ("explanation/architecture.md", "how-to/extending.md"):
         named = re.findall(r"`(library|scheduler|gateway|services)/([\w/]+(?:\.py|/))", (DOCS / page).read_text())
         paths = [ROOT / places[place] / rest for place, rest in named if rest not in hypothetical]
         assert paths
@@ -172,7 +176,7 @@ def test_paths_in_architecture_and_extending_pages_exist() -> None:
 def test_files_named_in_how_it_works_page_exist() -> None:
     tops = ("common", "services", "plugins", "tests", "benchmarks", "scripts", "examples")
     existing = [f"/{path.relative_to(ROOT)}" for top in tops for path in (ROOT / top).rglob("*.py")]
-    named = re.findall(r"`((?!library/|services/)[\w/]+\.py)`", (DOCS / "how-it-works.md").read_text())
+    named = re.findall(r"`((?!library/|services/)[\w/]+\.py)`", (DOCS / "explanation/how-it-works.md").read_text())
     assert len(named) > 20
     assert [name for name in named if not any(path.endswith(f"/{name}") for path in existing)] == []
 

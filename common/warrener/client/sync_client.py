@@ -7,7 +7,8 @@
         run.wait(timeout=600)
         print(run.outputs())
 
-By default, the client connects to the configured gateway, or else to a server on this host (docs/configuration.md).
+By default, the client connects to the configured gateway, or else to a server on this host.
+See docs/reference/configuration.md.
 Submitting again with the same owner and key returns the same run. The client retries idempotent requests automatically,
 and backs off while the gateway is overloaded.
 

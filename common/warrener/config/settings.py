@@ -408,7 +408,7 @@ class AlertSettings(CommonSettings):
     webhook_secret: OptionalPath = None
     """The file that contains the key for signing webhook requests. It must be readable only by its owner."""
     alert_routes: OptionalPath = None
-    """The YAML file that routes alerts to recipients and defines quiet hours. See docs/alerts.md."""
+    """The YAML file that routes alerts to recipients and defines quiet hours. See docs/operating/alerts.md."""
     alert_window: PositiveDuration = timedelta(minutes=5)
     """How long further alerts are grouped into one email after a first email was sent.
 

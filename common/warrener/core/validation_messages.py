@@ -238,12 +238,12 @@ _FOREIGN_FIELD_HINTS = {
     ),
     **dict.fromkeys(
         ("cron", "every", "interval", "schedule_interval", "at"),
-        "write schedule: {cron: EXPRESSION} or {every: 1h} at the top level; see docs/schedules.md",
+        "write schedule: {cron: EXPRESSION} or {every: 1h} at the top level; see docs/reference/schedules.md",
     ),
     **dict.fromkeys(("steps", "jobs", "stages", "dag", "rules", "processes"), "write tasks: {NAME: …}"),
     **dict.fromkeys(
         ("on_failure", "on_success", "on_error", "on_exit", "trigger_rule", "ignore_errors", "allow_failure"),
-        "to run a task after a failure, write join: all_done; see docs/branches.md",
+        "to run a task after a failure, write join: all_done; see docs/reference/branches.md",
     ),
     **dict.fromkeys(("if", "unless", "condition"), "write when: EXPRESSION in a task"),
     "start_date": "write from: DATE in the schedule",

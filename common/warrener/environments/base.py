@@ -3,7 +3,7 @@
 A builder only installs software into an empty directory. The `env_setup` service does everything else for all builders:
 it names the directory after a digest of the request, builds it once however many tasks request it concurrently, removes
 it if the build fails or is killed, and rebuilds it if it is damaged. A job that uses the environment has its `bin`
-directory at the front of `PATH`. See docs/plugins.md.
+directory at the front of `PATH`. See docs/reference/plugins.md.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The plug-in interfaces for external jobs: adapters for other systems, and converters between their data formats.
 
 A package registers a subclass of `ExternalJobAdapter` in the entry point group `warrener.external_adapters`, and a
-`FormatConverter` in the group `warrener.converters`. See docs/external-jobs.md for an example.
+`FormatConverter` in the group `warrener.converters`. See docs/reference/external-jobs.md for an example.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The plug-in interface for targets, and the plug-in for the local target. See docs/plugins.md.
+"""The plug-in interface for targets, and the plug-in for the local target. See docs/reference/plugins.md.
 
 A `TargetProvider` is everything that Warrener needs to know about one type of target. It creates the `Target` that runs
 the jobs, declares the type's settings in the targets file, and supplies its checks and its cleanup.

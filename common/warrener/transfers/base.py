@@ -13,7 +13,7 @@ cause is `REJECTED` if the location is invalid or not allowed, and `STAGE` other
 can choose a URL, so a transfer must check that the operator allows access to it.
 
 A *location* is a URL, or a path relative to the run directory. A location that ends with a slash is a directory. See
-docs/plugins.md.
+docs/reference/plugins.md.
 """
 
 from __future__ import annotations

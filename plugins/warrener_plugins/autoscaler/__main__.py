@@ -28,7 +28,8 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
     path = AutoscalerSettings.extend(settings).autoscaler
     if path is None:
         raise InvalidSettingsError(
-            "WARRENER_AUTOSCALER is not set; set it to the autoscaler's configuration file (see docs/autoscaler.md "
+            "WARRENER_AUTOSCALER is not set; "
+            "set it to the autoscaler's configuration file (see docs/operating/autoscaler.md "
             "for an example)"
         )
     config = read_autoscaler_config(path)

@@ -2,7 +2,7 @@
 
 An `Importer` converts an `ImportRequest` to an `ImportResult`. Its `ImportReport` records whether each line of the
 source files was translated, the reasons if it was not, and the errors in the files. The functions convert foreign names
-to valid and unique Warrener names, build placeholder jobs, and quote shell arguments. See docs/plugins.md.
+to valid and unique Warrener names, build placeholder jobs, and quote shell arguments. See docs/reference/plugins.md.
 """
 
 from __future__ import annotations

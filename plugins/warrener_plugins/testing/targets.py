@@ -1,4 +1,4 @@
-"""The conformance suite for targets, and the helpers that it is written with. See docs/plugins.md.
+"""The conformance suite for targets, and the helpers that it is written with. See docs/reference/plugins.md.
 
 The suite needs pytest and pytest-asyncio. Its jobs need a POSIX shell, the GNU core utilities, `flock` and `setsid`.
 """

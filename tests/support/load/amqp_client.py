@@ -1,4 +1,4 @@
-"""A client that submits and follows runs over AMQP, as a program in any language could. See docs/amqp.md."""
+"""A client that submits and follows runs over AMQP, as a program in any language could. See docs/reference/amqp.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs the conformance suite against our importers and the example in docs/plugins.md, and tests importer selection."""
+"""Tests importer selection, and the conformance of our importers and the one in docs/reference/plugins.md."""
 
 from __future__ import annotations
 

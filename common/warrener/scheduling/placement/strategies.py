@@ -1,7 +1,8 @@
 """The plug-in interface for placement strategies.
 
 The scheduler first assigns the tasks of a dispatch pass greedily, one at a time. A strategy then sees all of these
-tasks together, and may return a cheaper assignment. It cannot change which tasks are dispatched. See docs/plugins.md.
+tasks together, and may return a cheaper assignment. It cannot change which tasks are dispatched.
+See docs/reference/plugins.md.
 """
 
 from __future__ import annotations
