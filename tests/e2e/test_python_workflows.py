@@ -119,8 +119,8 @@ def test_commands_and_functions_exchange_values_and_files(project: Terminal) -> 
 @pytest.mark.slow
 def test_deployed_graph_gives_the_same_result(client: Client) -> None:
     assert run_as_deployed(client, examples.graph, {"n": 2}) == examples.graph.run(2)
-    with pytest.raises(TaskFailedError, match="ValueError: outer"):
-        examples.graph.run(n=-1)
+    with pytest.raises(TaskFailedError, match="ValueError: chosen"):
+        examples.failing_branch.run()
 
 
 @pytest.mark.slow

@@ -135,6 +135,11 @@ def graph(n: int) -> dict[str, Any]:
 
 
 @workflow
+def failing_branch() -> Any:
+    return echo(branch(is_positive(1), lambda: fail("chosen")))
+
+
+@workflow
 def commands(words: list[str]) -> tuple[list[str], list[str]]:
     first = shell.map("echo {item} > {outputs}", words, outputs="words/{item}.txt")
     second = shell.map("tr a-z A-Z < {item} > {outputs}", first, outputs="{item}.upper")

@@ -54,6 +54,8 @@ class Reference:
     """The annotated type."""
     task: str | None = None
     """The task that computes the value, or None for a parameter or an item."""
+    waits_for: tuple[str, ...] = ()
+    """The tasks of an inlined workflow that returns None, which this value stands for."""
     is_map: bool = False
     """Whether the value is the whole result of a map."""
     is_parameter: bool = False

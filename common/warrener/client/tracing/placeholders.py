@@ -21,6 +21,8 @@ from warrener.sdk.values import to_parameter
 
 _FIELD_PATTERN = re.compile(r"([^\W\d]\w*)((?:\.\w+|\[[^\]]+\])*)")
 _ACCESSOR_PATTERN = re.compile(r"\.(\w+)|\[([^\]]+)\]")
+_TEMPLATE_PATTERN = re.compile(r"\{\{ (.*?) \}\}")
+"""Matches the templates that this module writes, whose strings have no unescaped braces."""
 _DATETIME_FORMAT = "%Y-%m-%dT%H:%M:%S"
 _BRACES_ADVICE = "write {{ and }} for literal braces"
 
@@ -36,6 +38,12 @@ class Text:
     template: str
     pattern: str
     """The same, but as a glob that covers all items of a map."""
+
+    @property
+    def expression(self) -> str:
+        """The template as a single expression."""
+        pieces = _TEMPLATE_PATTERN.split(self.template)
+        return "(" + " ~ ".join(f"({piece})" if n % 2 else quote(piece) for n, piece in enumerate(pieces)) + ")"
 
 
 def quote(value: Json) -> str:

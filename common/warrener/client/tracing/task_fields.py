@@ -201,11 +201,17 @@ def name_files(files: Any, implied: list[str] | None = None) -> dict[str, Json]:
 
 def build_result_hook(outputs: Any) -> dict[str, Json]:
     """Return the `after` hook with which a command reports the paths of its outputs as its result."""
-    if isinstance(outputs, dict):
-        expression = "{ " + ", ".join(f"{quote(name)}: outputs[{quote(name)}]" for name in name_files(outputs)) + " }"
-    else:
-        expression = f"outputs[{quote(_UNNAMED_FILES)}]"
+    expression = _to_expression(outputs)
     return {"argv": ["sh", "-c", 'printf %s "$1" > "$WARRENER_OUTPUT"', "sh", f"{{{{ {expression} | tojson }}}}"]}
+
+
+def _to_expression(files: Any) -> str:
+    # The variable `outputs` cannot be used instead, because it rejects globs.
+    if isinstance(files, dict):
+        return "{ " + ", ".join(f"{quote(name)}: {_to_expression(group)}" for name, group in files.items()) + " }"
+    if isinstance(files, list):
+        return f"[{', '.join(map(_to_expression, files))}]"
+    return "none" if files is None else str(files.expression)
 
 
 def get_result_type(outputs: Any) -> Any:

@@ -58,6 +58,8 @@ class TracedTask:
     """The function, if this is a function job. The fields that name it are added when the code is packaged."""
     uses: set[str] = field(default_factory=set)
     """The tasks whose results this task uses or waits for."""
+    branches: tuple[tuple[str, str], ...] = ()
+    """The switch and the case of each branch that contains the task."""
     is_optional: bool = False
     """Whether the task is left out unless its result is used."""
 
@@ -277,9 +279,20 @@ class WorkflowTracer:
         self._prefix = f"{self._make_name(workflow.name)}."
         self._defaults = {**self._defaults, **(workflow.settings.get("defaults") or {})}
         try:
-            return workflow.function(*args, **kwargs)
+            return self._call_inline(lambda: workflow.function(*args, **kwargs), workflow.name)
         finally:
             self._prefix, self._defaults = outer
+
+    def _call_inline(self, function: Callable[[], Any], label: str) -> Any:
+        """Call a function that adds tasks. Instead of None, return a value with which `after=` waits for them all."""
+        first = len(self.tasks)
+        if (result := function()) is not None:
+            return result
+        added = [*self.tasks.items()][first:]
+        # The job for the result of a branch waits for the tasks inside it, which may be skipped.
+        names = tuple(name for name, task in added if task.branches == self._branches and "env" not in task.fields)
+        reference = Reference(self, Source("none"), f"the result of {label}", waits_for=names, branches=self._branches)
+        return Pending(reference) if names else None
 
     def branch(self, condition: Any, then: Any, otherwise: Any) -> Any:
         with self._record("branch: "):
@@ -288,7 +301,7 @@ class WorkflowTracer:
             if not isinstance(condition, (Pending, bool)):
                 raise UsageError(f"the condition must be True or False, got {condition!r:.60}")
         if type(condition) is bool:
-            return then() if condition else otherwise()
+            return self._call_inline(then if condition else otherwise, "the branch")
         with self._record("branch: "):
             call = _Call({})
             expression = self._use(condition, call.used).source.expression
@@ -378,13 +391,13 @@ class WorkflowTracer:
         name = self._make_name(task_fields.to_json(call.options.get("name")) or default_name)
         after: list[Pending] = []
         for value in iter_leaves(call.options.get("after")):
-            if not isinstance(value, Pending) or self._use(value, after).task is None:
+            if not isinstance(value, Pending) or not (self._use(value, after).task or get_reference(value).waits_for):
                 raise UsageError(f"after= takes the results of tasks, as in after=setup(), got {value!r:.60}")
         needs: list[Json] = [{"task": call.followed, "each": True}] if call.followed else []
         needs += [{"task": switch, "case": case} for switch, case in self._branches[-1:]]
-        needs += sorted(_list_tasks(after))
-        # A path may be written out instead of referring to the result that it belongs to.
-        needs += sorted(_list_tasks(one for one in call.used if get_reference(one).files) - _list_tasks(after))
+        # No template may refer to these results. The path of a file, for example, can be written out.
+        implicit = [one for one in call.used if get_reference(one).files or get_reference(one).waits_for]
+        needs += sorted(_list_tasks([*after, *implicit]))
         if call.item is not None and (maximum := task_fields.to_json(call.options.get("max_parallel"))) is not None:
             if call.for_each is None:  # A task that follows another map has no `for_each` of its own.
                 fields["group"], self.groups[name] = name, {"max": maximum}
@@ -392,7 +405,7 @@ class WorkflowTracer:
                 call.for_each["max_parallel"] = maximum
         uses = _list_tasks([*call.used, *after]) | {*task_fields.as_list(fields.get("job", {}).get("environment"))}
         fields = drop_empty({"needs": needs, "for_each": call.for_each, **fields})
-        self.tasks[name] = TracedTask(fields, locate_caller(self._workflow_file), function, uses)
+        self.tasks[name] = TracedTask(fields, locate_caller(self._workflow_file), function, uses, self._branches)
         return name
 
     def _add_choice(self, preferred_name: str, case: str, results: Mapping[str, Json]) -> str:
@@ -403,7 +416,9 @@ class WorkflowTracer:
         _, job, _ = self._build_fields(call, self._create_placeholders(call, {}))
         uses = {*task_fields.as_list(job.get("environment"))}
         fields = {"job": {"kwargs": {"case": case, **results}, **job}}
-        self.tasks[name] = TracedTask(fields, locate_caller(self._workflow_file), choose, uses, is_optional=True)
+        self.tasks[name] = TracedTask(
+            fields, locate_caller(self._workflow_file), choose, uses, self._branches, is_optional=True
+        )
         return name
 
     def _make_name(self, preferred: str) -> str:
@@ -441,7 +456,8 @@ class WorkflowTracer:
 
 
 def _list_tasks(values: Iterable[Pending]) -> set[str]:
-    return {task for value in values if (task := get_reference(value).task) is not None}
+    references = map(get_reference, values)
+    return {task for reference in references for task in (reference.task, *reference.waits_for) if task is not None}
 
 
 def _list_items(items: Any) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import json
 import re
 import shlex
 import subprocess
@@ -89,6 +90,17 @@ def test_dependencies_come_from_nested_arguments_and_from_after() -> None:
         "add-two.add-2": {"add-two.add"},
         "last": {"add-3", "add-two.add-2"},
     }
+
+
+def test_after_waits_for_all_tasks_of_a_workflow_that_returns_nothing() -> None:
+    @workflow
+    def inner() -> None:
+        add(1)
+        branch(echo(True), lambda: add(2))
+
+    edges = list_edges(lambda: total.options(after=inner())(1))
+    assert edges["total"] == {"inner.add", "inner.echo", "inner.branch", "inner.branch-result"}
+    assert edges["inner.branch-result"] == {"inner.branch", "inner.add-2"}
 
 
 @settings(max_examples=25, deadline=None)
@@ -234,6 +246,16 @@ def test_invalid_parameter_value_is_rejected(params: dict[str, Any], message: st
 
     with pytest.raises(InvalidWorkflowError, match=message):
         load_python_workflow(workflow(body), read_params=lambda _: params)
+
+
+def test_command_reports_its_outputs_in_their_shape() -> None:
+    def body(name: str = "{a}'") -> None:
+        shell("true", outputs={"index": "index/*.bwt", "logs": ["{name}.log", "b.log"]}, name=name)
+
+    for read_params in (None, lambda _: {}):
+        plan = load_python_workflow(workflow(body), read_params=read_params).definition.plan({"name": "{a}'"}, run=RUN)
+        reported = json.loads(plan.tasks[0].spec["after"]["argv"][-1])
+        assert reported == {"index": "index/*.bwt", "logs": ["{a}'.log", "b.log"]}
 
 
 @workflow
