@@ -36,8 +36,8 @@ def test_worker_does_not_import_modules_of_other_services(worker: str) -> None:
 @pytest.mark.parametrize("package", ["warrener_services.cli.commands", "warrener.workflow", "warrener.db.rows"])
 def test_modules_that_commands_load_do_not_import_sqlalchemy(package: str) -> None:
     script = (
-        f"import importlib, pkgutil, sys, {package}\n"
-        f"for module in pkgutil.walk_packages({package}.__path__, '{package}.'): importlib.import_module(module.name)\n"
+        f"import importlib, pkgutil, sys; path = importlib.import_module('{package}').__path__\n"
+        f"for module in pkgutil.walk_packages(path, '{package}.'): importlib.import_module(module.name)\n"
         "print('sqlalchemy' in sys.modules)"
     )
     assert printed_by(script) == "False"
@@ -51,7 +51,7 @@ def test_gc_threshold_is_raised_before_heavy_imports() -> None:
 def test_validating_workflow_does_not_change_gc_threshold_of_users_program() -> None:
     workflow = "workflow: w\ntasks: {t: {stage: [{from: 'file:a', to: a}]}}"
     script = (
-        "import gc, sys, warrener.workflow.loader as loader; gc.set_threshold(123); "
+        "import gc, sys; from warrener.workflow import loader; gc.set_threshold(123); "
         f"loader.load_workflow({workflow!r}); "
         "print(gc.get_threshold()[0], 'warrener_services' in sys.modules)"
     )

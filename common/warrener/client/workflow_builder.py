@@ -323,6 +323,7 @@ class WorkflowBuilder:
         awaits: Iterable[Mapping[str, Any]] | Mapping[str, Any] | None = None,
         datasets: Mapping[str, Any] | None = None,
         calendars: Mapping[str, Any] | None = None,
+        returns: Json = None,
     ) -> None:
         self.name = name
         self.params = _TemplateReferenceMap("params", params or {})
@@ -356,6 +357,7 @@ class WorkflowBuilder:
             "awaits": awaits,
             "datasets": datasets,
             "defaults": defaults,
+            "returns": returns,
         }
         self._tasks: dict[str, BuilderTask] = {}
         self._finally_tasks: list[BuilderTask] = []

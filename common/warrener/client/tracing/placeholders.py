@@ -19,9 +19,9 @@ from warrener.core.json_utils import Json
 from warrener.core.validation_messages import suggest_name
 from warrener.sdk.values import to_parameter
 
-_FIELD_PATTERN = re.compile(r"([^\W\d]\w*)((?:\.\w+|\[[^\]]+\])*)")
-_ACCESSOR_PATTERN = re.compile(r"\.(\w+)|\[([^\]]+)\]")
-_TEMPLATE_PATTERN = re.compile(r"\{\{ (.*?) \}\}")
+_FIELD_PATTERN = re.compile(r"([^\W\d]\w*)((?:\.\w+|\[[^\[\]]+\])*)")
+_ACCESSOR_PATTERN = re.compile(r"\.(\w+)|\[([^\[\]]+)\]")
+_TEMPLATE_PATTERN = re.compile(r"\{\{ ([^{}]*) \}\}")
 """Matches the templates that this module writes, whose strings have no unescaped braces."""
 _DATETIME_FORMAT = "%Y-%m-%dT%H:%M:%S"
 _BRACES_ADVICE = "write {{ and }} for literal braces"

@@ -250,7 +250,7 @@ def test_invalid_parameter_value_is_rejected(params: dict[str, Any], message: st
 
 def test_command_reports_its_outputs_in_their_shape() -> None:
     def body(name: str = "{a}'") -> None:
-        shell("true", outputs={"index": "index/*.bwt", "logs": ["{name}.log", "b.log"]}, name=name)
+        shell.options(cache=False)("true", outputs={"index": "index/*.bwt", "logs": ["{name}.log", "b.log"]}, name=name)
 
     for read_params in (None, lambda _: {}):
         plan = load_python_workflow(workflow(body), read_params=read_params).definition.plan({"name": "{a}'"}, run=RUN)
