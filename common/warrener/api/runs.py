@@ -259,6 +259,16 @@ class SingleTaskRunResult(ResponseModel):
     exit_code: Int64 | None = None
 
 
+class RunFailureView(ResponseModel):
+    """The first failure that made a run fail."""
+
+    run: LongString = Field(description="The run of the failed task, which may be a child run.")
+    task: LongString = Field(description="The task or map item. It is empty if the run could not be planned.")
+    label: LongString = Field(description="The task after those that started its child run, as in `outer/inner`.")
+    cause: LongString
+    error: LongString = Field(description="The error in one line, without control characters.")
+
+
 class RunView(ResponseModel):
     """A summary of a run."""
 
@@ -291,6 +301,9 @@ class RunView(ResponseModel):
     resume_pending: bool = Field(
         default=False,
         description="The run has finished, but a rerun or skip is waiting for its scheduler. Not set in lists of runs.",
+    )
+    failure: RunFailureView | None = Field(
+        default=None, description="Why a failed run failed. It is set in lists of runs and in a run's details."
     )
 
     @property

@@ -228,3 +228,59 @@ class RunExplanationView(ResponseModel):
     state: LongString
     explanation: LongString
     tasks: ResponseList[TaskExplanationView] = Field(default=[])
+
+
+class TimedTaskView(ResponseModel):
+    """A task in a list across runs."""
+
+    run: LongString
+    workflow: LongString
+    name: LongString
+    state: TaskState
+    attempt: Int64
+    worker: LongString | None = None
+    since: UtcDatetime | None = Field(
+        default=None, description="When the task started or, if it has not, since when it has been waiting."
+    )
+    finished_at: UtcDatetime | None = None
+    duration_s: float | None = Field(default=None, description="The time from `since` to `finished_at`, or to now.")
+
+
+class TimedTaskList(ResponseModel):
+    """Tasks of all runs, longest first."""
+
+    tasks: ResponseList[TimedTaskView]
+    has_more: bool = Field(default=False, description="Whether further tasks match, beyond the requested limit.")
+    is_complete: bool = Field(default=True, description="False if there were too many runs to examine all of them.")
+
+
+class DurationStatsView(ResponseModel):
+    """The median, the 95th percentile and the maximum of some durations. Percentiles use the nearest rank."""
+
+    p50_s: float
+    p95_s: float
+    max_s: float
+
+
+class TaskStatsView(ResponseModel):
+    """Statistics of one task across the runs of its workflow. Each item of a map counts as one execution of it."""
+
+    workflow: LongString
+    task: LongString
+    count: Int64 = Field(description="How often the task succeeded or failed. Retries are not counted.")
+    failed: Int64
+    cached: Int64
+    run_time: DurationStatsView | None = Field(
+        default=None, description="The duration of the attempts that succeeded without the cache."
+    )
+    queue_time: DurationStatsView | None = Field(
+        default=None, description="The time from becoming ready to starting, for the last attempt of each task."
+    )
+
+
+class StatsView(ResponseModel):
+    """Statistics of tasks, sorted by workflow and then by median run time, slowest first."""
+
+    tasks: ResponseList[TaskStatsView]
+    runs: Int64 = Field(description="The number of runs that the statistics are based on.")
+    is_complete: bool = Field(default=True, description="False if only the latest runs could be examined.")

@@ -207,6 +207,8 @@ class Client(_BlockingWrapper[_CombinedClientApi]):
     list_dependencies = blocking(_CombinedClientApi.list_dependencies)
     explain_run = blocking(_CombinedClientApi.explain_run)
     list_tasks = blocking(_CombinedClientApi.list_tasks)
+    list_all_tasks = blocking(_CombinedClientApi.list_all_tasks)
+    get_stats = blocking(_CombinedClientApi.get_stats)
     list_groups = blocking(_CombinedClientApi.list_groups)
     get_task = blocking(_CombinedClientApi.get_task)
     explain_task = blocking(_CombinedClientApi.explain_task)

@@ -167,6 +167,7 @@ HAS_DEADLINE = text("deadline_at < 253370764800000000 AND finished_at IS NULL") 
 Queries must repeat them verbatim, because the planner cannot match a bound parameter to the index.
 """
 
+IS_FAILED = text("state = 'failed'")
 IS_ACCEPTED = text("state = 'accepted' AND blocked IS NOT TRUE")
 # A finished run that is paused is being reopened in several transactions, and holds its slots during that time.
 IS_CONCURRENT = text("concurrency IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
@@ -332,6 +333,7 @@ runs = _build_table(
     Index("runs_created", text(format_creation_key("id"))),
     _build_partial_index("runs_accepted", IS_ACCEPTED, text(format_creation_key("id"))),
     _build_partial_index("runs_finished", text("finished_at IS NOT NULL"), "shard", "finished_at", "id"),
+    _build_partial_index("runs_failed", IS_FAILED, "finished_at", "id"),
     _build_partial_index("runs_open", text("finished_at IS NULL"), "accepted_at", "id"),
     _build_partial_index("runs_with_site", text("finished_at IS NULL AND site IS NOT NULL"), "shard"),
     priority=SmallInteger,

@@ -19,7 +19,7 @@ from warrener_services.cli.options import ProfileOption, select_profile
 _EPILOG = "Get started: `warrener workflows init`, or `warrener run FILE`."
 
 _COMMON_COMMANDS = ("run", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy", "up")
-_MORE_COMMANDS = ("submit", "tasks", "workflows", "data", "events", "workers", "admin", "config", "serve")
+_MORE_COMMANDS = ("submit", "tasks", "stats", "workflows", "data", "events", "workers", "admin", "config", "serve")
 """The order of the other commands in the help. Commands that are not listed follow in alphabetical order."""
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable, Sequence
-from datetime import timedelta
+from contextlib import suppress
+from datetime import datetime, time, timedelta
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
@@ -121,6 +122,51 @@ def parse_duration_option(option: str, text: str) -> timedelta:
         return parse_duration(text)
     except ValueError as error:
         raise InvalidRequestError(f"{option}: {error}") from None
+
+
+def parse_past_time(option: str, text: str | None, now: datetime | None = None) -> datetime | None:
+    """Parse the value of an option such as `--since`.
+
+    Args:
+        option: The option's name, for the error message.
+        text: A duration before now (`24h`), the latest occurrence of a time of day (`22:00`), a date, or a timestamp.
+            Times without a UTC offset are local. `None` is returned as it is.
+        now: The current time.
+
+    Raises:
+        InvalidRequestError: If the text has none of these forms.
+    """
+    from warrener.core.field_types import to_utc
+    from warrener.scheduling.retries import parse_duration
+
+    if text is None:
+        return None
+    now = now or datetime.now().astimezone()
+    with suppress(ValueError, OverflowError, OSError):
+        if "-" in text[:8]:
+            return to_utc(datetime.fromisoformat(text).astimezone())
+        if ":" in text:
+            clock = time.fromisoformat(text.zfill(5))
+            today = datetime.combine(now.astimezone(clock.tzinfo).date(), clock)
+            return to_utc((today if today.astimezone() <= now else today - timedelta(days=1)).astimezone())
+        if not text.isdecimal():  # A number without a unit is more likely a year or a mistake than seconds.
+            return to_utc(now - parse_duration(text))
+    raise InvalidRequestError(
+        f"{option} {text[:40]!r}: expected a duration such as 24h or 7d, "
+        "or a time such as 22:00, 2026-12-04 or 2026-12-04T06:00Z"
+    )
+
+
+def validate_states(states: Sequence[str], known: Sequence[str]) -> Sequence[str]:
+    """Return the values of `--state`. Raise `InvalidRequestError` if one of them is not known."""
+    from warrener.core.validation_messages import suggest_name
+
+    for state in states:
+        if state not in known:
+            raise InvalidRequestError(
+                f"--state {state}: there is no such state; use {', '.join(known)}{suggest_name(state, known)}"
+            )
+    return states
 
 
 def split_run_and_task(text: str, task_argument: str | None = None) -> tuple[str, str | None]:

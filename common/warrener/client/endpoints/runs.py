@@ -7,7 +7,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
 
 from warrener.api.runs import (
@@ -27,10 +27,12 @@ from warrener.api.tasks import (
     FullLogPageView,
     LogPage,
     RunExplanationView,
+    StatsView,
     TaskDetailView,
     TaskExplanationView,
     TaskGroupPage,
     TaskPage,
+    TimedTaskList,
 )
 from warrener.client.connection import GatewayConnection
 from warrener.client.endpoints.code_packages import CodePackageApi
@@ -51,7 +53,7 @@ from warrener.client.requests import (
     serialize_run,
 )
 from warrener.client.responses import build_run_error
-from warrener.core.errors import UnavailableError
+from warrener.core.errors import InvalidRequestError, UnavailableError
 from warrener.core.ids import LAST_RUN_NAME
 from warrener.core.json_utils import Json, dump_json
 from warrener.messages.control import RunCompletionStatus
@@ -191,13 +193,18 @@ class RunApi(CodePackageApi, ABC, Generic[RunHandle]):
         tags: Sequence[str] = (),
         params: Mapping[str, Json] | None = None,
         outputs: Mapping[str, Json] | None = None,
+        since: datetime | timedelta | None = None,
+        until: datetime | timedelta | None = None,
         before: str | None = None,
         limit: int = 50,
     ) -> RunPage:
         """Return a page of runs, newest first.
 
-        A search by tags, parameters or outputs scans only a few thousand runs per page. A page can therefore be empty
-        although more matches follow, so continue until its `next` is `None`.
+        With `since` or `until`, and for the state `failed` alone, runs are sorted by their end, with unfinished runs
+        first. Each failed run has its first failed task and that task's error in `failure`.
+
+        A search by time, tags, parameters or outputs scans only a few thousand runs per page. A page can therefore be
+        empty although more matches follow, so continue until its `next` is `None`.
 
         Args:
             state: The run states to list. The default is all states.
@@ -206,6 +213,8 @@ class RunApi(CodePackageApi, ABC, Generic[RunHandle]):
             tags: List only runs that have all of these tags.
             params: List only runs that were given all of these parameter values.
             outputs: List only runs whose tasks' outputs contain all of these values.
+            since: List only unfinished runs and those that ended at or after this time, or at most this long ago.
+            until: List only runs that ended before this time, or more than this long ago.
             before: The `next` value of the previous page.
             limit: The maximum number of runs.
         """
@@ -218,6 +227,8 @@ class RunApi(CodePackageApi, ABC, Generic[RunHandle]):
             tag=as_list(tags),
             param=_format_pairs(params),
             output=_format_pairs(outputs),
+            since=_format_past_time("since", since),
+            until=_format_past_time("until", until),
             before=before,
             limit=limit,
         )
@@ -450,6 +461,27 @@ class RunApi(CodePackageApi, ABC, Generic[RunHandle]):
         path = build_path("runs", run, "tasks")
         return await self._get(TaskPage, path, group=group, state=as_list(state), after=after, since=since, limit=limit)
 
+    async def list_all_tasks(
+        self, *, state: Sequence[str] = ("running",), workflow: str | None = None, limit: int = 100
+    ) -> TimedTaskList:
+        """Return the tasks of all runs that have been running or waiting longest or, if finished, that ran longest.
+
+        Args:
+            state: The task states to list.
+            workflow: List only the tasks of the workflow with this name.
+            limit: The maximum number of tasks.
+        """
+        return await self._get(TimedTaskList, "/tasks", state=as_list(state), workflow=workflow, limit=limit)
+
+    async def get_stats(self, workflow: str | None = None, *, since: datetime | timedelta | None = None) -> StatsView:
+        """Return the counts, run times and queue times of each task in the latest runs.
+
+        Args:
+            workflow: The name of a workflow. The default is all workflows.
+            since: Count only the tasks that ended at or after this time, or at most this long ago.
+        """
+        return await self._get(StatsView, "/stats", workflow=workflow, since=_format_past_time("since", since))
+
     async def list_groups(self, run: str) -> TaskGroupPage:
         """Count a run's tasks by group and state. The items of a map form a group with the map's name."""
         return await self._get(TaskGroupPage, build_path("runs", run, "groups"))
@@ -636,6 +668,16 @@ def _compute_deadline(timeout: timedelta | float | None) -> float:
     if timeout is None:
         return math.inf
     return time.monotonic() + (timeout.total_seconds() if isinstance(timeout, timedelta) else timeout)
+
+
+def _format_past_time(name: str, value: object) -> str | None:
+    """Return a time, or the time that lies a duration in the past, in ISO 8601 format."""
+    if value is None:
+        return None
+    moment = datetime.now(UTC) - value if isinstance(value, timedelta) else value
+    if not isinstance(moment, datetime) or moment.tzinfo is None:
+        raise InvalidRequestError(f"{name} must be a timedelta or a datetime with a time zone, got {value!r:.60}")
+    return moment.isoformat()
 
 
 def _get_run_ids(runs: Sequence[str | HasRunId]) -> list[str]:

@@ -12,10 +12,12 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
+from itertools import islice
 from typing import Any
 
 from sqlalchemy import (
@@ -30,11 +32,13 @@ from sqlalchemy import (
     func,
     or_,
     select,
+    true,
     union_all,
     update,
 )
 
-from warrener.core.ids import RunId, RunIdempotencyKey, TaskRef, get_creation_key
+from warrener.core.errors import InvalidRequestError
+from warrener.core.ids import RunId, RunIdempotencyKey, TaskRef, get_creation_key, is_run_id
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, apply_run_transition, choose_final_transition
 from warrener.core.site_location import SiteLocation
@@ -50,7 +54,9 @@ from warrener.db.queries.base import (
     to_shard_tuple,
 )
 from warrener.db.queries.map_tasks import IS_REPLACED
+from warrener.db.queries.monitoring import MonitoringQueries
 from warrener.db.queries.run_commands import has_pending_command
+from warrener.db.rows.monitoring import RunEndPosition
 from warrener.db.rows.runs import CodePackageRow, RunExclusionFilter, RunFilter, RunRow, RunTagOrNoteRow
 from warrener.db.tables import (
     IS_ACCEPTED,
@@ -96,13 +102,13 @@ def build_select_candidates(criteria: RunFilter) -> Select[Any]:
 
 
 def build_search_conditions(criteria: RunFilter, dialect: str) -> Iterator[ColumnElement[bool]]:
-    """Yield the conditions on a run's tags, parameters and outputs."""
+    """Yield the conditions on a run's tags, parameters and outputs that its selection as a candidate leaves open."""
     find_position = func.strpos if dialect == "postgresql" else func.instr
 
     def contains(column: ColumnElement[str], name: str, value: str) -> ColumnElement[bool]:
         return or_(*(find_position(column, fragment) > 0 for fragment in _iter_json_fragments(name, value)))
 
-    for tag in criteria.tags[1:]:
+    for tag in criteria.tags if criteria.is_by_end_time else criteria.tags[1:]:
         yield exists().where(run_annotations.c.run == runs.c.id, run_annotations.c.text == tag, IS_TAG)
     for name, value in criteria.params:
         yield contains(runs.c.params, name, value)
@@ -305,11 +311,18 @@ class RunQueries(BaseQueries):
         query = select(run_annotations).where(run_annotations.c.run == run)
         return self._fetch_all(RunTagOrNoteRow, query.order_by(run_annotations.c.n))
 
-    def search(self, criteria: RunFilter) -> tuple[Sequence[RunRow], RunId | None]:
+    def search(self, criteria: RunFilter) -> tuple[Sequence[RunRow], str | None]:
         """Scan a bounded number of runs, and return the matches and the `before` cursor for the next search.
 
         Further matches may exist even if this search finds none.
+
+        Raises:
+            InvalidRequestError: If `before` does not fit the other criteria.
         """
+        if criteria.is_by_end_time:
+            return self._search_by_end_time(criteria)
+        if criteria.before is not None and not is_run_id(criteria.before):
+            raise InvalidRequestError("before: this cursor belongs to a list with other filters; repeat those filters")
         if not criteria.needs_search:
             rows = self.list(criteria)
             return rows, rows[-1].id if len(rows) == criteria.limit else None
@@ -326,18 +339,47 @@ class RunQueries(BaseQueries):
 
     def _list_search_candidates(self, criteria: RunFilter) -> tuple[Sequence[RunId], bool]:
         """Return the next runs to scan, newest first, and whether more runs may follow them."""
-        rows = self._connection.execute(build_select_candidates(criteria)).all()
-        ids: list[RunId] = []
-        tasks_before = 0
-        for run, number in rows:
-            if criteria.outputs and ids and tasks_before + number > MAX_SEARCHED_TASKS:
-                return ids, True
-            ids.append(run)
-            tasks_before += number
-        return ids, len(ids) == MAX_SEARCHED_RUNS
+        return _limit_scan(self._connection.execute(build_select_candidates(criteria)).all(), criteria)
+
+    def _search_by_end_time(self, criteria: RunFilter) -> tuple[Sequence[RunRow], str | None]:
+        before = None if criteria.before is None else self._get_end_position(criteria.before)
+        found = MonitoringQueries(self._connection).iter_by_end_time(
+            criteria.states, criteria.since, criteria.until, before
+        )
+        candidates = {candidate.position.run: candidate for candidate in islice(found, MAX_SEARCHED_RUNS)}
+        ids, more = _limit_scan([(run, candidate.tasks) for run, candidate in candidates.items()], criteria)
+        # Select by ID first, so that the database cannot prefer the index of another condition, such as the workflow.
+        conditions = [_build_select_filtered(replace(criteria, before=None)).whereclause]
+        conditions += build_search_conditions(criteria, self._dialect)
+        is_match = and_(true(), *(condition for condition in conditions if condition is not None))
+        is_matching = self._fetch_dict(select(runs.c.id, is_match).where(self._is_in(runs.c.id, ids)))
+        page = [run for run in ids if is_matching.get(run)][: criteria.limit]
+        rows = self.load(page)
+        last = page[-1] if len(page) == criteria.limit else ids[-1] if more else None
+        return [rows[run] for run in page if run in rows], last and candidates[last].position.format()
+
+    def _get_end_position(self, before: str) -> RunEndPosition:
+        """Return the position that a cursor or a run ID stands for."""
+        if position := RunEndPosition.parse(before):
+            return position
+        for run in self.load([RunId(before)]).values():
+            return RunEndPosition(run.finished_at is None, run.finished_at or run.accepted_at, run.id)
+        raise InvalidRequestError(f"before: there is no run {before}; pass `next` from the previous page")
 
     def list(self, criteria: RunFilter) -> Sequence[RunRow]:
         return self._fetch_all(_to_run_row, _build_select_filtered(criteria))
+
+
+def _limit_scan(candidates: Iterable[Sequence[Any]], criteria: RunFilter) -> tuple[list[RunId], bool]:
+    """Return the IDs of the candidates that one search scans, given with their task counts, and whether more follow."""
+    ids: list[RunId] = []
+    tasks_before = 0
+    for run, number in candidates:
+        if criteria.outputs and ids and tasks_before + number > MAX_SEARCHED_TASKS:
+            return ids, True
+        ids.append(run)
+        tasks_before += number
+    return ids, len(ids) == MAX_SEARCHED_RUNS
 
 
 def _build_select_filtered(criteria: RunFilter) -> Select[Any]:

@@ -233,7 +233,9 @@ class RunFilter:
     """Criteria for listing runs, newest first.
 
     Attributes:
-        before: Selects only runs with a lower ID.
+        before: Selects only the runs that follow this run ID, or this cursor from an earlier search.
+        since: Selects unfinished runs, and those that ended at or after this time. Only a search applies it.
+        until: Selects runs that ended before this time. Only a search applies it.
         tags: Tags that a run must all have.
         params: Names and values of parameters that a run must have been given, as a user would type them.
         outputs: Names and values that must appear in the output of one of the run's tasks.
@@ -242,11 +244,18 @@ class RunFilter:
     states: Collection[str] = ()
     owner: str | None = None
     workflow: str | None = None
-    before: RunId | None = None
+    before: str | None = None
     limit: int = 50
     tags: Sequence[str] = ()
     params: Sequence[tuple[str, str]] = ()
     outputs: Sequence[tuple[str, str]] = ()
+    since: datetime | None = None
+    until: datetime | None = None
+
+    @property
+    def is_by_end_time(self) -> bool:
+        """Whether a search sorts the runs by their end instead of their creation, as it does for failed runs."""
+        return bool(self.since or self.until) or {*self.states} == {RunState.FAILED}
 
     @property
     def needs_search(self) -> bool:

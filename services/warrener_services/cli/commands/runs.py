@@ -30,7 +30,9 @@ from warrener_services.cli.options import (
     TaskArgument,
     WatchOption,
     open_client,
+    parse_past_time,
     split_run_and_task,
+    validate_states,
 )
 
 if TYPE_CHECKING:
@@ -40,6 +42,8 @@ if TYPE_CHECKING:
 
 _RUNS_EPILOG = """
 [bold]Examples[/bold]
+  warrener runs --failed --since 24h    # with the failed task and its error
+  warrener runs --since 22:00 --until 06:00
   warrener runs --state failed --state running
   warrener runs --workflow plots --limit 200 --json
   warrener runs --tag nightly --param year=2012
@@ -47,6 +51,8 @@ _RUNS_EPILOG = """
 
 The states are accepted, running, cancelling, succeeded, failed and cancelled. --param matches only values that were \
 submitted, not defaults.
+
+TIME is a duration before now (24h), a time of day (22:00), a date or a timestamp. It is local unless it has an offset.
 """
 _STATUS_EPILOG = """
 [bold]Examples[/bold]
@@ -74,7 +80,7 @@ The explanation says what is missing, which service to start, or when the wait w
 _GROUP_EPILOG = """
 [bold]Examples[/bold]
   warrener runs                    # short for `warrener runs list`
-  warrener runs --state failed
+  warrener runs --failed --since 24h
   warrener runs pause last
 
 See also the top-level commands run, status, why, cancel and rerun.
@@ -86,6 +92,11 @@ runs_group = create_group("List runs, and pause, resume or update them.", _GROUP
 @runs_group.command("list", epilog=_RUNS_EPILOG)
 def list_runs(
     *,
+    failed: Annotated[bool, typer.Option("--failed", help="Short for --state failed.")] = False,
+    since: Annotated[
+        str | None, typer.Option(metavar="TIME", help="Only runs that ended since this time, or are unfinished.")
+    ] = None,
+    until: Annotated[str | None, typer.Option(metavar="TIME", help="Only runs that ended before this time.")] = None,
     state: Annotated[list[str] | None, typer.Option(help="Only runs in this state. Repeatable.")] = None,
     owner: Annotated[str | None, typer.Option(help="Only runs of this owner.")] = None,
     workflow: Annotated[str | None, typer.Option(help="Only runs of this workflow.")] = None,
@@ -102,14 +113,22 @@ def list_runs(
 ) -> None:
     """List runs, newest first."""
     from warrener.core.ids import is_run_id
+    from warrener.core.run_states import RunState
+    from warrener_services.cli.formatting.monitoring import print_failed_runs
 
+    states = validate_states([*(state or []), *["failed"] * failed], [*RunState])
+    begin, end = parse_past_time("--since", since), parse_past_time("--until", until)
+    if begin and end and begin >= end:
+        raise InvalidRequestError(f"--since {since} is not earlier than --until {until}")
+    only_failed = {*states} == {RunState.FAILED}
     with open_client() as client:
-        if before is not None and not is_run_id(before):
+        if before is not None and not is_run_id(before) and "-" not in before:
             before = client.get_run(before).id  # Like every other command, this one accepts a prefix of an id.
         page = _fetch_runs(
             partial(
-                client.list_runs, state=_validate_states(state or []), owner=owner, workflow=workflow, tags=tag or (),
+                client.list_runs, state=states, owner=owner, workflow=workflow, tags=tag or (),
                 params=_parse_filter_pairs("--param", param), outputs=_parse_filter_pairs("--output", output),
+                since=begin, until=end,
             ),
             before, limit,
         )  # fmt: skip
@@ -117,12 +136,15 @@ def list_runs(
         print_json(page)
         return
     if not page.runs:
-        chosen = state or owner or workflow or before or tag or param or output
-        print_line("There are no matching runs." if chosen else "There are no runs yet.")
+        is_filtered = owner or workflow or before or tag or param or output or (states and not only_failed)
+        kind = "matching " if is_filtered else "failed " if only_failed else ""
+        bounds = (("since", begin), ("before", end))
+        period = " and".join(f" {word} {at.astimezone():%Y-%m-%d %H:%M %Z}" for word, at in bounds if at)
+        print_line(f"There are no {kind}runs{period}." if kind or period else "There are no runs yet.")
         return
-    _print_runs(page.runs)
+    (print_failed_runs if only_failed else _print_runs)(page.runs)
     if page.next:
-        print_stderr(f"There may be more: warrener runs --before {page.next}")
+        print_stderr(f"There may be more. Add: --before {page.next}")
 
 
 def _print_runs(runs: Sequence[RunView]) -> None:
@@ -162,18 +184,6 @@ def _parse_filter_pairs(option: str, pairs: list[str] | None) -> dict[str, str]:
             raise InvalidRequestError(f"{option} {pair!r}: expected NAME=VALUE, with each name used once")
         found[name] = value
     return found
-
-
-def _validate_states(states: list[str]) -> list[str]:
-    from warrener.core.run_states import RunState
-    from warrener.core.validation_messages import suggest_name
-
-    for state in states:
-        if state not in set(RunState):
-            raise InvalidRequestError(
-                f"--state {state}: there is no such state; use {', '.join(RunState)}{suggest_name(state, RunState)}"
-            )
-    return states
 
 
 _PAUSE_SCOPES = ("workflow", "class", "kind", "owner", "project", "limit", "site", "target", "host", "worker")

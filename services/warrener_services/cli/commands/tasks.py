@@ -1,9 +1,10 @@
-"""`warrener tasks` and `warrener logs`."""
+"""`warrener tasks`, `warrener stats` and `warrener logs`."""
 
 from __future__ import annotations
 
 import json
 import os
+from collections.abc import Sequence
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
@@ -29,11 +30,15 @@ from warrener_services.cli.options import (
     TaskArgument,
     open_client,
     parse_json_argument,
+    parse_past_time,
     require_run_and_task,
+    validate_states,
 )
 
 _TASKS_EPILOG = """
 [bold]Examples[/bold]
+  warrener tasks list                                     # running in any run
+  warrener tasks list --state ready --workflow plots      # queued
   warrener tasks list k7f2 --group resize --state failed  # failed items
   warrener tasks list k7f2 --after 99                     # the next page
 """
@@ -47,19 +52,24 @@ A task sets its group with the `group` field. The started items of a map form a 
 
 _GROUP_EPILOG = """
 [bold]Examples[/bold]
+  warrener tasks --state running         # in all runs, longest first
   warrener tasks list last --state failed
   warrener tasks approve k7f2/review
 
 To inspect one task, use `warrener status RUN/TASK` and `warrener logs RUN/TASK`.
 """
 
-tasks = create_group("List, skip, approve and add the tasks of a run.", _GROUP_EPILOG, has_default=False)
+tasks = create_group("List running tasks, and skip, approve or add tasks.", _GROUP_EPILOG)
 
 
 @tasks.command("list", epilog=_TASKS_EPILOG)
 def list_tasks(
-    run: RunArgument,
+    run: Annotated[
+        str | None,
+        typer.Argument(metavar="RUN", help="A run ID, a unique prefix of one, or `last`. Default: all runs."),
+    ] = None,
     *,
+    workflow: Annotated[str | None, typer.Option(help="Without RUN, only tasks of this workflow.")] = None,
     group: Annotated[str | None, typer.Option(help="Only tasks of this group, or items of this map.")] = None,
     state: Annotated[list[str] | None, typer.Option(help="Only tasks in this state. Repeatable.")] = None,
     after: Annotated[int | None, typer.Option(min=0, help="Only tasks after this task number, for paging.")] = None,
@@ -69,9 +79,19 @@ def list_tasks(
     limit: Annotated[int, typer.Option(min=1, max=1000, help="The maximum number of tasks.")] = 100,
     as_json: JsonOption = False,
 ) -> None:
-    """List the tasks of a run, one page at a time."""
+    """List the tasks of one run, or those of all runs, longest first.
+
+    Without RUN, the default state is `running`.
+    """
     from warrener_services.cli.formatting.runs import print_tasks
 
+    if run is None:
+        if group is not None or after is not None or since is not None:
+            raise InvalidRequestError("--group, --after and --since need a run, as in `warrener tasks list last`")
+        _list_all_tasks(state or ["running"], workflow, limit, as_json=as_json)
+        return
+    if workflow is not None:
+        raise InvalidRequestError("use either RUN or --workflow, not both")
     with open_client() as client:
         page = client.list_tasks(run, group=group or "", state=state or (), after=after, since=since, limit=limit)
     if as_json:
@@ -83,6 +103,63 @@ def list_tasks(
         print_line(f"There are no matching tasks. `warrener tasks summary {run}` counts the tasks by group and state.")
     if page.next is not None:
         print_stderr(f"For the next page, repeat the command with --after {page.next}")
+
+
+def _list_all_tasks(states: Sequence[str], workflow: str | None, limit: int, *, as_json: bool) -> None:
+    from warrener.core.task_states import TaskState
+    from warrener_services.cli.formatting.monitoring import print_timed_tasks
+
+    validate_states(states, [*TaskState])
+    with open_client() as client:
+        found = client.list_all_tasks(state=states, workflow=workflow, limit=limit)
+    if as_json:
+        print_json(found)
+        return
+    if found.tasks:
+        print_timed_tasks(found.tasks, show_state=len({*states}) > 1)
+    else:
+        print_line(f"There are no {' or '.join(states)} tasks{f' of {workflow}' if workflow else ''}.")
+        if states == ["running"]:
+            print_stderr("For queued and blocked tasks, add: --state ready --state waiting")
+    if found.has_more:
+        print_stderr(f"These are the {limit:,} longest. For more, raise --limit.")
+    if not found.is_complete:
+        print_stderr("There are too many runs to examine all of them.")
+
+
+_STATS_EPILOG = """
+[bold]Examples[/bold]
+  warrener stats daily-sales
+  warrener stats --since 7d --json
+
+P50, P95 and MAX are the run times of tasks that succeeded without the cache. QUEUE P50 is the median wait for a \
+worker. Each item of a map counts once.
+"""
+
+
+@command(_STATS_EPILOG)
+def stats(
+    workflow: Annotated[str | None, typer.Argument(metavar="WORKFLOW", help="Default: all workflows.")] = None,
+    *,
+    since: Annotated[
+        str | None, typer.Option(metavar="TIME", help="Only tasks that ended since then, such as 7d or 2026-12-04.")
+    ] = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show how long each task takes, and how often it fails."""
+    from warrener_services.cli.formatting.monitoring import print_stats
+
+    begin = parse_past_time("--since", since)
+    with open_client() as client:
+        found = client.get_stats(workflow, since=begin)
+    if as_json:
+        print_json(found)
+    elif found.tasks:
+        print_stats(found)
+    else:
+        period = f"since {begin.astimezone():%Y-%m-%d %H:%M %Z}" if begin else "yet"
+        print_line(f"No task{f' of {workflow}' if workflow else ''} has finished {period}.")
+        print_stderr("`warrener runs` lists the runs and their workflows.")
 
 
 @tasks.command(epilog=_SUMMARY_EPILOG)

@@ -14,19 +14,19 @@ import structlog
 from pydantic import ValidationError
 
 from warrener.api.alerts import DeadLetterDetailView, DeadLetterView
-from warrener.api.runs import AuditEntryView, RunDetailView, RunView, SingleTaskRunResult
+from warrener.api.runs import AuditEntryView, RunDetailView, RunFailureView, RunPage, RunView, SingleTaskRunResult
 from warrener.api.tasks import AttemptView, MapItemsView, StaleReportView, TaskDetailView, TaskView
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef
 from warrener.core.json_utils import Json
-from warrener.core.run_states import FINAL_RUN_STATES
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import LEASED_STATES, DeferredWaitType, TaskFlag, TaskState
 from warrener.core.validation_messages import suggest_name
 from warrener.db.base import Transaction
 from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.db.rows.run_commands import REOPENING_ACTIONS, TICKET_FIELD, RunAuditEntry
-from warrener.db.rows.runs import RunRow
+from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.tasks import (
     AttemptUsageRow,
     EndedAttemptRow,
@@ -161,9 +161,22 @@ def is_resume_pending(tx: Transaction, run: RunRow) -> bool:
     )
 
 
-def build_run_view(run: RunRow, *, resume_pending: bool = False) -> RunView:
+def build_run_view(run: RunRow, *, resume_pending: bool = False, failure: RunFailureView | None = None) -> RunView:
     """Build the summary view of a run that is used in lists."""
-    return RunView.from_row(run, task_count=run.tasks, resume_pending=resume_pending)
+    return RunView.from_row(run, task_count=run.tasks, resume_pending=resume_pending, failure=failure)
+
+
+def build_failure_view(tx: Transaction, run: RunRow) -> RunFailureView | None:
+    """Return why a run has failed, or `None` if it has not."""
+    failure = tx.monitoring.find_failure(run.id) if run.state == RunState.FAILED else None
+    return None if failure is None else RunFailureView.from_row(failure)
+
+
+def build_run_page(tx: Transaction, criteria: RunFilter) -> RunPage:
+    """Build a page of runs, with the first failure of each failed run."""
+    rows, cursor = tx.runs.search(criteria)
+    views = build_views(rows, lambda run: build_run_view(run, failure=build_failure_view(tx, run)))
+    return RunPage(runs=views, next=cursor)
 
 
 def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None) -> RunDetailView:
@@ -192,7 +205,9 @@ def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None)
     )
     annotations = tx.runs.list_annotations(run.id)
     detail = RunDetailView(
-        **build_run_view(run, resume_pending=is_resume_pending(tx, run)).model_dump(),
+        **build_run_view(
+            run, resume_pending=is_resume_pending(tx, run), failure=build_failure_view(tx, run)
+        ).model_dump(),
         params=_parse_stored_json(run.params),
         tags=[annotation.text for annotation in annotations if annotation.n],
         note="".join(annotation.text for annotation in annotations if not annotation.n),

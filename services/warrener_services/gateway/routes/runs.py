@@ -26,7 +26,7 @@ from warrener.api.runs import (
 )
 from warrener.api.tasks import DependencyPage, DependencyView, RunExplanationView
 from warrener.core.errors import ConflictError
-from warrener.core.field_types import MAX_RESPONSE_ITEMS, SanitizeForStorage
+from warrener.core.field_types import MAX_RESPONSE_ITEMS, SanitizeForStorage, UtcDatetime
 from warrener.core.ids import RunId, get_creation_key, get_run_shard, is_run_id
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
@@ -34,6 +34,7 @@ from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.core.validation_messages import describe_value
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.rows.monitoring import RunEndPosition
 from warrener.db.rows.run_commands import NewRunCommand, get_operator_cancel_detail
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -45,6 +46,7 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.tasks import explain_run_state, explain_tasks
 from warrener_services.gateway.queries.runs import (
     build_run_detail,
+    build_run_page,
     build_run_view,
     build_views,
     check_output_size,
@@ -87,8 +89,8 @@ NamedValue = Annotated[
 
 
 def _validate_cursor(text: str) -> str:
-    if not is_run_id(text):
-        raise ValueError("expected a full run ID (16 characters), such as `next` from the previous page")
+    if not is_run_id(text) and RunEndPosition.parse(text) is None:
+        raise ValueError("expected a full run ID (16 characters), or `next` from the previous page")
     return text
 
 
@@ -105,6 +107,10 @@ class ListRunsRequest(RequestModel):
     output: list[NamedValue] = Field(
         default=[], max_length=MAX_TAGS, description="Only runs in which a task's output has this value, as NAME=VALUE."
     )
+    since: UtcDatetime | None = Field(
+        default=None, description="Only runs that ended at or after this time, or that are unfinished."
+    )
+    until: UtcDatetime | None = Field(default=None, description="Only runs that ended before this time.")
     before: Annotated[str, AfterValidator(_validate_cursor)] | None = Field(
         default=None, description="Only runs older than the run with this full ID. Pass `next` from the previous page."
     )
@@ -122,14 +128,16 @@ async def submit(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep)
 
 @router.get("/runs", summary="List runs, newest first")
 async def list_runs(request: Annotated[ListRunsRequest, Query()], gateway: GatewayDep) -> RunPage:
-    """List runs, newest first. To get the next page, pass the response's `next` value as `before`."""
-    before = RunId(request.before) if request.before else None
+    """List runs, newest first. To get the next page, pass the response's `next` value as `before`.
+
+    With `since` or `until`, and for the state `failed` alone, runs are sorted by their end, with unfinished runs first.
+    """
     filters = RunFilter(
-        tuple(request.state), request.owner, request.workflow, before, request.limit,
+        tuple(request.state), request.owner, request.workflow, request.before, request.limit,
         tags=tuple(request.tag), params=tuple(request.param), outputs=tuple(request.output),
+        since=request.since, until=request.until,
     )  # fmt: skip
-    rows, next_cursor = await gateway.read(lambda tx: tx.runs.search(filters))
-    return RunPage(runs=build_views(rows, build_run_view), next=next_cursor)
+    return await gateway.read(lambda tx: build_run_page(tx, filters))
 
 
 @router.get(

@@ -1,0 +1,100 @@
+"""Row types for the queries across runs: what has failed, what is running, and how long tasks take."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
+
+from warrener.core.errors import FailureCause
+from warrener.core.ids import RunId
+from warrener.scheduling.alerts import MAX_LINE_LENGTH, to_single_line
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_MICROSECOND = timedelta(microseconds=1)
+_CURSOR_PATTERN = re.compile(r"([uf])([0-9]{1,17})-([0-9a-z]{16})")
+
+
+class RunEndPosition(NamedTuple):
+    """The position of a run in the order of end times, in which unfinished runs come last.
+
+    Attributes:
+        is_unfinished: Whether the run has not ended.
+        at: When the run ended or, if it is unfinished, when it was accepted.
+        run: The ID of the run.
+    """
+
+    is_unfinished: bool
+    at: datetime
+    run: RunId
+
+    def format(self) -> str:
+        """Return the position as a pagination cursor, which stays valid if its run is rerun or deleted."""
+        return f"{'u' if self.is_unfinished else 'f'}{(self.at - _EPOCH) // _MICROSECOND}-{self.run}"
+
+    @classmethod
+    def parse(cls, cursor: str) -> RunEndPosition | None:
+        """Parse the result of `format`. Return `None` for any other text."""
+        found = _CURSOR_PATTERN.fullmatch(cursor)
+        return found and cls(found[1] == "u", _EPOCH + int(found[2]) * _MICROSECOND, RunId(found[3]))
+
+
+class RunCandidate(NamedTuple):
+    """A run that a bounded query may examine, and the number of its tasks."""
+
+    position: RunEndPosition
+    tasks: int
+
+
+@dataclass(frozen=True, slots=True)
+class RunFailure:
+    """The first failure that made a run fail.
+
+    Attributes:
+        run: The run of the failed task, which may be a child run.
+        task: The name of the task or map item. It is empty if the run could not be planned.
+        label: The name after those of the tasks that started its child run, as in `outer/inner`.
+        cause: A `FailureCause`, or the state of a task without one.
+        message: The task's complete message, which is untrusted text.
+    """
+
+    run: RunId
+    task: str
+    label: str
+    cause: str
+    message: str
+
+    @property
+    def error(self) -> str:
+        """The error in one line. An exit code says little, so the command's last line of stderr is added to it."""
+        first, _, printed = self.message.strip().partition("\n")
+        summary = to_single_line(first, MAX_LINE_LENGTH) or self.cause
+        last = to_single_line(printed.rpartition("\n")[2].rpartition("\r")[2], MAX_LINE_LENGTH)
+        if self.cause != FailureCause.EXIT or not last:
+            return summary
+        return f"{last} ({summary.removeprefix('the command ended with ')})"
+
+
+class TimedTask(NamedTuple):
+    """A task of any run, with the time for which it has been in its state, or ran if it has finished."""
+
+    run: RunId
+    workflow: str
+    name: str
+    state: str
+    attempt: int
+    worker: str | None
+    since: datetime | None
+    finished_at: datetime | None
+
+
+class FinishedTaskTimes(NamedTuple):
+    """The outcome of a task that has succeeded or failed. The durations are `None` if it never started."""
+
+    workflow: str
+    name: str
+    has_failed: bool
+    is_cached: bool
+    run_time_s: float | None
+    queue_time_s: float | None

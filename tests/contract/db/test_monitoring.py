@@ -1,0 +1,192 @@
+"""Tests for the queries across runs, compared with straightforward computations in Python."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import datetime, timedelta
+from itertools import product
+from random import Random
+from typing import Any
+
+import pytest
+from sqlalchemy import Connection, event, insert
+
+from tests.support.databases import NOW, POSTGRESQL, SHARDS, insert_tasks, make_run_row, make_task_row
+from warrener.core.errors import InvalidRequestError
+from warrener.core.ids import new_run_id
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_states import TaskFlag, TaskState
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet, RunChanges
+from warrener.db.queries import monitoring, runs
+from warrener.db.rows.monitoring import RunFailure
+from warrener.db.rows.runs import RunFilter, RunRow, build_annotations
+from warrener.db.tables import maps, run_annotations
+from warrener_services.gateway.queries.monitoring import build_stats, build_timed_task_list
+
+pytestmark = pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
+FAILED, SUCCEEDED = TaskState.FAILED, TaskState.SUCCEEDED
+
+
+def at(seconds: float) -> datetime:
+    return NOW + timedelta(seconds=seconds)
+
+
+async def insert_runs(store: Store, *rows: RunRow) -> None:
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[*rows]))))
+
+
+async def insert_map(store: Store, run: str, n: int, first: int) -> None:
+    row = {column.name: column.type.python_type() for column in maps.c if not column.nullable}
+    await store.transact(lambda tx: tx._connection.execute(insert(maps), row | {"run": run, "n": n, "first": first}))
+
+
+async def test_pages_by_end_time_list_each_matching_run_once(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(monitoring, "_SLICE_SIZE", 8)
+    monkeypatch.setattr(runs, "MAX_SEARCHED_RUNS", 19)
+    rng, rows = Random(1), []
+    for n in range(90):
+        state, began, shard = rng.choice([*RunState]), rng.randrange(10), rng.choice([0, 0, rng.randrange(SHARDS)])
+        rows.append(
+            make_run_row(
+                f"k{n}", shard, id=new_run_id(at(began), shard, rng), state=state, workflow=rng.choice("ab"),
+                accepted_at=at(began), finished_at=at(began + rng.randrange(5)) if state in FINAL_RUN_STATES else None,
+            )
+        )  # fmt: skip
+    await insert_runs(store, *rows)
+    tags = [build_annotations(row.id, ["t"], "")[0] for row in rows[::2]]
+    await store.transact(lambda tx: tx._connection.execute(insert(run_annotations), [tag._asdict() for tag in tags]))
+    rows.sort(key=lambda row: (row.finished_at is None, row.finished_at or row.accepted_at, row.id), reverse=True)
+
+    def check(tx: Transaction) -> None:
+        for states, (since, until), more in product(
+            [(), ("failed",), ("running",), ("running", "succeeded")],
+            [(at(6), None), (None, at(9)), (at(3), at(11))],
+            [{}, {"workflow": "a"}, {"tags": ("t",)}],
+        ):
+            criteria = RunFilter(states, since=since, until=until, limit=7, **more)
+            page, cursor = tx.runs.search(criteria)
+            found = [*page]
+            while cursor:
+                page, cursor = tx.runs.search(replace(criteria, before=cursor))
+                found += page
+            assert [row.id for row in found] == [
+                row.id
+                for row in rows
+                if (not states or row.state in states)
+                and more.get("workflow", row.workflow) == row.workflow
+                and ("tags" not in more or row.id in {tag.run for tag in tags})
+                and (since or NOW) <= (row.finished_at or at(99)) < (until or at(100))
+            ]
+        failed = [row.id for row in rows if row.state == "failed"]
+        assert [row.id for row in tx.runs.search(RunFilter(["failed"], before=failed[2]))[0]] == failed[3:]
+        with pytest.raises(InvalidRequestError, match="other filters"):
+            tx.runs.search(RunFilter(before=tx.runs.search(RunFilter(["failed"], limit=1))[1]))
+
+    await store.read(check)
+
+
+async def test_first_failure_is_found_inside_maps_and_child_runs(store: Store) -> None:
+    run = make_run_row("a", state="failed")
+    child = make_run_row("b", state="failed", parent=run.id, parent_n=6)
+    await insert_runs(store, run, child)
+    await insert_map(store, run.id, 3, first=5)
+    await insert_tasks(
+        store,
+        make_task_row(run.id, 0, name="allowed", state=FAILED, excused=True, finished_at=at(1)),
+        make_task_row(run.id, 1, name="tolerant", state=SUCCEEDED, finished_at=at(2)),
+        make_task_row(run.id, 2, name="tolerant[a]", state=FAILED, excused=True, parent=1, finished_at=at(1)),
+        make_task_row(run.id, 3, name="m", state=FAILED, finished_at=at(9)),
+        make_task_row(run.id, 4, name="m[replaced]", state=FAILED, excused=True, parent=3, finished_at=at(2)),
+        make_task_row(run.id, 5, name="m[late]", state=FAILED, excused=True, parent=3, finished_at=at(8)),
+        make_task_row(run.id, 6, name="m[x]", kind="workflow", state=FAILED, excused=True, parent=3, finished_at=at(4)),
+        make_task_row(run.id, 7, name="later", state=FAILED, finished_at=at(5)),
+        make_task_row(child.id, 0, name="inner", state=FAILED, finished_at=at(4), cause="error", message="no\nmore"),
+    )
+    found = await store.read(lambda tx: tx.monitoring.find_failure(run.id))
+    assert found == RunFailure(child.id, "inner", "m[x]/inner", "error", "no\nmore")
+    assert found.error == "no"
+    printed = "the command ended with exit code 2\nfirst\n\x1b]0;title\x07no such \x1b[31mfile\n"
+    assert replace(found, cause="exit", message=printed).error == "no such file (exit code 2)"
+
+
+async def test_tasks_of_all_runs_are_listed_longest_first(store: Store) -> None:
+    one, two = (make_run_row(name, workflow=name, state="running", tasks=3) for name in ("one", "two"))
+    await insert_runs(store, one, two)
+    await insert_tasks(
+        store,
+        make_task_row(one.id, 0, workflow="one", name="short", state=TaskState.RUNNING, started_at=at(90)),
+        make_task_row(two.id, 0, workflow="two", name="long", state=TaskState.RUNNING, started_at=at(10)),
+        make_task_row(one.id, 1, workflow="one", name="queued", ready_at=at(50), started_at=at(1)),
+        make_task_row(one.id, 2, workflow="one", name="blocked", state=TaskState.WAITING, ready_at=None),
+        make_task_row(two.id, 1, workflow="two", name="done", state=SUCCEEDED, started_at=at(1), finished_at=at(21)),
+        make_task_row(two.id, 2, workflow="two", name="skipped", state=TaskState.SKIPPED, finished_at=at(21)),
+    )
+
+    async def list_tasks(states: Any, workflow: str | None = None, limit: int = 9) -> list[tuple[str, float | None]]:
+        found = await store.read(lambda tx: build_timed_task_list(tx, states, workflow, at(100), limit))
+        assert (found.is_complete, found.has_more) == (True, limit == 1)
+        return [(task.name, task.duration_s) for task in found.tasks]
+
+    assert await list_tasks([*TaskState]) == [
+        ("blocked", 100), ("long", 90), ("queued", 50), ("done", 20), ("short", 10), ("skipped", None),
+    ]  # fmt: skip
+    assert await list_tasks([TaskState.RUNNING], limit=1) == [("long", 90)]
+    assert await list_tasks([TaskState.RUNNING, SUCCEEDED], "one") == [("short", 10)]
+
+
+async def test_stats_fold_items_and_time_only_executed_successes(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    old = make_run_row("old", state="succeeded", tasks=1, finished_at=at(-50), logical_time=NOW)
+    new = make_run_row("new", state="failed", tasks=23, finished_at=at(99))
+    await insert_runs(store, old, new)
+    await insert_map(store, new.id, 0, first=1)
+
+    def item(n: int, **more: Any) -> Any:
+        fields = {"state": SUCCEEDED, "started_at": at(2), "finished_at": at(2 + n)} | more
+        return make_task_row(new.id, n, name=f"m[{n}]", parent=0, **fields)
+
+    await insert_tasks(
+        store,
+        make_task_row(old.id, 0, name="setup", state=SUCCEEDED, finished_at=at(-50)),
+        make_task_row(new.id, 0, name="m", state=FAILED, finished_at=at(99)),
+        *(item(n) for n in range(1, 21)),
+        item(21, state=FAILED),
+        item(22, flags=TaskFlag.CACHE_HIT),
+    )
+    for workflow in ("w", None):
+        stats = await store.read(lambda tx: build_stats(tx, workflow, None))  # noqa: B023
+        assert (stats.runs, stats.is_complete, [task.task for task in stats.tasks]) == (2, True, ["m", "setup"])
+        (task,) = (await store.read(lambda tx: build_stats(tx, workflow, NOW))).tasks  # noqa: B023
+        assert (task.count, task.failed, task.cached, task.queue_time.p50_s) == (22, 1, 1, 2)
+        assert task.run_time.model_dump() == {"p50_s": 10, "p95_s": 19, "max_s": 20}
+    assert (await store.read(lambda tx: build_stats(tx, "other", None))).tasks == []
+    monkeypatch.setattr(monitoring, "MAX_EXAMINED_TASKS", 20)
+    stats = await store.read(lambda tx: build_stats(tx, "w", None))
+    assert (stats.runs, stats.is_complete) == (1, False)
+
+
+async def test_no_query_reads_a_whole_table(store: Store) -> None:
+    run = make_run_row(state="failed", finished_at=NOW, tasks=1)
+    await insert_runs(store, run)
+    await insert_tasks(store, make_task_row(run.id, state=FAILED, finished_at=NOW))
+
+    def check(connection: Connection) -> None:
+        is_sqlite, tx, statements = connection.dialect.name == "sqlite", Transaction(connection), []
+        if not is_sqlite:  # PostgreSQL would otherwise prefer to scan these small tables.
+            connection.exec_driver_sql("SET LOCAL enable_seqscan = off")
+        event.listen(connection, "before_cursor_execute", lambda *args: statements.append(args[2:4]))
+        for workflow in ("w", None):
+            tx.runs.search(RunFilter(["failed"], workflow=workflow))
+            tx.runs.search(RunFilter(since=NOW, workflow=workflow))
+            tx.monitoring.list_task_times(workflow, NOW)
+            tx.monitoring.list_longest_tasks([*TaskState], workflow, NOW, 5)
+        tx.monitoring.find_failure(run.id)
+        for sql, parameters in [*statements]:
+            rows = connection.exec_driver_sql(f"EXPLAIN {'QUERY PLAN' if is_sqlite else ''} {sql}", parameters)
+            for step in (row[-1] for row in rows):
+                is_scan = any(
+                    f"{scan} {table}" in step for scan in ("SCAN", "Seq Scan on") for table in ("runs", "tasks")
+                )
+                assert not is_scan or any(name in step for name in ("runs_open", "runs_failed", "tasks_in_flight")), sql
+
+    await store._run(check, "transact")
