@@ -249,7 +249,7 @@ async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_res
         await restart(testbed, name)
     await until(lambda: worker(client, "job-submission"), lambda item: item.state == "drained" and item.limit == 0)
     assert (await client.get_task(second.id, "job")).state == "ready"
-    await asyncio.to_thread(warrener, testbed, "workers", "undrain", "job-submission")
+    await asyncio.to_thread(warrener, testbed, "workers", "resume", "job-submission")
     await wait_for_state(client, second.id, "job", "succeeded")
 
 

@@ -228,7 +228,7 @@ class Client(_BlockingWrapper[_CombinedClientApi]):
     list_members = blocking(_CombinedClientApi.list_members)
     list_workers = blocking(_CombinedClientApi.list_workers)
     drain = blocking(_CombinedClientApi.drain)
-    undrain = blocking(_CombinedClientApi.undrain)
+    resume_worker = blocking(_CombinedClientApi.resume_worker)
     list_limits = blocking(_CombinedClientApi.list_limits)
     get_limit = blocking(_CombinedClientApi.get_limit)
     set_limit = blocking(_CombinedClientApi.set_limit)

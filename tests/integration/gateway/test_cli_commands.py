@@ -222,7 +222,7 @@ async def test_limit_can_be_set_shown_and_removed(run_cli: CliInvoker) -> None:
 
 
 @pytest.mark.parametrize("named", [("job-a",), ("node1", "--host")])
-async def test_drain_is_shown_until_undrained(
+async def test_drain_is_shown_until_resumed(
     run_cli: CliInvoker, client: AsyncClient, store: Store, named: tuple[str, ...]
 ) -> None:
     row = WorkerRow.from_heartbeat(BEAT, await store.now())
@@ -231,7 +231,7 @@ async def test_drain_is_shown_until_undrained(
         f"{named[0]} gets no new tasks" in (await run_cli("workers", "drain", *named, "--reason", "new disks")).stdout
     )
     assert "new disks" in (await run_cli("workers")).stdout
-    assert f"{named[0]} accepts tasks again" in (await run_cli("workers", "undrain", *named)).stdout
+    assert f"{named[0]} accepts tasks again" in (await run_cli("workers", "resume", *named)).stdout
     assert "new disks" not in (await run_cli("workers")).stdout
 
 

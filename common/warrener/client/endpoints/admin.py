@@ -129,7 +129,7 @@ class AdminApi(CodePackageApi):
         """
         return await self._suspend("host" if host else "worker", name, reason, by, begins_at=begins_at, ends_at=ends_at)
 
-    async def undrain(self, name: str, *, host: bool = False) -> SuspensionView:
+    async def resume_worker(self, name: str, *, host: bool = False) -> SuspensionView:
         """End the drain of a worker or, if `host` is true, of a host.
 
         Raises:

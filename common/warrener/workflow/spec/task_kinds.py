@@ -420,6 +420,9 @@ class StageItemSpec(TaskKindSpec):
         if not _is_unrendered(info, self.sha256) and self.sha256 and not re.fullmatch("[0-9a-f]{64}", self.sha256):
             raise ValueError("sha256 must be 64 characters of 0-9 and a-f, as printed by sha256sum")
         if _is_unrendered(info, self.source, self.to):
+            for location, is_source in ((self.source, True), (self.to, False)):
+                if has_scheme(location):  # The scheme comes before the first template, so it is already known.
+                    _validate_url(location, is_source=is_source, is_complete=TEMPLATE_OPEN not in location)
             return self
         if not has_scheme(self.source) and not has_scheme(self.to):
             raise ValueError(
@@ -452,13 +455,14 @@ class StageItemSpec(TaskKindSpec):
             raise ValueError("sha256 applies to a single file; remove it for a directory")
 
 
-def _validate_url(url: str, *, is_source: bool) -> None:
+def _validate_url(url: str, *, is_source: bool, is_complete: bool = True) -> None:
     transfer = load_transfer_class(url)
     if not is_source and not issubclass(transfer, WritableTransfer):
         raise ValueError(
             f"{url.partition(':')[0]}: supports only downloads; upload with a scheme such as file: or sftp:"
         )
-    transfer.validate_url(url)
+    if is_complete:
+        transfer.validate_url(url)
 
 
 class WorkflowDirectorySpec(TaskKindSpec):

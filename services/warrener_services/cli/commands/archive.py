@@ -68,7 +68,7 @@ UntilOption = Annotated[
     typer.Option(parser=_parse_datetime, metavar="TIME", help="Only runs finished before this UTC time."),
 ]
 ArchivedRunsArgument = Annotated[
-    list[str] | None, typer.Argument(metavar="RUN", help="Full run IDs. Default: all runs that match the filters.")
+    list[str] | None, typer.Argument(metavar="RUN", help="Run IDs or unique prefixes. Default: all matching runs.")
 ]
 
 archive = create_group("Inspect, export and restore archived runs.", _EPILOG)
@@ -98,7 +98,7 @@ def list_archived(*, directory: ArchiveDirOption = None, as_json: JsonOption = F
 
 @archive.command()
 def show(
-    run: Annotated[str, typer.Argument(metavar="RUN", help="A full run ID, from `warrener admin archive list`.")],
+    run: Annotated[str, typer.Argument(metavar="RUN", help="A run ID, or a unique prefix of one.")],
     *,
     directory: ArchiveDirOption = None,
 ) -> None:
@@ -107,6 +107,8 @@ def show(
     Example: warrener admin archive show 1kz0c9x2m4n6p8q0
     """
     archived = _open_archive(directory)
+    run = _expand_prefix(run, (known for known, _ in archived.iter_runs()))
+    archived.corruptions.clear()  # The next pass reports the same damage again.
     rows = archived.read_run(run)
     for row in rows:
         typer.echo(json.dumps(row, ensure_ascii=False))
@@ -183,6 +185,23 @@ def import_(
     _restore_runs(group_rows_by_run(rows).items(), as_json=as_json)
 
 
+def _expand_prefix(prefix: str, known: Iterable[str]) -> str:
+    """Return the only known run ID with this prefix, or the prefix itself if there is none.
+
+    Raises:
+        InvalidRequestError: If several IDs have the prefix.
+    """
+    from warrener.core.ids import is_run_id
+
+    if not prefix or is_run_id(prefix):
+        return prefix
+    matches = sorted({run for run in known if run.startswith(prefix.lower())})
+    if len(matches) > 1:
+        listed = ", ".join(matches[:3]) + (" and others" if matches[3:] else "")
+        raise InvalidRequestError(f"several archived run IDs start with {prefix}: {listed}; give a longer prefix")
+    return matches[0] if matches else prefix
+
+
 def _select_runs(
     archived: RunArchiveReader,
     runs: Sequence[str] | None,
@@ -192,7 +211,8 @@ def _select_runs(
 ) -> Iterator[tuple[str, Sequence[Mapping[str, Any]]]]:
     """Yield each matching run with its rows, reading the archive in batches."""
     found = dict(archived.iter_runs())
-    if missing := [run for run in runs or () if run not in found]:
+    runs = [_expand_prefix(run, found) for run in runs or ()]
+    if missing := [run for run in runs if run not in found]:
         raise InvalidRequestError(
             f"the archive has no run {missing[0]}; `warrener admin archive list` lists the archived runs"
         )

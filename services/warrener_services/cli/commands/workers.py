@@ -322,13 +322,13 @@ def drain(
 
 
 @workers.command()
-def undrain(name: WorkerArgument, *, host: HostOption = False, as_json: JsonOption = False) -> None:
+def resume(name: WorkerArgument, *, host: HostOption = False, as_json: JsonOption = False) -> None:
     """Resume sending tasks to a drained worker or host.
 
-    Example: warrener workers undrain --host node7
+    Example: warrener workers resume --host node7
     """
     with open_client() as client:
-        done = client.undrain(name, host=host)
+        done = client.resume_worker(name, host=host)
     print_result(done, f"{_format_drain_subject(name, host=host)} accepts tasks again.", as_json=as_json)
 
 

@@ -269,7 +269,7 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
         )
         return (
             f"It is ready, but {_explain_no_worker(task, eligible)}: "
-            f"{_suggest_undrain(eligible)}{_suggest_worker_start(task)}{_format_start_deadline(task, now)}.{hint}"
+            f"{_suggest_resume(eligible)}{_suggest_worker_start(task)}{_format_start_deadline(task, now)}.{hint}"
         )
     if site := task.site or (run.site if task.task_queue in SITE_BOUND_QUEUES else ""):
         at_site = [worker for worker in alive if worker.site == site]
@@ -415,7 +415,7 @@ def _describe_worker_state(worker: WorkerView) -> str:
     return f"{worker.state}: {worker.note}" if worker.note else worker.state
 
 
-def _suggest_undrain(workers: Sequence[WorkerView]) -> str:
+def _suggest_resume(workers: Sequence[WorkerView]) -> str:
     """Return advice to end the drain of the first of these workers that is drained by name or by host.
 
     The text ends with ", or ", because the caller appends the advice to start another worker. It is empty if none of
@@ -425,7 +425,7 @@ def _suggest_undrain(workers: Sequence[WorkerView]) -> str:
         drain = worker.suspension
         if drain and drain.scope in ("worker", "host") and worker.state in ("draining", "drained"):
             option = "--host " if drain.scope == "host" else ""
-            return f"end the drain with `warrener workers undrain {option}{drain.name}`, or "
+            return f"end the drain with `warrener workers resume {option}{drain.name}`, or "
     return ""
 
 

@@ -315,11 +315,11 @@ def test_explanation_names_drained_and_quarantined_workers() -> None:
 
 
 @pytest.mark.parametrize(("scope", "name", "arguments"), [("worker", "job-a", "job-a"), ("host", "n7", "--host n7")])
-def test_task_with_drained_worker_suggests_undrain_command(scope: str, name: str, arguments: str) -> None:
+def test_task_with_drained_worker_suggests_resume_command(scope: str, name: str, arguments: str) -> None:
     suspension = SuspensionView(scope=scope, name=name, by="ada", at=NOW)
     drained = worker(state="drained", suspension=suspension, note="drained by ada")
     assert get_explanation(task(state=TaskState.READY, ready_at=NOW), workers=[drained]).endswith(
-        f": end the drain with `warrener workers undrain {arguments}`, "
+        f": end the drain with `warrener workers resume {arguments}`, "
         "or start one with `warrener serve job_submission`."
     )
 
