@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import TaskView
@@ -24,7 +23,6 @@ from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState
 
 LOG_TAIL_LINES = 20
-_FAILED_STATES = (TaskState.FAILED, TaskState.EXPIRED)
 _COUNT_LABELS = {
     TaskState.SUCCEEDED: "ran",
     TaskState.FAILED: "failed",
@@ -106,7 +104,7 @@ def summarize_run(client: Client, run: str) -> RunSummary:
     """Read the summary of a finished run, given its ID."""
     detail = client.get_status(run)
     counts = _count_tasks(client, detail)
-    failure = _find_failure(client, detail, "") if detail.state == RunState.FAILED else None
+    failure = _read_failure(client, detail)
     has_publish = any(task.name == PUBLISH_TASK_NAME for task in detail.tasks)
     published = list_published_files(client, detail.id) if has_publish else None
     # If not all files are known, their directory stands for them.
@@ -149,18 +147,12 @@ def _list_items(client: Client, run: str, name: str) -> list[TaskView]:
     return items
 
 
-def _find_failure(client: Client, run: RunDetailView, prefix: str) -> TaskFailure | None:
-    """Return the earliest failure that made a run fail, looking inside maps and child runs."""
-    failed = [task for task in run.tasks if task.state in _FAILED_STATES and ("[" in task.name or not task.excused)]
-    names = {task.name for task in failed}
-    maps = {task.name.partition("[")[0] for task in failed if "[" in task.name}
-    # A map fails because of its items, which have the logs. The failed items of other maps were tolerated.
-    causes = [task for task in failed if task.name not in maps and task.name.partition("[")[0] in names]
-    if not causes:
+def _read_failure(client: Client, run: RunDetailView) -> TaskFailure | None:
+    """Return the task that made a run fail, with the end of its log."""
+    failure = run.failure
+    if failure is None or not failure.task:
         return None
-    task = min(causes, key=lambda task: (task.finished_at or datetime.max.replace(tzinfo=UTC), task.n))
-    if task.child_run and (inner := _find_failure(client, client.get_status(task.child_run), f"{prefix}{task.name}/")):
-        return inner
+    task = client.get_task(failure.run, failure.task)
     reason, *details = map(clean_output_line, (task.message or task.cause or task.state).strip().split("\n"))
-    tail = read_log_tail(client, run.id, task, LOG_TAIL_LINES)
-    return TaskFailure(run.id, task, prefix + task.name, reason, tail or details[-LOG_TAIL_LINES:], has_log=bool(tail))
+    tail = read_log_tail(client, failure.run, task, LOG_TAIL_LINES)
+    return TaskFailure(failure.run, task, failure.label, reason, tail or details[-LOG_TAIL_LINES:], has_log=bool(tail))
