@@ -65,7 +65,8 @@ def test_archived_runs_can_be_restored_exported_and_imported(tmp_path: Path, mon
         return result.output
 
     assert run("restore", first) == "Runs restored: 1. Already in the database: 0.\n"
-    assert run("restore", first) == "Runs restored: 0. Already in the database: 1.\n"
+    assert run("show", first[:8]) == run("show", first)
+    assert run("restore", first[:8]) == "Runs restored: 0. Already in the database: 1.\n"
     assert asyncio.run(runs_in(here)) == {first}
     exported = run("export", "--since", "2026-03-02")
     assert {json.loads(line)["table"] for line in exported.splitlines()} == {"runs", "workflows"}

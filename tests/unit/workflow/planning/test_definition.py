@@ -307,6 +307,8 @@ def test_all_problems_are_reported_together():
         ({**JOB, "depends_on": ["u"]}, "tasks.t.depends_on: unknown field 'depends_on'; write needs: [TASK, …]"),
         ({**JOB, "retry": {"times": 3}}, "tasks.t.retry.times: unknown field 'times'; write retry: 3"),
         ({**JOB, "retry": "many"}, "tasks.t.retry: expected a number of retries, such as 3, or a mapping"),
+        ({"stage": [{"from": "gopher://b/{{ run.id }}", "to": "y"}]}, "not gopher:"),
+        ({"stage": [{"from": "y", "to": "https://b/{{ run.id }}"}]}, "https: supports only downloads"),
         ({"stage": [{"from": "gopher://b/k", "to": "y"}]}, ("staging supports file:, http:, https:, scp:, sftp:, "
 "not gopher:")),
         ({"stage": [{"from": "y", "to": "https://a/b"}]}, "https: supports only downloads; upload with a scheme"),
