@@ -16,6 +16,7 @@ import pytest
 
 from tests.support.mail_server import CertificateAuthority, MailServer, run_mail_server
 from warrener import AsyncClient
+from warrener.core.errors import NotificationWarning
 
 pytestmark = [pytest.mark.slow]
 BAD = 'workflow: bad\ntasks:\n  boom:\n    job: {argv: [sh, -c, "echo dead >&2; exit 3"]}\n'
@@ -162,7 +163,8 @@ async def test_owner_with_confirmed_address_receives_requested_notifications(
         await server.wait_for_mails(2)
         code = read_emails("bob").partition("admin emails confirm ")[2].split()[0]
         assert "sent to bob@example.org" in (await testbed.run("admin", "emails", "confirm", code))[1]
-        assert "no confirmed email address" in (await client.submit(flow("untold", "ended", "true"), owner="eve")).note
+        with pytest.warns(NotificationWarning, match="eve has no confirmed email address"):
+            await client.submit(flow("untold", "ended", "true"), owner="eve")
         await (await client.submit(flow("untold", "failed", "sleep 0.1", deadline="0.01s"), owner="bob")).wait()
         await client.submit_many(flow("fine", "ended", "true"), [{}] * 6, owner="bob")
         await client.submit(flow("slow", "late", "sleep 0.1", deadline="0.01s"), owner="bob")

@@ -22,11 +22,12 @@ class FakeResponse:
 
 
 class WebServer:
-    """Serves `pages` by path, and records the `Host` header of each request."""
+    """Serves `pages` by path, and records the `Host` header of each request, and the path and body of each POST."""
 
     def __init__(self, context: ssl.SSLContext | None = None) -> None:
         self.pages: dict[str, FakeResponse] = {}
         self.hosts: list[str] = []
+        self.posts: list[tuple[str, bytes]] = []
         self.request_received = threading.Event()
         self.stopping = threading.Event()
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), self._make_handler())
@@ -53,6 +54,10 @@ class WebServer:
         web = self
 
         class Handler(BaseHTTPRequestHandler):
+            def do_POST(self) -> None:
+                web.posts.append((self.path, self.rfile.read(int(self.headers["Content-Length"]))))
+                self.do_GET()
+
             def do_GET(self) -> None:
                 web.hosts.append(self.headers["Host"])
                 web.request_received.set()

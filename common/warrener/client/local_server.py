@@ -8,6 +8,7 @@ embedded server stops when its last connection has closed. The messages on that 
     client  {"keep": [RUN, ...]}                  keep running until these runs, or all if none is given, have finished
     client  {"leave": true}                       the client is done, and waits for a reply or the server's exit
     server  {"stays": true}                       the server is still needed
+    server  {"warnings": [TEXT, ...]}             the stopping server could not deliver some notifications
     client  {"stop": true}                        make way for a full server (only for a read-only server)
 
 A server that is stopping sends nothing, so a new client waits until the connection closes, and then starts the next
@@ -192,7 +193,8 @@ class LocalServerSession:
                 self._connection.send(leave=True)
                 with suppress(TimeoutError, subprocess.TimeoutExpired):
                     while (message := self._connection.wait_for_message()) and not message.get("stays"):
-                        pass
+                        for warning in message.get("warnings", ()):
+                            print(f"warning: {warning}", file=sys.stderr)  # noqa: T201 - the server has no terminal
                     if message is None and self._process is not None:
                         self._process.wait(5)
             self._disconnect()

@@ -38,12 +38,11 @@ from warrener.client.run_progress import RunFollower
 from warrener.client.sync_client import Client, Run
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.core.errors import ConflictError, WarrenerError
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
 from warrener.fs.safe_io import close_on_fork
 from warrener.messages.base import MAX_PARALLEL
 from warrener.workflow.sources import list_source_files
 
-INTERRUPTED = "the command that started the run was interrupted"
 _UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STATES]
 _SourceFiles = dict[str, tuple[int, int, int] | None]
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -310,7 +310,7 @@ class WorkflowBuilder:
         code: Mapping[str, str] | None = None,
         directory: Path | str | None = None,
         publish: Iterable[str] | Mapping[str, Any] | str | None = None,
-        notify: Mapping[str, Any] | None = None,
+        notify: str | Sequence[str] | Mapping[str, Any] | None = None,
         defaults: Mapping[str, Any] | None = None,
         on_failure: str | None = None,
         max_parallel: int | None = None,

@@ -269,7 +269,10 @@ class SiteSettings(CommonSettings):
     worker's user.
     """
     stage_hosts: CommaList = ()
-    """A comma-separated list of hosts with private addresses, as `host` or `host:port`, that staging may fetch from."""
+    """A comma-separated list of hosts with private addresses, as `host` or `host:port`, that staging may fetch from.
+
+    The webhooks of workflows and subscriptions may use these hosts too.
+    """
     stage_sftp: CommaList = ()
     """A comma-separated list of directories on SSH hosts that `sftp:` and `scp:` sources and destinations may refer to.
 
@@ -382,6 +385,10 @@ class SerfAgentSettings(CommonSettings):
         return self.state / "agent"
 
 
+LOCAL_MAIL_SERVER = "plain://127.0.0.1:25"
+"""The mail transfer agent of this host."""
+
+
 class AlertSettings(CommonSettings):
     """Settings for alerts: their recipients, delivery channels and thresholds."""
 
@@ -389,7 +396,7 @@ class AlertSettings(CommonSettings):
     """A comma-separated list of SMTP servers for alerts, which are tried in order.
 
     Use `smtp://user@host:587` for STARTTLS, `smtps://user@host:465` for implicit TLS, or `plain://127.0.0.1:25` for a
-    relay on this host.
+    relay on this host. That relay is the default for `warrener up` and the embedded server.
     """
     mail_secret: OptionalPath = None
     """The file that contains the password for the SMTP servers. It must be readable only by its owner."""
@@ -462,6 +469,11 @@ class GatewaySettings(CommonSettings):
     @property
     def listen_url(self) -> str:
         return self.listen or f"unix:{self.state / 'gateway.sock'}"
+
+    @property
+    def is_single_user(self) -> bool:
+        """Whether this is `warrener up` or an embedded server, and only users of its Unix socket can submit runs."""
+        return self.has_memory_broker and self.listen_url.startswith("unix:")
 
     @property
     def gateway_url(self) -> str:

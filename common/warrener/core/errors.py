@@ -39,6 +39,10 @@ class WarrenerError(Exception):
     """The base class of all exceptions that Warrener raises deliberately."""
 
 
+class NotificationWarning(UserWarning):
+    """A notification that a workflow requests with `notify` cannot be delivered."""
+
+
 class ClientClosedError(WarrenerError, RuntimeError):
     """A client was used after it had been closed."""
 

@@ -65,6 +65,9 @@ RUN_TRANSITIONS: dict[tuple[RunState, RunTransition], RunState] = {
 FINAL_RUN_STATES = frozenset({S.SUCCEEDED, S.FAILED, S.CANCELLED})
 """The states of a finished run. Only a user's command moves a run out of them."""
 
+INTERRUPTED = "the command that started the run was interrupted"
+"""The reason with which `warrener run` cancels its run after Ctrl-C. Repeating the command resumes such a run."""
+
 COUNTS_AS_FAILED = frozenset({TaskState.FAILED, TaskState.EXPIRED})
 """The task states that fail a run, unless the failure is allowed or handled.
 

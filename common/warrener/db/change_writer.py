@@ -185,7 +185,15 @@ _RUN_RULE_COLUMNS = (
     "cancelled_by_operator",
     "stale_outputs",
 )
-_SUBMISSION_COLUMNS = ("task_class", "retry_class", "when_full", "notify_ended", "notify_failed", "notify_late")
+_SUBMISSION_COLUMNS = (
+    "task_class",
+    "retry_class",
+    "when_full",
+    "notify_ended",
+    "notify_failed",
+    "notify_late",
+    "notify_to",
+)
 _CONCURRENCY_COLUMNS = ("concurrency", "max_runs", "origin_type", "origin_id", "origin_max", "origin_workflow")
 _TIMER_COLUMNS = ("deadline_base_at", "not_before", "expires_at")
 _ADMISSION_COLUMNS = ("waits_for", "queue_priority", "previous_state", "previous_finished_at", "rerun_pending")

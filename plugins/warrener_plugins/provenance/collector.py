@@ -24,6 +24,7 @@ from warrener.db.rows.events import DatasetVersionRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskFilter, TaskRow, list_cache_attempts, to_visible_attempt
 from warrener.scheduling.alerts import redact_secrets
+from warrener.workflow.spec.notify import hide_webhook_paths
 from warrener.workflow.templates.compiler import compile_template
 from warrener_services.gateway.events.deferred_task_callbacks import DEFER_TOKEN
 
@@ -124,7 +125,7 @@ class RunProvenance:
         self._tx, self._redactor, self._remaining = tx, SecretNameRedactor(), dict(RECORD_LIMITS)
         self.run, self.omitted = run, set[str]()
         self.params: dict[str, Json] = self._redactor.redact_value(json.loads(run.params))
-        self.definition = self._load_definition()
+        self.definition = hide_webhook_paths(self._load_definition())
         self.attempts: list[ProvenanceActivity] = []
         self.step_specs: dict[str, str] = {}
         """The task spec of each step. All items of a map share one step, and a child run's tasks are `outer/inner`."""

@@ -11,7 +11,7 @@ from typing import Annotated, Any
 
 import typer
 
-from warrener.core.errors import InvalidRequestError, WarrenerError
+from warrener.core.errors import InvalidRequestError, NotificationWarning, WarrenerError
 from warrener_services.cli.command_groups import ExtensibleCommandGroup
 from warrener_services.cli.formatting.terminal import print_error, print_stderr
 from warrener_services.cli.options import ProfileOption, select_profile
@@ -91,6 +91,7 @@ def _top(
 ) -> None:
     del version  # Its callback handles it.
     select_profile(profile)
+    warnings.filterwarnings("ignore", category=NotificationWarning)  # Commands print all of the gateway's warnings.
 
 
 def _show_warning(message: Warning | str, *_: object, **__: object) -> None:

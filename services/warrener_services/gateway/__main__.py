@@ -10,7 +10,7 @@ import structlog
 from warrener.broker.base import Broker
 from warrener.broker.factory import use_or_open_broker
 from warrener.config.dynamic import get_effective_settings
-from warrener.config.settings import Settings
+from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.ids import new_token
 from warrener.db.store import open_store
@@ -58,6 +58,8 @@ async def run(
                 apply_config=lambda values: apply_dynamic_config(settings, values),
                 secrets=settings.secrets_dir,
                 hosts=settings.stage_hosts,
+                is_single_user=settings.is_single_user,
+                relies_on_local_mail=settings.has_memory_broker and settings.mail_servers == (LOCAL_MAIL_SERVER,),
                 site=SiteLayout(settings.site, settings.site_dir),
                 read_full_log=read_full_log,
                 probe_cache=probe_cache,

@@ -133,6 +133,10 @@ class GatewayContext:
     """Reads a page of an attempt's full log from a byte offset. Only a gateway that runs without workers has it."""
     probe_cache: CacheProbeHandler | None = None
     """Answers the questions of dry runs about files, if the site is in this process. Otherwise a worker is asked."""
+    is_single_user: bool = False
+    """Whether the recipients in workflows are trusted. See `Settings.is_single_user`."""
+    relies_on_local_mail: bool = False
+    """Whether this process also sends the emails, and has no other mail server than that of its host."""
     cpu_clock: CpuClock = get_thread_cpu_s
     streams: EventSourceAndSubscriptionState = field(default_factory=EventSourceAndSubscriptionState)
     _journal_lock: asyncio.Lock = field(default_factory=asyncio.Lock)

@@ -55,6 +55,7 @@ from warrener.workflow.loader import load_workflow, parse_yaml
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.run_admission import build_definition_row
 from warrener.workflow.sources import find_uses_without_directory
+from warrener.workflow.spec.notify import get_notify_spec, hide_webhook_paths
 from warrener.workflow.spec.schedule import (
     has_same_times,
     iter_schedule_warnings,
@@ -68,11 +69,11 @@ from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_pa
 from warrener.workflow.templates.filters import TemplateCostBudget
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.directory_checks import find_unreachable_directory, list_directory_needs
+from warrener_services.gateway.notify_checks import check_recipients
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.submission_admission import (
     admit_submission,
     check_code_package,
-    check_notify_address,
     enforce_policies,
     find_unplaceable_tasks,
     validate_submission,
@@ -306,8 +307,8 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
     if problems := problems + await gateway.read(lambda tx: find_unreachable_directory(tx, needs, now)):
         raise InvalidWorkflowError(problems)
     warnings = await _validate_next_run(gateway, version, definition)
-    if definition.definition.get("notify"):
-        warnings += await gateway.read(lambda tx: check_notify_address(tx, version.owner))
+    if notify := get_notify_spec(definition.definition):
+        warnings += await check_recipients(gateway, notify.to, version.owner)
     links = get_workflow_links(project, definition.definition)
     warnings += await gateway.read(lambda tx: [*find_misspelled_datasets(tx.events, project, links)])
     lines = await gateway.read(lambda tx: _describe_changes(tx, old, version, definition))
@@ -402,6 +403,7 @@ def _describe_changes(
 ) -> list[str]:
     if old is None or (before := load_deployed_definition(tx, old.deployed)) is None:
         return [f"+ workflow: {definition.name}"]
-    lines = diff_configs({**before, "owner": old.deployed.owner}, {**definition.definition, "owner": version.owner})
+    before, after = hide_webhook_paths(before), hide_webhook_paths(definition.definition)
+    lines = diff_configs({**before, "owner": old.deployed.owner}, {**after, "owner": version.owner})
     more = [f"… and {len(lines) - _MAX_LISTED_CHANGES:,} more"] * (len(lines) > _MAX_LISTED_CHANGES)
     return [*lines[:_MAX_LISTED_CHANGES], *more] or ["~ only the order of fields changed"]

@@ -22,6 +22,7 @@ from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_pa
 from warrener.workflow.worker_matching import WorkerMatchingBudget, build_planned_candidate, explain_no_match
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.directory_checks import find_unreachable_directory
+from warrener_services.gateway.notify_checks import check_recipients
 from warrener_services.gateway.queries.workers import build_placement_nodes
 from warrener_services.gateway.submissions.validation import (
     SerializedError,
@@ -71,8 +72,8 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
     violations += warnings if submission.strict else ()
     if submission.definition.package is not None:
         violations += await gateway.read(lambda tx: check_code_package(tx, submission.definition))
-    if submission.rows[0].notifies_owner:
-        warnings += await gateway.read(lambda tx: check_notify_address(tx, submission.rows[0].owner))
+    if recipients := submission.rows[0].recipients:
+        warnings += await check_recipients(gateway, recipients, submission.rows[0].owner)
     maximum = (await gateway.get_admin_files()).scheduling.get_quota(submission.rows[0].owner).max_queued
     if violations or maximum is not None or submission.rows[0].when_full == "reject":
         await gateway.read(lambda tx: _check_run_quotas(tx, gateway, submission, violations, maximum))
@@ -123,18 +124,6 @@ def check_code_package(tx: Transaction, definition: WorkflowDefinitionRow) -> li
         (
             f"code: code package {definition.package[:12]} has not been uploaded to the gateway; "
             "upload it with --dir or Client.prepare"
-        )
-    ]
-
-
-def check_notify_address(tx: Transaction, owner: str) -> list[str]:
-    """Return a warning if the owner of a workflow with `notify` has no confirmed email address."""
-    if any(row.address for row in tx.email_addresses.get_by_owners([owner]).values()):
-        return []
-    return [
-        (
-            f"notify: {owner} has no confirmed email address yet; "
-            f"ask an administrator to run `warrener admin emails set ADDRESS --owner {owner}`"
         )
     ]
 

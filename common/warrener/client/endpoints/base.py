@@ -2,16 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import sys
+import warnings
+from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar
 
 from warrener.client.connection import GatewayConnection
 from warrener.client.gateway_address import get_default_owner
 from warrener.client.requests import HttpRequest
 from warrener.client.responses import parse_view
+from warrener.core.errors import NotificationWarning
 from warrener.core.json_utils import Json
 
 V = TypeVar("V")
+
+
+def warn_of_undeliverable(messages: Iterable[str]) -> None:
+    """Issue a `NotificationWarning` at the user's call for each of the gateway's warnings about `notify`."""
+    for message in messages:
+        if message.startswith("notify: "):
+            frame, level = sys._getframe(), 1  # noqa: SLF001 - this function is documented
+            while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("warrener."):
+                frame, level = frame.f_back, level + 1
+            warnings.warn(message, NotificationWarning, stacklevel=level)
 
 
 class ClientApiBase:

@@ -35,6 +35,7 @@ from warrener.api.tasks import (
     TimedTaskList,
 )
 from warrener.client.connection import GatewayConnection
+from warrener.client.endpoints.base import warn_of_undeliverable
 from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.requests import (
     LARGE_TIMEOUT_S,
@@ -122,9 +123,9 @@ class RunApi(CodePackageApi, ABC, Generic[RunHandle]):
             params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue,
             force=force, **extra,
         )  # fmt: skip
-        return self._create_handle(
-            await self._submit_run(serialize_definition(workflow), owner or self._owner, run_request)
-        )
+        run = await self._submit_run(serialize_definition(workflow), owner or self._owner, run_request)
+        warn_of_undeliverable(run.note.splitlines())
+        return self._create_handle(run)
 
     async def submit_many(
         self,
@@ -148,6 +149,7 @@ class RunApi(CodePackageApi, ABC, Generic[RunHandle]):
         """
         workflow = await self._prepare_python(workflow)
         response = await self._send(SubmitResponse, build_submission(workflow, owner=owner or self._owner, runs=runs))
+        warn_of_undeliverable(response.runs[0].note.splitlines())
         return [self._create_handle(run) for run in response.runs]
 
     async def dry_run(

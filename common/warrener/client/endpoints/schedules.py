@@ -16,6 +16,7 @@ from warrener.api.schedules import (
     ScheduleOccurrencePage,
     ScheduleView,
 )
+from warrener.client.endpoints.base import warn_of_undeliverable
 from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.requests import as_dict, build_path, load_definition
 from warrener.core.json_utils import Json
@@ -41,7 +42,9 @@ class ScheduleApi(CodePackageApi):
         """
         workflow = await self._prepare_python(workflow, upload=not extra.get("dry_run"))
         body = {"by": self._owner, "workflow": load_definition(workflow), **extra}
-        return await self._post(DeployResponse, "/schedules", body, project=project)
+        response = await self._post(DeployResponse, "/schedules", body, project=project)
+        warn_of_undeliverable(response.warnings)
+        return response
 
     async def undeploy(self, workflow: str, *, project: str | None = None) -> ScheduleView:
         """Remove a deployed workflow, which ends its schedule and backfills. Its runs and its history are kept.

@@ -281,10 +281,24 @@ class NotificationQueries(BaseQueries):
         if written.rowcount != 1:
             raise FencedError("a notification was claimed for sending while alerts were being added to it")
 
-    def list_due(self, now: datetime, limit: int) -> Sequence[NotificationRow]:
-        """Return the notifications that are due for sending, including those that are already being sent."""
-        query = select(notifications).where(notifications.c.ended_at.is_(None), notifications.c.next_try_at <= now)
-        return self._fetch_all(NotificationRow, query.order_by(notifications.c.next_try_at).limit(limit))
+    def list_due(self, now: datetime, limit: int, *, include_open: bool = False) -> Sequence[NotificationRow]:
+        """Return the notifications that are due for sending, including those that are already being sent.
+
+        The webhooks of workflows come last, so that no number of them can hide the administrators' notifications. With
+        `include_open`, the notifications that are still collecting alerts count as due.
+        """
+        is_due = notifications.c.next_try_at <= now
+        query = select(notifications).where(
+            notifications.c.ended_at.is_(None), is_due | ~notifications.c.sealed if include_open else is_due
+        )
+        query = query.order_by(notifications.c.webhook.is_not(None), notifications.c.next_try_at)
+        return self._fetch_all(NotificationRow, query.limit(limit))
+
+    def list_undelivered(self, since: datetime, limit: int) -> Sequence[NotificationRow]:
+        """Return the notifications whose delivery has failed so far, unless no alert has occurred after `since`."""
+        query = select(notifications).where(notifications.c.ended_at.is_(None), notifications.c.tries > 0)
+        latest = select(alerts.c.processed_at).order_by(alerts.c.id.desc()).limit(1).scalar_subquery()
+        return self._fetch_all(NotificationRow, query.where(latest >= since).order_by(notifications.c.id).limit(limit))
 
     def claim(self, seen: NotificationRow, by: str) -> NotificationRow | None:
         """Reserve a notification for sending by the alert processor `by`, and close it to further alerts.
@@ -330,6 +344,13 @@ class EmailAddressQueries(BaseQueries):
     def list_page(self, after: str, limit: int) -> Sequence[EmailAddressRow]:
         query = select(email_addresses).where(email_addresses.c.owner > after)
         return self._fetch_all(EmailAddressRow, query.order_by(email_addresses.c.owner).limit(limit))
+
+    def filter_confirmed(self, addresses: Collection[str]) -> set[str]:
+        """Return those of the addresses that some owner has confirmed, ignoring case."""
+        stored = func.lower(email_addresses.c.address)
+        query = select(stored).where(stored.in_(sorted(address.lower() for address in addresses)))
+        confirmed = set(self._connection.scalars(query)) if addresses else set()
+        return {address for address in addresses if address.lower() in confirmed}
 
     def find_by_code(self, digest: str) -> EmailAddressRow | None:
         return self._fetch_first(

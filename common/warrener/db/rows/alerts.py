@@ -67,6 +67,7 @@ class NotificationRow:
         due_at: For `window_s` from this time, later alerts are collected for the next notification.
         claimed_by: The alert processor that is currently sending the notification.
         outcome: The result of the delivery, or the reason for its delay.
+        webhook: For a webhook from a workflow's `notify`, its URL or secret reference. It must not be shown.
     """
 
     token: str
@@ -82,6 +83,7 @@ class NotificationRow:
     claimed_by: str | None = None
     ended_at: datetime | None = None
     outcome: str | None = None
+    webhook: str | None = field(default=None, repr=False)
     id: int = 0  # The ID is 0 until the row is stored.
 
 

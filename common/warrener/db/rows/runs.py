@@ -68,9 +68,11 @@ class RunRow:
     A backfill's run has no policy. It waits, and neither replaces another run nor is replaced.
     """
     notify_ended: bool | None = None
-    """Whether the owner is notified when the run ends. The next two fields cover its failure and missed deadlines."""
+    """Whether `notify_to` is notified when the run ends. The next two fields cover failure and missed deadlines."""
     notify_failed: bool | None = None
     notify_late: bool | None = None
+    notify_to: str | None = field(default=None, repr=False)
+    """The recipients in the workflow's `notify`, as a JSON list. The URL of a webhook must not be shown."""
     blocked: bool | None = None
     """True while the run waits for its start time or for admission, false once admitted, and `None` if undecided."""
     origin_type: RunOriginType | None = None
@@ -130,9 +132,9 @@ class RunRow:
         self.site, self.site_directory = location or (None, None)
 
     @property
-    def notifies_owner(self) -> bool:
-        """Whether the run's owner has asked for any notification."""
-        return bool(self.notify_ended or self.notify_failed or self.notify_late)
+    def recipients(self) -> list[str]:
+        """The recipients in the workflow's `notify`."""
+        return [] if self.notify_to is None else [*dict.fromkeys(json.loads(self.notify_to))]
 
     @property
     def group_limits(self) -> dict[str, int]:

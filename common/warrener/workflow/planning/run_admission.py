@@ -24,6 +24,7 @@ from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener.messages.submissions import RunSubmission
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.plan import RunAttributes, RunPlan
+from warrener.workflow.spec.notify import get_notify_spec
 from warrener.workflow.templates.filters import TemplateCostBudget
 
 if TYPE_CHECKING:
@@ -114,7 +115,8 @@ def build_run_row(
         RunIdempotencyKey(owner, request.key, project) if key is None else RunIdempotencyKey("", key, project), shards
     )
     not_before = request.not_before if request.not_before and request.not_before > now else None
-    notify_on = (definition.definition.get("notify") or {}).get("on", ())
+    notify = get_notify_spec(definition.definition)
+    notify_on = () if notify is None else notify.on
     return RunRow(
         id=new_run_id(now, shard, rng),
         shard=shard,
@@ -139,6 +141,7 @@ def build_run_row(
         notify_ended="ended" in notify_on,
         notify_failed="failed" in notify_on,
         notify_late="late" in notify_on,
+        notify_to=None if notify is None else dump_json(notify.to),
         blocked=True if not_before else None,
         deadline_base_at=not_before,
         not_before=not_before,

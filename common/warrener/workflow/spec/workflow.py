@@ -34,6 +34,7 @@ from warrener.workflow.spec.base import (
 from warrener.workflow.spec.control_flow import Dependency
 from warrener.workflow.spec.data_fields import AwaitsField, TopicName, parse_awaits
 from warrener.workflow.spec.directory import MAX_SOURCE_PATHS, DirectoryPath, iter_mentioned_paths, to_wildcards
+from warrener.workflow.spec.notify import NotifySpec
 from warrener.workflow.spec.params import ParamDeclarations, ParamSpec, apply_env_values, parse_params
 from warrener.workflow.spec.schedule import Calendars, ScheduleSpec
 from warrener.workflow.spec.task import (
@@ -113,15 +114,6 @@ class CodePackageSpec(SpecModel):
     """For a Python workflow, the interpreter that packaged it, as `HOST:PATH`. Only functions get such a package."""
 
 
-class NotifySpec(SpecModel):
-    """The events for which the owner of a run receives an email."""
-
-    on: tuple[Literal["ended", "failed", "late"], ...] = Field(min_length=1, max_length=3)
-    """When to send an email."""
-    to: Literal["owner"] = "owner"
-    """The recipient. Administrators set each owner's address."""
-
-
 _TaskDeclarations = Annotated[
     dict[str, TaskFieldsSpec],
     Field(min_length=1, json_schema_extra={"propertyNames": {"pattern": f"^{TASK_NAME_RULE.pattern.pattern}$"}}),
@@ -156,7 +148,7 @@ class WorkflowFieldsSpec(SpecModel):
     returns: Any = None
     """The result of a Python workflow. The client renders its templates when the run has succeeded."""
     notify: NotifySpec | None = None
-    """Email notifications for the owner of a run."""
+    """The email addresses and webhooks that are notified when a run fails, ends or is late."""
     site: SiteName = ""
     """The site that holds the run directory. Defaults to the site of the first task."""
     task_class: ClassName = Field(default="", alias="class")

@@ -12,6 +12,7 @@ from warrener_services.cli.options import JsonOption, fetch_all_pages, open_clie
 
 _EPILOG = r"""
 [bold]Request emails in a workflow[/bold]
+  notify: ada@example.org    # must be confirmed only on a shared server
   notify: {on: \[ended, failed, late], to: owner}
 
 [bold]Register each owner's address once[/bold]

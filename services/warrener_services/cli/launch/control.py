@@ -45,6 +45,11 @@ class ControlServer:
             for client in (*self._clients, *self._accept_pending()):
                 client.send(error=message, is_invalid=isinstance(cause, InvalidRequestError))
 
+    def announce_warnings(self, warnings: list[str]) -> None:
+        """Send warnings to the clients that are waiting for the server to stop."""
+        for client in self._leaving:
+            client.send(warnings=warnings)
+
     async def serve(self, has_unfinished: UnfinishedCheck) -> None:
         """Serve the clients until cancelled, or until an embedded server is no longer needed.
 

@@ -26,7 +26,7 @@ from warrener.client import state_directory as states
 from warrener.client.local_server import SHARED_SETTINGS, find_state_dir
 from warrener.client.state_directory import ServerClaim
 from warrener.config.config_file import load_configuration
-from warrener.config.settings import Settings
+from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
 from warrener.core.errors import (
     InvalidRequestError,
     InvalidSettingsError,
@@ -104,6 +104,9 @@ _READY_TIMEOUT_S = 15.0
 _WORKER_START_TIMEOUT_S = 5.0
 """How long clients wait for the workers, so that they learn of a worker that fails. A target may be slow to respond."""
 _EMBEDDED_STOP_TIMEOUT = timedelta(seconds=5)
+_NOTIFICATION_TIMEOUT = timedelta(seconds=15)
+"""The additional time in which a stopping server sends its pending notifications."""
+_MAX_LISTED_NOTIFICATIONS = 5
 _MAX_OPEN_FILES = 65_536
 """Jobs inherit the limit, and some programs start by closing every possible descriptor."""
 
@@ -240,6 +243,8 @@ def _load_local_settings(
         settings = settings.model_copy(update={"log": "info" if verbose else "warning"})
     if "inherit_env" not in settings.model_fields_set:  # Over TCP, other people may be able to submit jobs.
         settings = settings.model_copy(update={"inherit_env": settings.listen_url.startswith("unix:")})
+    if not settings.mail_servers:
+        settings = settings.model_copy(update={"mail_servers": (LOCAL_MAIL_SERVER,)})
     if not settings.stage_roots and (root := (project or Path()).absolute()) != Path("/"):
         settings = settings.model_copy(update={"stage_roots": (root,)})
     return settings
@@ -294,7 +299,8 @@ async def _run_services(
     """Run all services. At shutdown, the workers stop first so that the scheduler receives their last reports."""
     # The process has one health endpoint for all services.
     without_health = settings.model_copy(update={"health": OFF})
-    is_ready = partial(_is_ready, expected=len(_WORKERS) + len(apps) + len(plugin_workers), since=datetime.now(UTC))
+    started_at = datetime.now(UTC)
+    is_ready = partial(_is_ready, expected=len(_WORKERS) + len(apps) + len(plugin_workers), since=started_at)
     check_ready = partial(_check_ready, settings, is_ready)
     service_names, worker_names = (("gateway",), ()) if mode == "read-only" else (_SERVICES, _WORKERS)
     started = {name: asyncio.Event() for name in (*service_names, *worker_names)}
@@ -336,12 +342,29 @@ async def _run_services(
                         "Press Ctrl-C again to exit immediately."
                     )
                 raise
-            schedule_forced_exit(settings.stop_timeout + _EMBEDDED_STOP_TIMEOUT, "embedded server")
+            schedule_forced_exit(
+                settings.stop_timeout + _EMBEDDED_STOP_TIMEOUT + _NOTIFICATION_TIMEOUT, "embedded server"
+            )
             service_tasks[-1].cancel()
             for task in worker_tasks:
                 task.cancel()
         for task in service_tasks:
             task.cancel()
+        await asyncio.wait(service_tasks)  # The gossip service first sends the pending notifications.
+        await _announce_undelivered(store, control, started_at)
+
+
+async def _announce_undelivered(store: Store, control: ControlServer, since: datetime) -> None:
+    """Tell the last client about notifications that could not be sent, because nothing retries them for now."""
+    with suppress(StoreUnavailableError):
+        if rows := await store.read(lambda tx: tx.notifications.list_undelivered(since, _MAX_LISTED_NOTIFICATIONS)):
+            control.announce_warnings(
+                [
+                    f"a notification{'' if row.destination.startswith('webhook:') else ' to ' + row.destination[5:]} "
+                    f"was not delivered ({row.outcome or 'timed out'}); it is retried when the server next runs"
+                    for row in rows
+                ]
+            )
 
 
 def _create_cache_probe_handler(settings: Settings) -> CacheProbeHandler:

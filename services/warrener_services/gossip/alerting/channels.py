@@ -1,10 +1,12 @@
-"""Deliver notifications by email or webhook. Webhook requests are signed if a secret is configured."""
+"""Deliver notifications by email or webhook. Requests to the administrators' webhooks can be signed."""
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import hmac
 from collections.abc import Mapping
+from contextlib import aclosing
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -12,10 +14,14 @@ from typing import Any
 import httpx
 import structlog
 
-from warrener.config.settings import AlertSettings
-from warrener.core.errors import InvalidSettingsError
+from warrener.config.settings import Settings
+from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.json_utils import dump_json
+from warrener.events.recipients import PRIVATE_HOST_MESSAGE, resolve_webhook
 from warrener.scheduling.alerts import redact_secrets, to_single_line
+from warrener.transfers.address_checks import Resolver, resolve_host
+from warrener.transfers.http import parse_url, send_checked
+from warrener.workflow.spec.notify import describe_webhook
 from warrener_services.gossip.alerting.rendering import NotificationWithAlerts, build_email, build_webhook_payload
 from warrener_services.gossip.alerting.smtp import (
     NotificationSendResult,
@@ -41,11 +47,11 @@ def classify_http_status(status: int) -> SendStatus:
 
 
 class WebhookSender:
-    """Posts alert notifications to the configured webhooks, each of which is identified by a name."""
+    """Posts notifications to the configured webhooks, which are identified by names, and to those of workflows."""
 
-    def __init__(self, settings: AlertSettings, urls: Mapping[str, str]) -> None:
+    def __init__(self, settings: Settings, urls: Mapping[str, str], resolver: Resolver = resolve_host) -> None:
         """Load the TLS settings and check the secret. Raise `InvalidSettingsError` if either is unusable."""
-        self._urls = dict(urls)
+        self._urls, self._settings, self._resolver = dict(urls), settings, resolver
         self._secret: Path | None = settings.webhook_secret
         self._get_tls = prepare_tls_context(settings.mail_ca)
         if self._secret is not None:
@@ -68,15 +74,52 @@ class WebhookSender:
             reason = redact_secrets(to_single_line(str(error).replace(url, name) or type(error).__name__, 200))
             never_sent = isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout, InvalidSettingsError))
             return NotificationSendResult("retry" if never_sent else "unconfirmed", f"{name}: {reason}")
-        status = classify_http_status(response.status_code)
-        template = "accepted ({})" if status == "sent" else "returned status {}"
-        return NotificationSendResult(status, f"{name}: {template.format(response.status_code)}")
+        return _build_result(name, response.status_code)
+
+    async def post_for_workflow(self, recipient: str, body: Mapping[str, Any]) -> NotificationSendResult:
+        """Post a notification to a webhook from a workflow's `notify`, given as a URL or a secret reference.
+
+        On a shared server, the host is resolved once and must be public or allowed. Redirects are never followed. The
+        request is not signed, because its receiver could pass it on to the administrators' webhooks as a genuine alert.
+        """
+        name = describe_webhook(recipient)
+        try:
+            url = parse_url(await asyncio.to_thread(resolve_webhook, recipient, self._settings.secrets_dir))
+        except (ValueError, TaskFailedError) as error:  # Only the second can contain the URL.
+            return NotificationSendResult(
+                "rejected", str(error) if isinstance(error, ValueError) else f"{name}: invalid URL"
+            )
+        own_host = f"[{url.host}]" if ":" in url.host else url.host
+        allowed = frozenset(map(str.lower, [own_host] if self._settings.is_single_user else self._settings.stage_hosts))
+        try:
+            async with (
+                asyncio.timeout(_TIMEOUT_S),
+                httpx.AsyncClient(verify=self._get_tls(), timeout=_TIMEOUT_S, trust_env=False) as client,
+            ):
+                headers, raw = {"Content-Type": "application/json"}, dump_json(body).encode()
+                sending = send_checked(client, "POST", url, allowed, self._resolver, body=raw, headers=headers)
+                async with aclosing(await sending) as response:
+                    return _build_result(name, response.status_code)
+        except TaskFailedError as error:
+            if error.cause is FailureCause.REJECTED:
+                return NotificationSendResult("rejected", f"{name}: {PRIVATE_HOST_MESSAGE}")
+            return NotificationSendResult("retry", f"{name}: the host cannot be found")
+        except (httpx.ConnectError, httpx.ConnectTimeout) as error:
+            return NotificationSendResult("retry", f"{name}: cannot connect: {to_single_line(str(error), 200)}")
+        except (httpx.HTTPError, TimeoutError) as error:  # The message could quote a server that echoes the path.
+            return NotificationSendResult("unconfirmed", f"{name}: no valid response ({type(error).__name__})")
 
     def _build_signature_headers(self, raw: bytes) -> dict[str, str]:
         if self._secret is None:
             return {}
         key = read_secret_file(self._secret, "WARRENER_WEBHOOK_SECRET").encode()
         return {SIGNATURE_HEADER: f"sha256={hmac.new(key, raw, hashlib.sha256).hexdigest()}"}
+
+
+def _build_result(name: str, http_status: int) -> NotificationSendResult:
+    status = classify_http_status(http_status)
+    template = "accepted ({})" if status == "sent" else "returned status {}"
+    return NotificationSendResult(status, f"{name}: {template.format(http_status)}")
 
 
 log = structlog.get_logger(__name__)
@@ -103,6 +146,8 @@ class NotificationChannels:
 
     async def _send(self, notification: NotificationWithAlerts) -> NotificationSendResult:
         channel, _, to = notification.row.destination.partition(":")
+        if notification.row.webhook is not None:
+            return await self._webhooks.post_for_workflow(notification.row.webhook, build_webhook_payload(notification))
         if channel == "webhook":
             return await self._webhooks.post(to, build_webhook_payload(notification))
         return await self._servers.send(build_email(notification, sender=self._servers.sender, recipient=to), to)

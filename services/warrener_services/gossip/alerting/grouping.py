@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime, timedelta
 
 from pydantic import TypeAdapter
@@ -34,11 +34,24 @@ _MAX_SPAN_WINDOWS = 12
 
 
 @dataclass(frozen=True, slots=True)
+class RunReport:
+    """What the recipients in a workflow's `notify` are told about a run. All text is sanitized."""
+
+    run: str
+    workflow: str
+    logical_time: str | None
+    failed_task: str = ""
+    error: str = ""
+    excerpt: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class IncidentChange:
     """The start or the end of an incident, which is a problem that one or more identical alerts report."""
 
     row: AlertRow
     resolved: bool
+    report: RunReport | None = None
 
 
 @dataclass(slots=True)
@@ -50,6 +63,7 @@ class IncidentDigest:
     # For each alert kind, the numbers of incidents that started and that ended.
     counts: dict[str, list[int]] = field(default_factory=dict)
     code: str = ""  # The code for confirming an owner's address, which is sent instead of alerts.
+    reports: dict[int, RunReport] = field(default_factory=dict)  # By the ID of the incident.
 
     def add(self, change: IncidentChange) -> None:
         """Add the start or the resolution of an incident."""
@@ -58,6 +72,8 @@ class IncidentDigest:
         listed = self.resolved if change.resolved else self.raised
         if len(listed) < MAX_LISTED_ALERTS:
             listed.append(change.row.id)
+            if change.report is not None:
+                self.reports[change.row.id] = change.report
 
     @property
     def raised_count(self) -> int:
@@ -68,7 +84,8 @@ class IncidentDigest:
         return sum(ended for _, ended in self.counts.values())
 
     def to_json(self) -> str:
-        return dump_json({"raised": self.raised, "resolved": self.resolved, "counts": self.counts})
+        reports = {str(number): asdict(report) for number, report in self.reports.items()}
+        return dump_json({"raised": self.raised, "resolved": self.resolved, "counts": self.counts, "reports": reports})
 
     @classmethod
     def from_json(cls, text: str) -> IncidentDigest:
@@ -169,6 +186,7 @@ def _open_notification(
         due_at=due_at,
         next_try_at=due_at,
         window_s=span.total_seconds(),
+        webhook=destination.webhook,
     )
     return notification, IncidentDigest()
 

@@ -11,6 +11,9 @@ as measured by its own clock.
 The duration of an observation is measured with the process's own clock, which never jumps. Stored times, the sending of
 notifications and quiet hours use the database's clock.
 
+Under `warrener up` and the embedded server, nothing else would send the pending notifications after a shutdown, so the
+processor tries them once before it stops.
+
 A gossip service without a database runs no alert processor.
 """
 
@@ -19,7 +22,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from datetime import datetime
 from itertools import chain, islice
 from random import Random
@@ -51,7 +54,8 @@ from warrener_services.gossip.alerting.health_alerts import (
     OutageAlertTracker,
     get_monitored_components,
 )
-from warrener_services.gossip.alerting.routing import AlertRouter, get_owner_addresses, load_alert_router
+from warrener_services.gossip.alerting.routing import AlertRouter, load_alert_router
+from warrener_services.gossip.alerting.run_reports import add_run_reports
 from warrener_services.gossip.alerting.sender import DatabaseOutageNotifier, NotificationSender, RetryingStore
 from warrener_services.gossip.alerting.smtp import SmtpSender
 from warrener_services.gossip.health_listener import HealthListener
@@ -59,6 +63,8 @@ from warrener_services.gossip.membership_events import MembershipEvent
 
 log = structlog.get_logger(__name__)
 
+_FLUSH_TIMEOUT_S = 10.0
+"""How long a server that is stopping tries to send its pending notifications."""
 _BATCH_SIZE = 500
 _POLL_INTERVAL_S = 1.0
 _DELAY_POLL_INTERVAL_S = 5.0
@@ -86,6 +92,7 @@ class AlertProcessor(HealthListener):
         shards: int,
         get_thresholds: Callable[[], DelayAlertThresholds] = DelayAlertThresholds,
         lease_s: float = 120.0,
+        trusts_recipients: bool = False,
     ) -> None:
         """Create a processor.
 
@@ -102,9 +109,11 @@ class AlertProcessor(HealthListener):
             get_thresholds: Returns the current thresholds for delay alerts.
             lease_s: How long a claimed notification may show no progress before another processor takes it over. This
                 must be longer than sending can take.
+            trusts_recipients: Whether the email addresses in workflows need no confirmation.
         """
         self._routes, self._broker, self._clock, self._rng, self._shards = routes, broker, clock, rng, shards
-        self._store = RetryingStore(store, self)
+        self._store, self._trusts_recipients = RetryingStore(store, self), trusts_recipients
+        self._has_started = asyncio.Event()
         self._sender = NotificationSender(
             store=self._store, clock=clock, process_id=process_id, routes=routes, channels=channels, lease_s=lease_s
         )
@@ -159,6 +168,13 @@ class AlertProcessor(HealthListener):
             tasks.create_task(run_with_restarts("database outage notifier", self._send_store_outage_alerts))
             tasks.create_task(self._start_after_store_opens(tasks))
 
+    async def flush(self) -> None:
+        """Process the stored alerts, and try once to send all pending notifications. `run` must be in progress."""
+        await self._has_started.wait()
+        while await self._process_batch():
+            pass
+        await self._sender.flush()
+
     async def _start_after_store_opens(self, tasks: asyncio.TaskGroup) -> None:
         await self._store.open(shards=self._shards)
         await self._clock.sync_with_retry()
@@ -171,6 +187,7 @@ class AlertProcessor(HealthListener):
             "delay monitor": self._watch_delays,
         }.items():
             tasks.create_task(run_with_restarts(part, work))
+        self._has_started.set()
 
     # Storing alerts
 
@@ -279,9 +296,8 @@ class AlertProcessor(HealthListener):
         rows, now = tx.alerts.list_unprocessed(_BATCH_SIZE, only), self._clock.now()
         done, changes = classify_alerts(rows, tx.alerts.get_latest({row.incident for row in rows}))
         tx.alerts.save_processed(done, now)
-        get_destinations = self._routes.include_owners(
-            get_owner_addresses(tx, [change.row.alert for change in changes])
-        )
+        changes, recipients = add_run_reports(tx, changes, is_trusted=self._trusts_recipients)
+        get_destinations = self._routes.include_recipients(recipients)
         groups = {
             (destination.address, get_group_key(change.row.alert, destination))
             for change in changes
@@ -355,12 +371,17 @@ async def run_alert_processor(
             host=settings.host,
             shards=settings.shards,
             get_thresholds=lambda: _build_delay_thresholds(get_effective_settings(settings)),
+            trusts_recipients=settings.is_single_user,
         )
         async with asyncio.TaskGroup() as tasks:
             running = tasks.create_task(processor.run())
             try:
                 yield processor
             finally:
+                if embedded and not running.done():
+                    with suppress(TimeoutError):  # The notifications stay in the database for the next start.
+                        async with asyncio.timeout(_FLUSH_TIMEOUT_S):
+                            await processor.flush()
                 running.cancel()
 
 

@@ -25,7 +25,7 @@ from warrener.scheduling.alerts import (
     to_single_line,
     truncate_to_tail,
 )
-from warrener_services.gossip.alerting.grouping import IncidentDigest
+from warrener_services.gossip.alerting.grouping import IncidentDigest, RunReport
 
 _MAX_SUBJECT_CHARS = 150
 _COLOURS = {
@@ -43,6 +43,9 @@ To confirm, run this command within one day:
 
 Otherwise, ignore this email.
 """
+_REPORT_FIELDS = ("run", "workflow", "logical_time", "failed_task", "error")
+_CHAT_ESCAPES = str.maketrans({"<": "\u2039", "@": "\uff20", "`": "'"})
+"""Replaces the characters with which a task could mention a whole channel, or leave a code span, by similar ones."""
 _EMAIL_POLICY = SMTP.clone(max_line_length=76)
 
 
@@ -59,6 +62,10 @@ class NotificationWithAlerts:
         """The notification's only alert, or `None` if it has several."""
         changes = self.content.raised_count + self.content.resolved_count
         return self.alert_rows[0] if len(self.alert_rows) == 1 and changes <= 2 else None  # noqa: PLR2004 - raised, resolved
+
+    def get_report(self, row: AlertRow) -> RunReport:
+        """Return the report on an alert's run, which is empty unless the run's workflow has asked for the alert."""
+        return self.content.reports.get(row.id) or RunReport("", "", None)
 
     @property
     def omitted_count(self) -> int:
@@ -115,9 +122,12 @@ def _format_time(at: datetime) -> str:
     return f"{at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
-def _list_details(row: AlertRow) -> list[tuple[str, str]]:
-    alert = row.alert
+def _list_details(notification: NotificationWithAlerts, row: AlertRow) -> list[tuple[str, str]]:
+    alert, report = row.alert, notification.get_report(row)
     details = [
+        ("Failed task", report.failed_task),
+        ("Error", report.error),
+        ("Logical time", report.logical_time or ""),
         ("Since", _format_time(row.at)),
         (
             "Resolved",
@@ -160,7 +170,7 @@ def render_text(notification: NotificationWithAlerts) -> str:
     parts = [] if notification.single_alert else [format_headline(notification), ""]
     for row in notification.alert_rows:
         parts += [f"{_format_state(row)}  {_format_title(row)}", f"  {row.alert.text}", ""]
-        parts += [f"  {name:<15} {value}" for name, value in _list_details(row)]
+        parts += [f"  {name:<15} {value}" for name, value in _list_details(notification, row)]
         if excerpt := _format_excerpt(notification, row):
             parts += ["", *(f"  | {line}" for line in excerpt.splitlines())]
         parts.append("")
@@ -171,7 +181,8 @@ def render_text(notification: NotificationWithAlerts) -> str:
 
 def _format_excerpt(notification: NotificationWithAlerts, row: AlertRow) -> str:
     """Return the tail of an alert's log excerpt. The alerts of a notification share one size limit."""
-    return truncate_to_tail(row.alert.excerpt, max(200, MAX_EXCERPT_BYTES // max(1, len(notification.alert_rows))))
+    excerpt = row.alert.excerpt or notification.get_report(row).excerpt
+    return truncate_to_tail(excerpt, max(200, MAX_EXCERPT_BYTES // max(1, len(notification.alert_rows))))
 
 
 _PAGE_TEMPLATE = """\
@@ -219,7 +230,7 @@ def _render_alert_html(notification: NotificationWithAlerts, row: AlertRow) -> s
     state, title = _format_state(row), _format_title(row)
     details = "".join(
         _DETAIL_TEMPLATE.format(name=name, value=_render_detail_value(name, value))
-        for name, value in _list_details(row)
+        for name, value in _list_details(notification, row)
     )
     excerpt = _format_excerpt(notification, row)
     return _ALERT_TEMPLATE.format(
@@ -266,12 +277,33 @@ def build_email(notification: NotificationWithAlerts, *, sender: str, recipient:
     return message
 
 
+def render_chat_text(notification: NotificationWithAlerts) -> str:
+    """Render a notification in the markup that Slack and Mattermost have in common, with untrusted text as code."""
+
+    def quote(text: str) -> str:
+        return f"`{text.translate(_CHAT_ESCAPES)}`"
+
+    lines = [] if notification.single_alert else [format_headline(notification)]
+    for row in notification.alert_rows:
+        report = notification.get_report(row)
+        if row.alert.kind in OWNER_ALERT_KINDS:  # Only schedulers raise these, and their text is a fixed sentence.
+            lines.append(row.alert.text)
+        else:
+            lines.append(f"{_format_state(row)} {quote(_format_title(row))}: {quote(row.alert.text)}")
+        if report.error:
+            lines.append(
+                f"{f'Task {quote(report.failed_task)}' if report.failed_task else 'Error'}: {quote(report.error)}"
+            )
+    return "\n".join(filter(None, [*lines, _format_omitted(notification)]))
+
+
 def build_webhook_payload(notification: NotificationWithAlerts) -> dict[str, Any]:
     """Build the JSON payload for a notification. Its `id` is the same every time that it is sent."""
     return {
         "kind": "alerts/1",
         "id": notification.row.token,
         "headline": format_headline(notification),
+        "text": render_chat_text(notification),
         "severity": str(notification.severity),
         "counts": {
             kind: {"raised": raised, "resolved": resolved}
@@ -286,6 +318,7 @@ def build_webhook_payload(notification: NotificationWithAlerts) -> dict[str, Any
                 "site": row.alert.site,
                 "owner": row.alert.owner,
                 "text": row.alert.text,
+                **{name: getattr(notification.get_report(row), name) or None for name in _REPORT_FIELDS},
                 "cause": row.alert.cause,
                 "suggested_command": row.alert.suggested_command,
                 "excerpt": _format_excerpt(notification, row),

@@ -8,8 +8,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -22,12 +21,11 @@ from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import AlertSettings
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
 from warrener.core.field_types import validate_email_address
-from warrener.core.ids import RunId
 from warrener.core.validation_messages import convert_validation_error, format_path
-from warrener.db.base import Transaction
 from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind, Severity
 from warrener.scheduling.retries import PositiveDuration
 from warrener.workflow.loader import parse_yaml
+from warrener.workflow.spec.notify import describe_webhook, is_webhook, validate_webhook_url
 
 _TIME_PATTERN = re.compile(r"([01]?[0-9]|2[0-4]):([0-5][0-9])")
 Day = Literal["mon", "tue", "wed", "thu", "fri", "sat", "sun"]
@@ -105,21 +103,6 @@ def get_quiet_end(hours: tuple[QuietHours, ...], now: datetime) -> datetime | No
 def _parse_minutes(text: str) -> int:
     hours, minutes = text.split(":")
     return 60 * int(hours) + int(minutes)
-
-
-_DEADLINE_KINDS = (AlertKind.DEADLINE_MISSED, AlertKind.DEADLINE_AT_RISK)
-_LOOPBACK = ("127.0.0.1", "::1", "localhost")
-
-
-def validate_webhook_url(url: str) -> str:
-    """Return the URL if it is valid for a webhook, and otherwise raise `ValueError`."""
-    with suppress(ValueError):  # The original error is suppressed because its message may contain a secret.
-        parts = urlsplit(url)
-        if (parts.scheme == "https" and parts.hostname) or (parts.scheme == "http" and parts.hostname in _LOOPBACK):
-            return url
-    raise ValueError(
-        "a webhook must be an https:// URL; http:// is allowed only for this host, as in http://127.0.0.1:8080/hook"
-    )
 
 
 def get_webhook_name(url: str) -> str:
@@ -202,11 +185,13 @@ class AlertDestination:
         window: How long further alerts are collected after a notification.
         quiet: The quiet hours of each route that leads to the address. The destination is quiet only while all of these
             routes are.
+        webhook: The URL or secret reference, if the destination is a webhook from a workflow's `notify`.
     """
 
     address: str
     window: timedelta
     quiet: tuple[tuple[QuietHours, ...], ...] = ((),)
+    webhook: str | None = field(default=None, repr=False)
 
     def get_next_allowed_time(self, moment: datetime) -> datetime:
         """Return `moment`, or the end of the quiet hours if it falls within them."""
@@ -251,16 +236,22 @@ class AlertRouter:
                 )
         return list(by_address.values())
 
-    def include_owners(self, addresses: Mapping[Alert, str]) -> Callable[[Alert], list[AlertDestination]]:
-        """Return a variant of `get_destinations` that also sends the given alerts to their owners' addresses."""
+    def include_recipients(
+        self, recipients: Mapping[Alert, Sequence[str]]
+    ) -> Callable[[Alert], list[AlertDestination]]:
+        """Return a variant of `get_destinations` that also sends alerts to the given recipients of `notify`."""
 
         def get_destinations(alert: Alert) -> list[AlertDestination]:
-            found = self.get_destinations(alert)
-            if alert not in addresses or any(
-                alert_destination.address == f"mail:{addresses[alert]}" for alert_destination in found
-            ):
-                return found
-            return [*found, AlertDestination(f"mail:{addresses[alert]}", self.window())]
+            found = {destination.address: destination for destination in self.get_destinations(alert)}
+            for recipient in recipients.get(alert, ()):
+                if is_webhook(recipient):
+                    # The digest is long, so that nobody can choose a URL that shares another workflow's notifications.
+                    digest = hashlib.blake2b(recipient.encode(), digest_size=12).hexdigest()
+                    address, webhook = f"webhook:{describe_webhook(recipient)}-{digest}", recipient
+                else:
+                    address, webhook = f"mail:{recipient}", None
+                found.setdefault(address, AlertDestination(address, self.window(), webhook=webhook))
+            return list(found.values())
 
         return get_destinations
 
@@ -288,20 +279,6 @@ class AlertRouter:
         yield from self.routes
         if self.default_route is not None:
             yield self.default_route
-
-
-def get_owner_addresses(tx: Transaction, alerts: Sequence[Alert]) -> dict[Alert, str]:
-    """Map each alert that a run's owner asked for with `notify` to that owner's confirmed email address."""
-    owners = {alert: alert.owner for alert in alerts if alert.kind in OWNER_ALERT_KINDS}
-    late = {alert: RunId(alert.subject.partition("/")[0]) for alert in alerts if alert.kind in _DEADLINE_KINDS}
-    subscribed = {run.id: run.owner for run in tx.runs.load({*late.values()}).values() if run.notify_late}
-    owners |= {alert: subscribed[run] for alert, run in late.items() if run in subscribed}
-    confirmed = {
-        item.owner: item.address
-        for item in tx.email_addresses.get_by_owners({*owners.values()}).values()
-        if item.address
-    }
-    return {alert: confirmed[owner] for alert, owner in owners.items() if owner in confirmed}
 
 
 def load_alert_router(settings: AlertSettings) -> AlertRouter:

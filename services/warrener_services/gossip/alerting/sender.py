@@ -99,6 +99,7 @@ log = structlog.get_logger(__name__)
 
 _CLAIM_BATCH_SIZE = 100
 _MAX_CONCURRENT_SENDS = 8
+_MAX_SENDS_FOR_WORKFLOWS = 4  # Slow webhooks of workflows must leave room for the administrators' alerts.
 _POLL_INTERVAL_S = 1.0
 _SEND_TIMEOUT_S = 90.0  # Shorter than the lease, so that no other processor takes over during a send.
 _SHUTDOWN_TIMEOUT_S = 5.0
@@ -129,10 +130,22 @@ class NotificationSender:
         self._observed_claims: dict[int, tuple[tuple[str | None, int], float]] = {}
         self._store_failure_count = 0
         self._due = asyncio.Event()
+        self._flushed: set[int] | None = None
+        """While flushing, the notifications that have been tried since the flush began."""
+        self._is_flushed = asyncio.Event()
 
     def wake(self) -> None:
         """Check for due notifications now instead of at the next poll."""
         self._due.set()
+
+    async def flush(self) -> None:
+        """Try each pending notification once without waiting for its window, and return when all tries have ended.
+
+        Only the one processor of an installation may do this, because it also takes over the claims of others.
+        """
+        self._flushed = set()
+        self.wake()
+        await self._is_flushed.wait()
 
     async def run(self) -> None:
         """Send notifications until cancelled, then wait briefly for the sends in progress."""
@@ -148,8 +161,14 @@ class NotificationSender:
                     await asyncio.wait(self._send_tasks.values(), timeout=_SHUTDOWN_TIMEOUT_S)
 
     async def _claim_due(self, tasks: asyncio.TaskGroup) -> None:
-        now = self._clock.now()
-        waiting = await self._store.read(lambda tx: tx.notifications.list_due(now, _CLAIM_BATCH_SIZE))
+        now, flushed, was_idle = self._clock.now(), self._flushed, not self._send_tasks
+        waiting = await self._store.read(
+            lambda tx: tx.notifications.list_due(now, _CLAIM_BATCH_SIZE, include_open=flushed is not None)
+        )
+        if flushed is not None:
+            waiting = [notification for notification in waiting if notification.id not in flushed]
+            if was_idle and not waiting:
+                self._is_flushed.set()
         if self._store_failure_count != self._store.failure_count:
             # Other processors could not record progress during the database outage either, so restart their leases.
             self._store_failure_count, self._observed_claims = self._store.failure_count, {}
@@ -159,9 +178,9 @@ class NotificationSender:
             if notification.id in self._observed_claims
         }
         for notification in waiting:
-            if len(self._send_tasks) >= _MAX_CONCURRENT_SENDS:
+            if len(self._send_tasks) >= (_MAX_SENDS_FOR_WORKFLOWS if notification.webhook else _MAX_CONCURRENT_SENDS):
                 break
-            if notification.id not in self._send_tasks and self._can_claim(notification):
+            if notification.id not in self._send_tasks and (flushed is not None or self._can_claim(notification)):
                 await self._claim(notification, tasks)
 
     def _can_claim(self, notification: NotificationRow) -> bool:
@@ -183,6 +202,8 @@ class NotificationSender:
         if taken is None:
             return
         crash_point("gossip.claimed")
+        if self._flushed is not None:
+            self._flushed.add(taken.id)
         task = tasks.create_task(self._send_and_record(taken))
         self._send_tasks[taken.id] = task
         task.add_done_callback(lambda _: self._on_send_done(taken.id))
@@ -216,7 +237,8 @@ class NotificationSender:
                 loaded = NotificationWithAlerts(notification, content, rows)
                 now = self._clock.now()
                 # The notification was due before the quiet hours began, but no processor was running then.
-                if notification.tries == 1 and self._get_next_allowed_time(loaded, now) > now:
+                may_be_quiet = notification.tries == 1 or self._flushed is not None
+                if may_be_quiet and self._get_next_allowed_time(loaded, now) > now:
                     return loaded, NotificationSendResult("retry", "quiet hours")
                 return loaded, await self._channels.send(loaded)
         except TimeoutError:
@@ -229,7 +251,9 @@ class NotificationSender:
         if result.status == "sent" or notification.group.startswith(f"{AlertKind.TEST}:"):
             tx.notifications.finish(notification, now, _format_outcome(result))
         elif (
-            result.status == "rejected" or notification.group.startswith(CONFIRMATION_GROUP_PREFIX)
+            result.status == "rejected"
+            or notification.webhook
+            or notification.group.startswith(CONFIRMATION_GROUP_PREFIX)
         ) and now - notification.due_at >= _REJECTED_GIVE_UP_AFTER:
             tx.notifications.finish(notification, now, f"given up: {result.detail}")
         else:

@@ -141,7 +141,7 @@ def _build_deadline_alerts(row: TaskRow, run: RunRow) -> list[Alert]:
 
 
 def build_run_end_alerts(run: RunRow) -> list[Alert]:
-    """Return the notification for the owner of a finished run, if its `notify` setting requests one."""
+    """Return the alert for a finished run, if its `notify` requests one. The subject ends with the run's ID."""
     failed = run.state == RunState.FAILED
     if not run.notify_ended and not (failed and run.notify_failed):
         return []

@@ -202,7 +202,7 @@ class TickRuns:
             run.paused_at = run.not_before = run.expires_at = run.waits_for = run.cancelled_by_operator = None
             self._state.runs.forget(run.id)
             self.ended.append(run)
-            if run.notifies_owner:
+            if run.notify_to is not None:
                 self._changes.alerts.extend((alert, self._now) for alert in build_run_end_alerts(run))
             if run.parent is not None:
                 self.ended_children.append(run)

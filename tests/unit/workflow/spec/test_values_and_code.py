@@ -39,7 +39,7 @@ def test_sub_workflows_inherit_code_package_even_if_parsed_alone() -> None:
         ({"workflows": {"b": {"tasks": TASKS, "code": CODE}}}, "only in the top-level workflow"),
         ({"tasks": {"a": {"job": {"argv": ["x"], "code": "0" * 64}}}}, "--dir"),
         ({"notify": {"on": ["begun"]}}, "notify.on"),
-        ({"notify": {"on": ["ended"], "to": "eve@example.org"}}, "notify.to"),
+        ({"notify": {"on": ["ended"], "to": "eve"}}, "notify.to"),
     ],
 )
 def test_invalid_field_is_rejected_with_location(top: dict[str, Any], description: str) -> None:

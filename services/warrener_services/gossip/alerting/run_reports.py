@@ -1,0 +1,97 @@
+"""Finds the recipients that workflows have named in `notify`, and what to tell them about their runs.
+
+This is done when an alert is processed rather than when it is raised, so that it costs the scheduler nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import structlog
+
+from warrener.core.control_characters import strip_control_characters
+from warrener.core.ids import RunId
+from warrener.core.run_states import INTERRUPTED, RunState
+from warrener.db.base import Transaction
+from warrener.db.rows.alerts import AlertRow
+from warrener.db.rows.runs import RunRow
+from warrener.events.recipients import find_addresses
+from warrener.scheduling.alerts import (
+    MAX_LINE_LENGTH,
+    OWNER_ALERT_KINDS,
+    Alert,
+    AlertKind,
+    redact_secrets,
+    to_single_line,
+    truncate_to_tail,
+)
+from warrener.workflow.spec.notify import is_webhook
+from warrener_services.gossip.alerting.grouping import IncidentChange, RunReport
+
+log = structlog.get_logger(__name__)
+
+_DEADLINE_KINDS = (AlertKind.DEADLINE_MISSED, AlertKind.DEADLINE_AT_RISK)
+
+
+def add_run_reports(
+    tx: Transaction, changes: Sequence[IncidentChange], *, is_trusted: bool
+) -> tuple[list[IncidentChange], dict[Alert, list[str]]]:
+    """Add a report to each change that a workflow has asked to be notified of, and drop those of interrupted runs.
+
+    Args:
+        tx: The transaction.
+        changes: The incidents that started or ended.
+        is_trusted: Whether email addresses need no confirmation.
+
+    Returns:
+        The changes, and the email addresses and webhooks for their alerts.
+    """
+    ids = [_get_run_id(change.row.alert) for change in changes]
+    runs = tx.runs.load({run for run in ids if run is not None})
+    reported, recipients = list[IncidentChange](), dict[Alert, list[str]]()
+    for change, run_id in zip(changes, ids, strict=True):
+        alert, run = change.row.alert, None if run_id is None else runs.get(run_id)
+        if run is None or (alert.kind in _DEADLINE_KINDS and not run.notify_late):
+            reported.append(change)
+        elif alert.kind in _DEADLINE_KINDS or not _was_interrupted(tx, run, change.row):
+            reported.append(replace(change, report=_build_report(tx, run, alert)))
+            recipients[alert] = _list_recipients(tx, run, is_trusted=is_trusted)
+    return reported, recipients
+
+
+def _get_run_id(alert: Alert) -> RunId | None:
+    if alert.kind in OWNER_ALERT_KINDS:
+        return RunId(alert.subject.rpartition(" ")[2])
+    return RunId(alert.subject.partition("/")[0]) if alert.kind in _DEADLINE_KINDS else None
+
+
+def _was_interrupted(tx: Transaction, run: RunRow, ended: AlertRow) -> bool:
+    """Return whether a run ended because its user interrupted `warrener run`, possibly after a task had failed."""
+    reasons = [
+        entry.reason
+        for entry in tx.commands.list_audit_entries(run.id)
+        if entry.action in ("cancel", "rerun") and not entry.problem and entry.at <= ended.at
+    ]
+    return reasons[-1:] == [INTERRUPTED]
+
+
+def _list_recipients(tx: Transaction, run: RunRow, *, is_trusted: bool) -> list[str]:
+    addresses = find_addresses(tx, run.recipients, run.owner, is_trusted=is_trusted)
+    if unconfirmed := [recipient for recipient, address in addresses.items() if address is None]:
+        log.warning("not notifying recipients without a confirmed address", run=run.id, recipients=unconfirmed)
+    return [*filter(None, addresses.values()), *filter(is_webhook, run.recipients)]
+
+
+def _build_report(tx: Transaction, run: RunRow, alert: Alert) -> RunReport:
+    report = RunReport(run.id, run.workflow, run.logical_time.isoformat() if run.logical_time else None)
+    has_failed = alert.kind == AlertKind.RUN_FAILED and run.state == RunState.FAILED  # It may have been rerun since.
+    if not has_failed or (failure := tx.monitoring.find_failure(run.id)) is None:
+        return report
+    failure = replace(failure, message=redact_secrets(strip_control_characters(failure.message)))
+    return replace(
+        report,
+        failed_task=to_single_line(failure.label, MAX_LINE_LENGTH),
+        error=failure.error,
+        excerpt=truncate_to_tail(failure.message.strip().partition("\n")[2]),
+    )
