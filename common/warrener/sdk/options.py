@@ -146,4 +146,4 @@ class WorkflowOptions(TypedDict, total=False):
     defaults: TaskOptions | None
     """Options for all tasks that do not set them."""
     on_failure: str | Sequence[str] | None
-    """Whom to notify when a run fails: `"mailto:ADDRESS"`, or the URL of a webhook."""
+    """Whom to notify when a run fails: an email address, the URL of a webhook, or `"secret://NAME"` for such a URL."""

@@ -16,7 +16,7 @@ from warrener_services.cli.command_groups import ExtensibleCommandGroup
 from warrener_services.cli.formatting.terminal import print_error, print_stderr
 from warrener_services.cli.options import ProfileOption, select_profile
 
-_EPILOG = "Get started: `warrener workflows init`, or `warrener run FILE`."
+_EPILOG = "Start with `warrener workflows init` or `warrener run FILE`. See COMMAND --help."
 
 _COMMON_COMMANDS = ("run", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy", "up")
 _MORE_COMMANDS = ("submit", "tasks", "stats", "workflows", "data", "events", "workers", "admin", "config", "serve")
@@ -45,7 +45,7 @@ class _RootCommandGroup(ExtensibleCommandGroup):
             summary = (self.commands[name].help or "").partition("\n")[0]
             lines.append(f"  {name:<10} {summary}")
         options = ", ".join(max(option.opts, key=len) for option in self.get_params(ctx))
-        lines += ["", f"Options: {options}", "Every command has --help, with examples.", self.epilog or ""]
+        lines += ["", f"Options: {options}", self.epilog or ""]
         typer.echo("\n".join(lines))
 
     def invoke(self, ctx: Any) -> Any:

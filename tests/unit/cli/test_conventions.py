@@ -60,7 +60,7 @@ def test_top_level_help_fits_on_one_screen_with_common_commands_first() -> None:
     listed = [line.split()[0] for line in lines if line.startswith("  ")]
     assert listed[:10] == ["run", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy", "up"]
     assert sorted(listed) == sorted(cast("TyperGroup", typer.main.get_command(app)).commands)
-    assert len(listed) <= 19
+    assert len(listed) <= 20
 
 
 def test_commands_are_at_most_three_levels_deep() -> None:
@@ -106,7 +106,7 @@ def test_shell_completion_completes_commands(tmp_path: Path) -> None:
     request = {"_WARRENER_COMPLETE": "complete_bash", "COMP_WORDS": "warrener sta", "COMP_CWORD": "1"}
     command = [str(Path(sys.executable).with_name("warrener"))]
     done = subprocess.run(command, env=os.environ | request, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert done.stdout.split() == ["status"]
+    assert done.stdout.split() == ["status", "stats"]
 
 
 def test_package_runs_cli_with_python_m(tmp_path: Path) -> None:

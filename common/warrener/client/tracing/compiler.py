@@ -141,10 +141,7 @@ class WorkflowCompiler:
 
     def _build_header(self) -> dict[str, Json]:
         concurrency, recipients = self._settings.get("concurrency"), as_list(self._settings.get("on_failure"))
-        for recipient in recipients:
-            if not str(recipient).startswith(("mailto:", "http://", "https://")):
-                raise UsageError(f'on_failure takes "mailto:ADDRESS" or the URL of a webhook, got {recipient!r:.60}')
-        addresses = [recipient.removeprefix("mailto:") for recipient in recipients]
+        addresses = [str(recipient).removeprefix("mailto:") for recipient in recipients]
         return drop_empty({
             "workflow": self._workflow.name,
             "description": describe(self._workflow),
