@@ -5,7 +5,7 @@ from __future__ import annotations
 from pydantic import Field
 
 from warrener.api.base import ResponseDict, ResponseList, ResponseModel
-from warrener.core.field_types import Int64, LongString, UtcDatetime
+from warrener.core.field_types import Int64, LongString, Seconds, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState
@@ -243,7 +243,7 @@ class TimedTaskView(ResponseModel):
         default=None, description="When the task started or, if it has not, since when it has been waiting."
     )
     finished_at: UtcDatetime | None = None
-    duration_s: float | None = Field(default=None, description="The time from `since` to `finished_at`, or to now.")
+    duration_s: Seconds | None = Field(default=None, description="The time from `since` to `finished_at`, or to now.")
 
 
 class TimedTaskList(ResponseModel):
@@ -257,9 +257,9 @@ class TimedTaskList(ResponseModel):
 class DurationStatsView(ResponseModel):
     """The median, the 95th percentile and the maximum of some durations. Percentiles use the nearest rank."""
 
-    p50_s: float
-    p95_s: float
-    max_s: float
+    p50_s: Seconds
+    p95_s: Seconds
+    max_s: Seconds
 
 
 class TaskStatsView(ResponseModel):
