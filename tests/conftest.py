@@ -18,6 +18,7 @@ import structlog
 from hypothesis import settings
 
 from tests.support import sampling
+from tests.support.isolation import IsolationError, isolate_process
 from tests.support.recorded_migrations import replay_migrations
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL, temporary_database, temporary_vhost
@@ -45,7 +46,6 @@ structlog.configure(
 
 _UNIT_DIR = Path(__file__).with_name("unit")
 os.environ.pop("COLUMNS", None)  # pytest-xdist sets it, and commands would truncate their output lines.
-os.environ["XDG_CONFIG_HOME"] = "/nonexistent"  # The developer's own warrener.toml must not affect the tests.
 os.environ.setdefault("WARRENER_LOAD_THROTTLE", "false")  # Workers must not throttle themselves on a busy test machine.
 
 
@@ -56,7 +56,11 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Raise the limit on open files, and set the number of random cases for the selected tier."""
+    """Isolate the tests, raise the limit on open files, and set the number of random cases for the selected tier."""
+    try:
+        isolate_process()
+    except IsolationError as error:
+        raise pytest.UsageError(str(error)) from None
     # Ordinary accounts start with 1,024 files, and some tests hold both ends of 600 connections.
     soft_limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft_limit, min(hard_limit, 8192)), hard_limit))

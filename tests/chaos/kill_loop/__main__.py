@@ -9,11 +9,13 @@ import tempfile
 from pathlib import Path
 
 from tests.chaos.kill_loop.campaign import run_kill_loop
+from tests.support.isolation import isolate_process
 from tests.support.servers.process import install_cleanup_signal_handlers
 
 
 def main() -> int:
     options = _parse_options()
+    isolate_process()
     install_cleanup_signal_handlers()
     directory = Path(tempfile.mkdtemp(prefix="warrener-storm-"))
     directory.chmod(0o755)

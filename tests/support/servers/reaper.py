@@ -2,11 +2,15 @@
 
 After Ctrl-C, a kill or a timeout, the parent may have no chance to stop its servers. The reaper reads session IDs from
 a pipe, and kills those sessions when the pipe closes. It imports nothing from this project, so that it starts quickly.
+
+Embedded servers are started by clients, so nobody registers their sessions. The reaper recognizes them by a variable
+that they have inherited, which names the parent's temporary home directory.
 """
 
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import sys
 import time
@@ -15,8 +19,11 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
+HOME_VARIABLE = "TEST_HOME"
+_EMBEDDED_SERVER = b"warrener_services.cli.launch.embedded"
 _MAX_POLLS = 20
 _POLL_INTERVAL_S = 0.1
+_STOP_TIMEOUT_S = 20
 
 
 class ProcessInfo(NamedTuple):
@@ -33,6 +40,11 @@ def register_session(leader: int) -> None:
     if seen is not None:
         with suppress(BrokenPipeError):  # The reaper has been killed.
             os.write(_get_reaper_pipe(os.getpid()), f"{leader} {seen.started}\n".encode())
+
+
+def register_home(home: Path) -> None:
+    """When this process exits, stop the embedded servers whose `HOME_VARIABLE` is `home`, and delete that directory."""
+    os.write(_get_reaper_pipe(os.getpid()), b"home %s\n" % os.fsencode(home))
 
 
 @cache
@@ -69,11 +81,43 @@ def list_survivors(leaders: dict[int, int]) -> set[int]:
     return left
 
 
+def _list_embedded_servers(home: str) -> dict[int, int]:
+    """Return the start time of each embedded server that has inherited `home`, by process ID."""
+    marker, servers = os.fsencode(f"{HOME_VARIABLE}={home}"), {}
+    for entry in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if (
+                _EMBEDDED_SERVER in (entry / "cmdline").read_bytes().split(b"\0")
+                and marker in (entry / "environ").read_bytes().split(b"\0")
+                and (seen := _read_process_info(int(entry.name)))
+            ):
+                servers[int(entry.name)] = seen.started
+    return servers
+
+
+def _stop_embedded_servers(home: str) -> dict[int, int]:
+    """Let the embedded servers stop their jobs and remove their sockets. Return those that are still running."""
+    for pid in _list_embedded_servers(home):
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGTERM)
+    deadline_s = time.monotonic() + _STOP_TIMEOUT_S
+    while (servers := _list_embedded_servers(home)) and time.monotonic() < deadline_s:
+        time.sleep(_POLL_INTERVAL_S)
+    return servers
+
+
 def main() -> None:
     """Wait for the parent process to exit, and then kill the processes that it left behind."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
-    leaders = {int(pid): int(started) for pid, started in map(str.split, sys.stdin)}
+    entries = [line.removesuffix("\n").split(" ", 1) for line in sys.stdin]
+    _kill_sessions({int(key): int(value) for key, value in entries if key != "home"})
+    for home in [value for key, value in entries if key == "home"]:
+        _kill_sessions(_stop_embedded_servers(home))
+        shutil.rmtree(home, ignore_errors=True)
+
+
+def _kill_sessions(leaders: dict[int, int]) -> None:
     for _ in range(_MAX_POLLS):
         left = list_survivors(leaders)
         if not left:

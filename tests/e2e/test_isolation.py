@@ -1,0 +1,55 @@
+"""The tests cannot reach a developer's own server or settings, and leave no embedded server behind."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from tests.support.isolation import IsolationError, isolate_process
+from tests.support.waiting import wait_until_sync
+from warrener.client.state_directory import read_record
+
+ROOT = Path(__file__).parents[2]
+KILLED_TEST = """
+import json, os, pathlib, sys
+from tests.support.isolation import isolate_process
+isolate_process()
+from warrener.client.embedded import connect
+os.environ["WARRENER_STATE"] = sys.argv[1]
+with connect(None, keep_running=True) as connection:
+    connection.client.submit({"workflow": "w", "tasks": {"a": {"argv": ["sleep", "600"]}}})
+    print(json.dumps([os.environ["HOME"], connection.is_embedded]), flush=True)
+    os.kill(os.getpid(), 9)
+"""
+
+
+def test_killed_test_has_used_its_own_server_and_leaves_nothing_behind(tmp_path: Path) -> None:
+    (own := tmp_path / ".config/warrener").mkdir(parents=True)
+    (own / "warrener.toml").write_text("gateway = 'http://127.0.0.1:1'")
+    developer = {"HOME": str(tmp_path), "XDG_CONFIG_HOME": str(own.parent), "WARRENER_GATEWAY": "http://127.0.0.1:1"}
+    done = subprocess.run(
+        [sys.executable, "-c", KILLED_TEST, tmp_path / "state"],
+        cwd=ROOT, env=os.environ | developer, capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    assert done.returncode == -9, done.stderr
+    home, is_embedded = json.loads(done.stdout)
+    assert is_embedded
+    wait_until_sync(lambda: not Path(home).exists(), timeout_s=90)
+    assert read_record(tmp_path / "state") is None
+
+
+@pytest.mark.parametrize("name", ["warrener.toml", ".warrener/server.lock"])
+def test_project_above_the_temporary_directory_is_refused(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / name).parent.mkdir(exist_ok=True)
+    (tmp_path / name).touch()
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "below"))
+    with pytest.raises(IsolationError, match=str(tmp_path / Path(name).parts[0])):
+        isolate_process()

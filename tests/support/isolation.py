@@ -1,0 +1,54 @@
+"""Keeps a test process, and everything that it starts, away from the developer's own servers, settings and runs.
+
+A client looks for a server and for settings in the environment, in the home directory, and in or above its working
+directory. The first two are replaced. The last is the checkout or a temporary directory, whose parents cannot be
+replaced, so the tests refuse to run if they would find something there.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from pathlib import Path
+
+from tests.support.servers.reaper import HOME_VARIABLE, register_home
+from warrener.client.state_directory import find_project_state, get_default_state_dir
+from warrener.config.config_file import CONFIG_FILE, list_search_directories
+
+_CHECKOUT = Path(__file__).parents[2]
+_KEPT_VARIABLES = ("WARRENER_LOAD_THROTTLE",)
+_SHARED_WITH_REAL_HOME = (".cache", ".config/pip", ".docker", ".gitconfig", ".pip")
+
+
+class IsolationError(Exception):
+    """A file of the developer would affect the tests."""
+
+
+def isolate_process() -> None:
+    """Give this process an empty home directory and state directory, and remove Warrener's variables.
+
+    When the process has exited, the embedded servers that it has left behind are stopped, and the home is deleted.
+
+    Raises:
+        IsolationError: If the tests would find a `warrener.toml` or a project's state directory.
+    """
+    temporary = Path(tempfile.gettempdir())
+    for directory in (*list_search_directories(temporary), *list_search_directories(_CHECKOUT), Path.cwd()):
+        if (file := directory / CONFIG_FILE).exists():
+            raise IsolationError(f"the tests would use the settings in {file}; rename that file while they run")
+    # The checkout may be a project, because WARRENER_STATE hides it. Tests that unset it work in a temporary directory.
+    if state := find_project_state(temporary):
+        raise IsolationError(f"the tests would use the runs in {state}; delete it, or set TMPDIR to another directory")
+
+    home = Path(tempfile.mkdtemp(prefix="warrener-home-"))
+    register_home(home)
+    (home / ".config").mkdir()
+    for name in _SHARED_WITH_REAL_HOME:
+        if os.path.exists(real := Path.home() / name):  # noqa: PTH110 - `Path.exists` raises without permission
+            (home / name).symlink_to(real)
+    for name in list(os.environ):
+        if name.upper().startswith("WARRENER_") and name not in _KEPT_VARIABLES:
+            del os.environ[name]
+    os.environ.pop("XDG_CONFIG_HOME", None)
+    os.environ["HOME"] = os.environ[HOME_VARIABLE] = str(home)
+    os.environ["WARRENER_STATE"] = str(get_default_state_dir())
