@@ -1,6 +1,6 @@
 """Call the functions of your own worker as if they were local. Each call returns a future.
 
-warrener up --app images       # Serves the module `images` from the README. Leave it running.
+warrener up --app images       # Serves the module `images` from docs/how-to/call-functions.md.
 python examples/calls.py
 """
 

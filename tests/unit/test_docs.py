@@ -13,6 +13,7 @@ from _pytest.mark import ParameterSet
 from generators import asyncapi
 from generators.__main__ import GENERATORS
 from generators.message_types import MESSAGE_TYPES
+from tests.support.doc_examples import CURRENT_PAGES, list_examples
 from warrener import WorkflowBuilder
 from warrener.core.task_states import TaskState
 from warrener.scheduling.alerts import ALERT_KIND_INFO
@@ -75,21 +76,23 @@ def test_every_example_file_is_valid(path: Path) -> None:
     assert read_autoscaler_config(path).pools if path.name == "autoscaler.yaml" else load_workflow(path).task_names
 
 
-@pytest.mark.parametrize("text", _examples("python"))
+@pytest.mark.parametrize("text", [*_examples("python"), *_examples("py")])
 def test_every_python_example_compiles(text: str) -> None:
     compile(text, "example", "exec")
 
 
-def test_workflows_built_in_python_examples_are_valid() -> None:
-    found: dict[str, object] = {}
-    for content, text in _BLOCK.findall((DOCS / "reference/workflows.md").read_text()):
-        if content == "python":
-            exec(text, found)
-    built, sweep = found["wf"], found["sweep"]
-    assert isinstance(built, WorkflowBuilder)
-    assert isinstance(sweep, WorkflowBuilder)
-    assert load_workflow(built.to_yaml()).task_names == ("python", "table", "plot", "thumbnail")
-    assert load_workflow(sweep.to_yaml()).task_names == ("try-0", "try-1", "try-2", "best")
+@pytest.mark.parametrize("page", CURRENT_PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_examples_say_how_they_are_tested(page: Path) -> None:
+    """tests/e2e/test_doc_examples.py runs the examples. Only code for other tools may avoid that with a `py` block."""
+    for example in list_examples(page):
+        assert not example.instructions.tested_by or (ROOT / example.instructions.tested_by).is_file()
+    foreign = [text for language, text in _BLOCK.findall(page.read_text()) if language == "py"]
+    assert [text for text in foreign if re.search(r"(from|import) warrener", text)] == []
+
+
+def test_few_examples_are_skipped() -> None:
+    examples = [example for page in CURRENT_PAGES for example in list_examples(page)]
+    assert sum(bool(example.instructions.skip) for example in examples) <= len(examples) / 8
 
 
 @pytest.mark.parametrize("name", GENERATORS)
