@@ -27,22 +27,33 @@ def render_page(_current: str) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _render_commands(above: str, group: Any) -> Iterator[str]:
+def iter_commands(above: str, group: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the command line and the object of each command in a group and in its subgroups."""
     for name in group.list_commands(None):
         command = group.commands[name]
-        called = f"{above} {name}"
-        arguments = " ".join(_format_parameter(param) for param in command.params if not param.opts[0].startswith("-"))
+        yield f"{above} {name}", command
+        if hasattr(command, "commands"):
+            yield from iter_commands(f"{above} {name}", command)
+
+
+def _render_commands(above: str, group: Any) -> Iterator[str]:
+    for called, command in iter_commands(above, group):
+        arguments = " ".join(format_parameter(param) for param in command.params if is_argument(param))
         yield from (f".SS {_escape_roff(f'{called} {arguments}'.strip())}", *_render_text(command.help))
         for param in command.params:
             if param.name not in _SHARED and param.help:
-                yield from (".TP", rf"\fB{_escape_roff(_format_parameter(param))}\fR", *_render_text(param.help))
+                yield from (".TP", rf"\fB{_escape_roff(format_parameter(param))}\fR", *_render_text(param.help))
         yield from _render_text(command.epilog)
-        if hasattr(command, "commands"):
-            yield from _render_commands(called, command)
 
 
-def _format_parameter(parameter: Any) -> str:
-    if not parameter.opts[0].startswith("-"):
+def is_argument(parameter: Any) -> bool:
+    """Return whether a parameter is a positional argument, and not an option."""
+    return not parameter.opts[0].startswith("-")
+
+
+def format_parameter(parameter: Any) -> str:
+    """Format an argument or an option as a usage line shows it."""
+    if is_argument(parameter):
         name = str(parameter.metavar or parameter.name.upper()) + ("..." if parameter.nargs == -1 else "")
         return name if parameter.required else f"[{name}]"
     return " ".join([", ".join(parameter.opts), parameter.metavar or ""]).strip()

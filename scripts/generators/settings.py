@@ -11,6 +11,7 @@ from warrener_services.cli.settings_reference import (
 )
 
 FILE = "reference/settings.md"
+_TITLES = {"serfagent": "Serf agent", "alert": "Alerts", "externaljob": "External jobs"}
 
 
 def render_tables() -> str:
@@ -20,11 +21,12 @@ def render_tables() -> str:
 
 def _render_table(group: str) -> str:
     about = (SETTING_GROUPS[group].__doc__ or "").strip()
-    lines = [about, "", "| variable | default | meaning |", "|---|---|---|"]
+    title = _TITLES.get(group, group.capitalize())
+    lines = [f"### {title}", "", about, "", "| key and variable | default | meaning |", "|---|---|---|"]
     for name in list_setting_names(SETTING_GROUPS[group]):
         default = format_default(name)
         meaning = get_descriptions()[name].replace("|", "\\|")
-        lines.append(f"| `WARRENER_{name.upper()}` | {f'`{default}`' if default else ''} | {meaning} |")
+        lines.append(f"| `{name}`<br>`WARRENER_{name.upper()}` | {f'`{default}`' if default else ''} | {meaning} |")
     return "\n".join(lines)
 
 

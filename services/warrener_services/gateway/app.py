@@ -144,6 +144,20 @@ class _GatewayApp(FastAPI):
 
 def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejections: RejectedRequestLogger) -> AsgiApp:
     """Create the ASGI application, wrapped in the request guard middleware."""
+    app = _create_routed_app()
+    app.state.gateway = gateway
+    open_routes = [*events.public_router.routes, *code_packages.public_router.routes]
+    return RequestGuardMiddleware(
+        _SubmitFastPath(cast("AsgiApp", app), gateway), tokens=tokens, rejections=rejections, open_routes=open_routes
+    )
+
+
+def build_openapi_document() -> dict[str, Any]:
+    """Return the OpenAPI document that a gateway serves."""
+    return _create_routed_app().openapi()
+
+
+def _create_routed_app() -> FastAPI:
     app = _GatewayApp(
         title="Warrener",
         version=version("warrener"),
@@ -157,7 +171,6 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
         },
         generate_unique_id_function=lambda route: route.name,
     )
-    app.state.gateway = gateway
     modules = (
         runs,
         run_commands,
@@ -194,10 +207,7 @@ def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejection
     app.add_exception_handler(RequestValidationError, _handle_validation_error)
     app.add_exception_handler(HTTPException, _handle_http_error)
     app.add_exception_handler(Exception, _handle_error)
-    open_routes = [*events.public_router.routes, *code_packages.public_router.routes]
-    return RequestGuardMiddleware(
-        _SubmitFastPath(cast("AsgiApp", app), gateway), tokens=tokens, rejections=rejections, open_routes=open_routes
-    )
+    return app
 
 
 def _load_plugin_routers() -> Iterator[APIRouter]:

@@ -1,0 +1,1 @@
+"""The Sphinx extension that builds the documentation site, and the references that it generates."""

@@ -1,0 +1,126 @@
+"""A Sphinx extension that makes a site from pages that are written for GitHub.
+
+It derives the navigation from the links in each README.md, fills in the generated references, and adds a page for each
+file outside docs/ that a page links to.
+"""
+
+from __future__ import annotations
+
+import html
+import os
+import re
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from docutils import nodes
+from sphinx.application import Sphinx
+from sphinx.util import logging
+
+from docs_site import cli, python_api, rest_api, yaml_fields
+from generators.base import DOCS
+
+_ROOT = DOCS.parent
+_REFERENCES = {
+    "reference/cli": cli.render,
+    "reference/python-api": python_api.render,
+    "reference/rest-api": rest_api.render,
+    "reference/yaml": yaml_fields.render,
+}
+_GENERATED_MARKER = "<!-- generated at build time -->"
+_LINK = re.compile(r"(?<=\]\()(?!\w+:|#)([^)#\s]+)(#[^)\s]*)?(?=\))")
+_MERMAID = re.compile(r"^```mermaid\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+_SCHEME = "repository"
+_MAX_SHOWN_BYTES = 200_000
+_logger = logging.getLogger(__name__)
+
+
+def setup(app: Sphinx) -> None:
+    """Register the extension's event handlers."""
+    linked_files: set[Path] = set()
+    app.config.myst_url_schemes = ("http", "https", "mailto", _SCHEME)
+    app.connect("source-read", _prepare_page)
+    app.connect("doctree-resolved", lambda app, tree, name: linked_files.update(_resolve_file_links(app, tree, name)))
+    app.connect("html-collect-pages", lambda app: _iter_file_pages(app, linked_files))
+    app.connect("autodoc-process-docstring", _protect_colons, priority=0)
+    app.connect("build-finished", _write_index)
+
+
+def _prepare_page(_app: Sphinx, name: str, source: list[str]) -> None:
+    page, text = DOCS / f"{name}.md", source[0]
+    if name in _REFERENCES:
+        text = text[: text.index(_GENERATED_MARKER)] + _REFERENCES[name]()
+    if page.name == "README.md":
+        text = _add_navigation(page, text)
+    text = _MERMAID.sub(r"<details><summary>Diagram in Mermaid syntax</summary>\n\n```\n\1```\n\n</details>", text)
+    source[0] = _LINK.sub(lambda link: _mark_file_link(page, link), text)
+
+
+def _add_navigation(index: Path, text: str) -> str:
+    """Add a hidden table of contents with the linked pages of the index's directory, and its subdirectories' indexes.
+
+    Sphinx warns about every page that is in no table of contents, so a page that its index omits fails the build.
+    """
+    links = dict.fromkeys(link for link, _ in _LINK.findall(text))
+    children = [link for link in links if re.fullmatch(r"[\w-]+(/README)?\.md", link) and link != index.name]
+    title, _, body = text.partition("\n")
+    return "\n".join([title, "", "```{toctree}", ":hidden:", *children, "```", body])
+
+
+def _mark_file_link(page: Path, link: re.Match[str]) -> str:
+    """Return the target of a link, with a URL scheme of its own if it is a file or directory outside the site."""
+    target = Path(os.path.normpath(page.parent / link[1]))
+    if target.is_relative_to(DOCS) or target.suffix in (".png", ".svg"):
+        return link[0]
+    if not target.exists():
+        _logger.warning("%s links to %s, which does not exist", page, link[1])
+        return link[0]
+    return f"{_SCHEME}:{target.relative_to(_ROOT)}"
+
+
+def _get_page_name(path: Path) -> str:
+    return f"{_SCHEME}/{path.relative_to(_ROOT)}"
+
+
+def _resolve_file_links(app: Sphinx, tree: nodes.document, name: str) -> Iterator[Path]:
+    """Point the links that `_mark_file_link` has marked to the pages of their files, and yield those files."""
+    for reference in tree.findall(nodes.reference):
+        scheme, _, path = reference.get("refuri", "").partition(":")
+        if scheme == _SCHEME:
+            reference["refuri"] = app.builder.get_relative_uri(name, _get_page_name(_ROOT / path))
+            yield _ROOT / path
+
+
+def _iter_file_pages(app: Sphinx, linked: set[Path]) -> Iterator[tuple[str, dict[str, Any], str]]:
+    """Yield a page for each linked file. The page of a directory shows the files in it."""
+    for path in sorted(linked):
+        title = html.escape(str(path.relative_to(_ROOT)))
+        body = f"<h1>{title}</h1>"
+        for file in sorted(path.iterdir()) if path.is_dir() else [path]:
+            if file.name.startswith((".", "__pycache__")) and file != path:
+                continue
+            body += "" if file == path else f"<h2>{html.escape(file.name)}</h2>"
+            body += _render_file(app, file)
+        yield _get_page_name(path), {"title": title, "body": body}, "page.html"
+
+
+def _render_file(app: Sphinx, file: Path) -> str:
+    if not file.is_file() or file.stat().st_size > _MAX_SHOWN_BYTES or b"\0" in file.read_bytes():
+        return "<p>See the repository.</p>"
+    language = {".py": "python", ".yaml": "yaml", ".toml": "toml", ".md": "markdown"}.get(file.suffix, "none")
+    code = app.builder.highlighter.highlight_block(file.read_text(errors="replace"), language, force=True)
+    return f'<div class="highlight-{language}">{code}</div>'
+
+
+def _protect_colons(*event: Any) -> None:
+    """Keep Napoleon from reading the text before a colon in an attribute's docstring as the attribute's type."""
+    _app, kind, _name, _object, _options, lines = event
+    if kind in ("attribute", "property") and lines and ":" in lines[0]:
+        lines[0] = f": {lines[0]}"
+
+
+def _write_index(app: Sphinx, error: Exception | None) -> None:
+    """Web servers look for index.html, and GitHub for README.md."""
+    if error is None:
+        shutil.copyfile(app.outdir / "README.html", app.outdir / "index.html")

@@ -1,0 +1,76 @@
+"""Generate the reference of the REST API from the gateway's OpenAPI document."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from docs_site.markdown import Schema, describe_default, describe_type, escape, join_blocks, render_fields, render_table
+from warrener_services.gateway.app import build_openapi_document
+
+
+def render() -> str:
+    """Return a section for each group of endpoints, followed by the schemas of their bodies."""
+    return join_blocks(_iter_blocks(build_openapi_document()))
+
+
+def _iter_blocks(document: Schema) -> Iterator[str]:
+    groups = defaultdict(list)
+    for path, methods in document["paths"].items():
+        for method, operation in methods.items():
+            groups[operation.get("tags", ["other"])[0]].append((f"{method.upper()} {path}", operation))
+    errors = {
+        status: response
+        for status, response in document["paths"]["/health"]["get"]["responses"].items()
+        if not status.startswith("2")
+    }
+    yield escape(document["info"]["description"])
+    yield from ("## Errors", "Any endpoint can respond with one of these errors.", _render_responses(errors))
+    for tag, operations in groups.items():
+        yield f"## {tag[0].upper()}{tag[1:]}"
+        for request, operation in operations:
+            yield from _iter_operation(request, operation, errors)
+    yield "## Schemas"
+    for name, schema in document["components"]["schemas"].items():
+        summary = escape(schema.get("description", "").partition("\n\n")[0])
+        # A rubric is not a section, which keeps the hundreds of schemas out of the page's table of contents.
+        yield from (f"(schema-{name.lower()})=\n```{{rubric}} {name}\n:heading-level: 3\n```", summary)
+        yield render_fields(schema, _link) or f"Type: {describe_type(schema, _link)}"
+
+
+def _iter_operation(request: str, operation: Schema, errors: Schema) -> Iterator[str]:
+    yield from (f"### {operation['summary']}", f"```\n{request}\n```", escape(operation.get("description", "")))
+    if operation.get("security") == []:
+        yield "This endpoint needs no bearer token."
+    rows = [
+        (
+            f"`{parameter['name']}`",
+            parameter["in"],
+            describe_type(parameter["schema"], _link),
+            describe_default(parameter["schema"], is_required=parameter.get("required", False)),
+            escape(parameter.get("description", "")),
+        )
+        for parameter in operation.get("parameters", ())
+    ]
+    yield render_table(("parameter", "in", "type", "default", "meaning"), rows)
+    if body := operation.get("requestBody"):
+        yield f"Request body: {_describe_body(body)}"
+    for status, response in operation["responses"].items():
+        if response != errors.get(status):
+            yield f"Response {status}: {_describe_body(response) or escape(response['description'])}"
+
+
+def _render_responses(responses: Schema) -> str:
+    rows = [(status, _describe_body(one), escape(one["description"])) for status, one in responses.items()]
+    return render_table(("status", "body", "meaning"), rows)
+
+
+def _describe_body(body: Schema) -> str:
+    return " or ".join(
+        describe_type(content.get("schema", {}), _link) if media_type == "application/json" else f"`{media_type}`"
+        for media_type, content in body.get("content", {}).items()
+    )
+
+
+def _link(name: str) -> str:
+    return f"[{name}](#schema-{name.lower()})"
