@@ -72,7 +72,7 @@ from warrener_services.gateway.routes import (
     tasks,
 )
 from warrener_services.gateway.routes.alerts import ListAlertsRequest
-from warrener_services.gateway.routes.dependencies import get_caller
+from warrener_services.gateway.routes.dependencies import GATEWAY_SCOPE_KEY, get_caller
 from warrener_services.gateway.routes.runs import ListRunsRequest
 from warrener_services.gateway.routes.tasks import ListTasksRequest
 from warrener_services.gateway.submission_admission import accept_submission
@@ -142,22 +142,30 @@ class _GatewayApp(FastAPI):
         return cast("dict[str, Any]", self.openapi_schema)
 
 
+_apps: dict[tuple[int, ...], tuple[FastAPI, Sequence[APIRouter]]] = {}
+"""The applications that this process has built, with their plug-ins' routers, by the IDs of those routers.
+
+Preparing the routes takes most of a gateway's startup time, and the pytest fixture starts a gateway for every run. An
+application has no state, because each request carries its gateway.
+"""
+
+
 def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejections: RejectedRequestLogger) -> AsgiApp:
     """Create the ASGI application, wrapped in the request guard middleware."""
-    app = _create_routed_app()
-    app.state.gateway = gateway
+    plugin_routers = [*_load_plugin_routers()]
+    if (key := tuple(map(id, plugin_routers))) not in _apps:
+        _apps[key] = _build_app(plugin_routers), plugin_routers
     open_routes = [*events.public_router.routes, *code_packages.public_router.routes]
-    return RequestGuardMiddleware(
-        _SubmitFastPath(cast("AsgiApp", app), gateway), tokens=tokens, rejections=rejections, open_routes=open_routes
-    )
+    app = _SubmitFastPath(cast("AsgiApp", _apps[key][0]), gateway)
+    return RequestGuardMiddleware(app, tokens=tokens, rejections=rejections, open_routes=open_routes)
 
 
 def build_openapi_document() -> dict[str, Any]:
     """Return the OpenAPI document that a gateway serves."""
-    return _create_routed_app().openapi()
+    return _build_app([*_load_plugin_routers()]).openapi()
 
 
-def _create_routed_app() -> FastAPI:
+def _build_app(plugin_routers: Sequence[APIRouter]) -> FastAPI:
     app = _GatewayApp(
         title="Warrener",
         version=version("warrener"),
@@ -201,7 +209,7 @@ def _create_routed_app() -> FastAPI:
     app.include_router(events.public_router)
     app.include_router(code_packages.public_router)
     # These must come last. Otherwise they could receive the requests for a public route, which have no token.
-    for router in _load_plugin_routers():
+    for router in plugin_routers:
         app.include_router(router, prefix=API_PREFIX, dependencies=[Depends(get_caller)])
     app.add_exception_handler(WarrenerError, _handle_error)
     app.add_exception_handler(RequestValidationError, _handle_validation_error)
@@ -226,6 +234,7 @@ class _SubmitFastPath:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if not is_submission(scope):
+            scope[GATEWAY_SCOPE_KEY] = self._gateway
             await self._app(scope, receive, send)
             return
         body = (await receive()).get("body", b"")

@@ -10,10 +10,13 @@ from warrener.messages.base import ProjectText
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import TOKEN_HOLDER, ApiCaller
 
+GATEWAY_SCOPE_KEY = "warrener.gateway"
+"""The entry of a request's ASGI scope that holds the gateway which has received it."""
+
 
 async def _get_gateway(request: Request) -> GatewayContext:
     # This function is async because FastAPI would run a synchronous one in a thread for every request.
-    gateway: GatewayContext = request.app.state.gateway
+    gateway: GatewayContext = request.scope[GATEWAY_SCOPE_KEY]
     return gateway
 
 
