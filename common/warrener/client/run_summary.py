@@ -53,10 +53,11 @@ class TaskFailure:
     log_tail: Sequence[str]
     has_log: bool
 
-    def format_lines(self) -> list[str]:
-        """Return the lines that describe the failure."""
+    def format_lines(self, *, with_commands: bool = True) -> list[str]:
+        """Return the lines that describe the failure, by default with the command that shows the full log."""
         lines = [f"Task {self.label} failed: {self.reason}", *(f"  | {line}" for line in self.log_tail)]
-        return [*lines, f"Full log: {format_logs_command(self.run, self.task.name)}"] if self.has_log else lines
+        hint = f"Full log: {format_logs_command(self.run, self.task.name)}"
+        return [*lines, hint] if self.has_log and with_commands else lines
 
 
 @dataclass(frozen=True)
@@ -89,10 +90,11 @@ class RunSummary:
         )
         return f"Run {run.id} {verb} {format_run_time(run)}: {counts}."
 
-    def build_error(self) -> TaskFailedError:
+    def build_error(self, *, with_commands: bool = True) -> TaskFailedError:
         """Return the exception for a run that did not succeed, with the failed task and the end of its log."""
         failure = self.failure
-        message = "\n".join([self.format_headline(), *(failure.format_lines() if failure else ())])
+        lines = failure.format_lines(with_commands=with_commands) if failure else []
+        message = "\n".join([self.format_headline(), *lines])
         if failure is None:
             is_cancelled = self.run.state == RunState.CANCELLED
             return TaskFailedError(FailureCause.CANCELLED if is_cancelled else FailureCause.ERROR, message)

@@ -322,7 +322,7 @@ def claim_server(state: Path, mode: ServerMode) -> ServerClaim:
         fcntl.flock(lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         if previous := _read_record(lock_fd):
             _remove_socket_dir(previous)
-        record = ServerRecord(mode, socket.gethostname(), os.getpid(), _create_socket_dir(), os.fstat(lock_fd).st_ino)
+        record = ServerRecord(mode, socket.gethostname(), os.getpid(), create_socket_dir(), os.fstat(lock_fd).st_ino)
         undo.callback(_remove_socket_dir, record)
         listener = undo.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
         listener.bind(str(Path(record.socket_dir, CONTROL_SOCKET)))
@@ -332,7 +332,8 @@ def claim_server(state: Path, mode: ServerMode) -> ServerClaim:
     return ServerClaim(lock_fd, listener, record, follows_crash=previous is not None and previous.mode == "up")
 
 
-def _create_socket_dir() -> str:
+def create_socket_dir() -> str:
+    """Create a private directory whose path is short enough for Unix sockets."""
     # TMPDIR is the last choice: it may be long or on NFS. XDG_RUNTIME_DIR is deleted at logout, under a detached run.
     for parent in ("/tmp", "/var/tmp", "/dev/shm", None):  # noqa: S108 - `mkdtemp` is safe in shared directories
         with suppress(OSError):

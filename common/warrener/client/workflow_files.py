@@ -65,12 +65,9 @@ def load_workflow_file(
     if path.is_dir():
         raise InvalidWorkflowError([f"{path}: is a directory; specify a workflow file"])
     if path.suffix == PYTHON_SUFFIX:
-        first, *others = find_python_workflows(path, name)
-        if others:
-            names = ", ".join(workflow.name for workflow in (first, *others))
-            raise InvalidWorkflowError([f"{path}: the file defines {names}; choose one, as in {path}:{first.name}"])
+        workflow = find_python_workflow(path, name)
         with redirect_stdout(sys.stderr):
-            return load_python_workflow(first, read_params=read_params, check=check, overrides=overrides)
+            return load_python_workflow(workflow, read_params=read_params, check=check, overrides=overrides)
     params: dict[str, Json] = {}
 
     def check_run(definition: WorkflowDefinition) -> list[ValidationProblem]:
@@ -90,6 +87,15 @@ def split_workflow_name(file: Path | str) -> tuple[Path, str | None]:
     path, _, name = str(file).rpartition(":")
     has_name = bool(name) and not Path(file).exists() and (path.endswith(PYTHON_SUFFIX) or Path(path).is_file())
     return (Path(path), name) if has_name else (Path(file), None)
+
+
+def find_python_workflow(path: Path, name: str | None = None) -> WorkflowFunction[..., Any]:
+    """Like `find_python_workflows`, but several workflows are an error too."""
+    first, *others = find_python_workflows(path, name)
+    if others:
+        names = ", ".join(workflow.name for workflow in (first, *others))
+        raise InvalidWorkflowError([f"{path}: the file defines {names}; choose one, as in {path}:{first.name}"])
+    return first
 
 
 def find_python_workflows(path: Path, name: str | None = None) -> list[WorkflowFunction[..., Any]]:

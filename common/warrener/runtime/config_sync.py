@@ -53,8 +53,8 @@ def apply_dynamic_config(settings: CommonSettings, values: Mapping[str, str]) ->
     """Apply the configured values as overrides. All other settings keep the service's local values."""
     accepted = {name: value for name, value in values.items() if _is_valid_override(settings, name, value)}
     changed = set_overrides(accepted)
-    set_level(get_effective_settings(settings).log)
     if changed:
+        set_level(get_effective_settings(settings).log)
         log.warning("applied configuration change", configured=accepted)
     for name in sorted(values.keys() - accepted.keys()):
         log.warning("cannot apply a configured setting, upgrade and restart this service", setting=name)

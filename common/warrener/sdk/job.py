@@ -147,9 +147,7 @@ class _Call:
 
     def _decode_argument(self, function: Any, name: str, node: Any) -> Any:
         try:
-            if get_tag(node) in ("data", "parameter") and "as" not in node:
-                node = {**node, "as": describe_type(get_field_types(function).get(name))}
-            return Decoder(self._store).decode_definition(node)
+            return decode_argument(function, name, node, self._store)
         except SerializationError as error:
             self.is_retryable = False
             raise SerializationError(f"{self._location}: argument {name}: {error}") from None
@@ -198,6 +196,13 @@ class _Call:
         for name, origin in self._origins.items():
             text = text.replace(f'File "{os.path.join(self._code, name)}"', f'File "{origin}"')
         return text
+
+
+def decode_argument(function: Any, name: str, node: Any, store: ValueStore) -> Any:
+    """Return the value of one entry of a job's `kwargs`. Plain data gets the type that the function annotates."""
+    if function is not None and get_tag(node) in ("data", "parameter") and "as" not in node:
+        node = {**node, "as": describe_type(get_field_types(function).get(name))}
+    return Decoder(store).decode_definition(node)
 
 
 def _call(function: Any, code: Any, kwargs: dict[str, Any]) -> Any:

@@ -91,6 +91,13 @@ class ForkServerClient:
         for pid in self._pids:
             os.kill(pid, signal.SIGKILL)  # The process has not been reaped, so its PID cannot have been reused.
 
+    def close(self) -> None:
+        """Stop the server and wait for its exit. Runners that have started continue."""
+        self.kill()
+        while self._pids:
+            with contextlib.suppress(ChildProcessError):
+                os.waitpid(self._pids.pop(), 0)
+
     def _close_socket(self) -> None:
         if self._socket is not None:
             self._socket.close()
@@ -239,6 +246,11 @@ class LocalTarget:
             if handle is not None:
                 handle.cancel()
         await asyncio.to_thread(self._remove, self.get_attempt_dir(job.ref))
+
+    def close(self) -> None:
+        """End the target's helper process and threads, for a process that outlives its worker. Jobs continue."""
+        self._fork_server.close()
+        self._write_pool.shutdown()
 
     def get_attempt_dir(self, ref: AttemptRef) -> Path:
         """Return the directory that holds an attempt's files, which `warrener.targets.runner` describes."""

@@ -91,6 +91,10 @@ class JobFileStager:
         self._removal_pool = ThreadPoolExecutor(1, "work-dir-removal")
         """A dedicated thread, because a removal may involve millions of files and other jobs need the shared ones."""
 
+    def close(self) -> None:
+        """End the stager's thread, for a process that outlives its worker."""
+        self._removal_pool.shutdown()
+
     def get_work_dir(self, ref: AttemptRef) -> Path:
         """Return the working directory for an attempt whose job declares its files."""
         return AttemptWorkDirectory((self.remote_site or self._site).work_dir, ref).files_dir

@@ -39,6 +39,8 @@ class CompiledWorkflow:
     """The parameter values with which it was traced, including the defaults."""
     locate: Callable[[JsonPath], str]
     """Returns the line of the user's code from which a field of the definition comes."""
+    functions: dict[str, Callable[..., Any]]
+    """The function of each task that has one."""
 
 
 class WorkflowCompiler:
@@ -92,7 +94,8 @@ class WorkflowCompiler:
             "tasks": {name: task.fields for name, task in tasks.items()},
             **({} if returns is None else {"returns": returns}),
         }
-        return CompiledWorkflow(definition, package, values, lambda path: self._locate(tasks, path))
+        functions = {name: task.function for name, task in tasks.items() if task.function is not None}
+        return CompiledWorkflow(definition, package, values, lambda path: self._locate(tasks, path), functions)
 
     def _trace(self, tracer: WorkflowTracer, arguments: dict[str, Any]) -> tuple[dict[str, TracedTask], Json]:
         """Run the workflow function, and return its tasks and its encoded return value."""

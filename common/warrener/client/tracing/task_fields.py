@@ -28,6 +28,7 @@ OPTION_NAMES = {
     "kwargs": "arguments",
 }
 """The options whose fields have other names, by field."""
+RESULT_HOOK_SCRIPT = 'printf %s "$1" > "$WARRENER_OUTPUT"'
 _HTTP_PREFIXES = ("http://", "https://")
 _UNNAMED_FILES, _IMPLIED_FILES = "files_", "results_"
 _PROGRAM_PATTERN = re.compile(r"^[ \t]*(?:\w+=\S*[ \t]+)*(?:[\w./-]*/)?([A-Za-z0-9][\w.-]*)", re.MULTILINE | re.ASCII)
@@ -202,7 +203,7 @@ def name_files(files: Any, implied: list[str] | None = None) -> dict[str, Json]:
 def build_result_hook(outputs: Any) -> dict[str, Json]:
     """Return the `after` hook with which a command reports the paths of its outputs as its result."""
     expression = _to_expression(outputs)
-    return {"argv": ["sh", "-c", 'printf %s "$1" > "$WARRENER_OUTPUT"', "sh", f"{{{{ {expression} | tojson }}}}"]}
+    return {"argv": ["sh", "-c", RESULT_HOOK_SCRIPT, "sh", f"{{{{ {expression} | tojson }}}}"]}
 
 
 def _to_expression(files: Any) -> str:

@@ -1,0 +1,109 @@
+"""Adapts a definition to a test: it must not wait, notify or publish to the project, and stubs must be able to run.
+
+Stubbed jobs and stage tasks keep their kind and their files, so that the same dependencies are inferred. Every task
+that would need somebody else, such as a user's worker or an external system, becomes a call to the app `STUB_APP`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+from warrener.client.tracing.task_fields import map_leaves
+from warrener.core.json_utils import dump_json
+from warrener.core.yaml_shorthands import ensure_list
+from warrener.workflow.spec.job_forms import to_long_form
+
+STUB_APP = "test-stubs"
+_INSTALLATION_FIELDS = frozenset({"site", "class", "limits", "requires", "prefer", "spread", "together"})
+"""These fields refer to the hosts and the configuration of a real installation."""
+_DEPLOYMENT_FIELDS = frozenset({"notify", "site", "class"})
+_AWAITED_PATTERN = re.compile(r"\{\{(?:(?!\}\}).)*\bawaited\b.*?\}\}", re.DOTALL)
+
+Fields = dict[str, Any]
+
+
+def iter_workflows(definition: Mapping[str, Any]) -> Iterator[tuple[str, Mapping[str, Any]]]:
+    """Yield a workflow and its sub-workflows, each after the prefix that its tasks have in the names of stubs."""
+    yield "", definition
+    for name, body in definition.get("workflows", {}).items():
+        yield f"{body.get('workflow', name)}/", body
+
+
+def adapt_definition(definition: Mapping[str, Any], stubbed: Collection[str], published: Path) -> Fields:
+    """Return the definition that a test submits.
+
+    Args:
+        definition: A valid definition.
+        stubbed: The tasks that are stubbed as a whole, with the prefixes of `iter_workflows`.
+        published: The directory to publish to.
+    """
+    outer, *inner = (
+        _adapt_workflow(body, {name for name in body["tasks"] if prefix + name in stubbed}, published)
+        for prefix, body in iter_workflows(definition)
+    )
+    return outer | ({"workflows": dict(zip(definition["workflows"], inner, strict=True))} if inner else {})
+
+
+def _adapt_workflow(body: Mapping[str, Any], stubbed: Collection[str], published: Path) -> Fields:
+    fields = _without(body, _DEPLOYMENT_FIELDS)
+    originals = {name: to_long_form(task) for name, task in body["tasks"].items()}
+    tasks = {name: _adapt_task(task, is_stubbed=name in stubbed) for name, task in originals.items()}
+    if stubbed and (awaits := fields.pop("awaits", None)):
+        for name, task in tasks.items():
+            if not (name in stubbed or name in body.get("finally", ()) or task.get("needs") or task.get("cleanup")):
+                task["awaits"] = [*ensure_list(task.get("awaits") or []), *ensure_list(awaits)]
+    # Building an environment can take minutes, so it is left out if only stubbed tasks would use it.
+    for name in {originals[name].get("job", {}).get("environment") for name in stubbed} - {None}:
+        if name not in dump_json([task for other, task in tasks.items() if other != name]):
+            del tasks[name]
+    defaults = _without(body.get("defaults", {}), _INSTALLATION_FIELDS)
+    fields |= {"tasks": tasks, "defaults": {**defaults, "retry": _adapt_retry(defaults.get("retry")), "cache": False}}
+    if (publish := body.get("publish")) is not None:
+        fields["publish"] = {**(publish if isinstance(publish, dict) else {"files": publish}), "to": str(published)}
+    return fields
+
+
+def _adapt_task(original: Fields, *, is_stubbed: bool) -> Fields:
+    task = _without(original, {*_INSTALLATION_FIELDS, "delay"})
+    if "retry" in task:
+        task["retry"] = _adapt_retry(task["retry"])
+    if isinstance(task.get("repeat"), dict):
+        task["repeat"] = _without(task["repeat"], {"delay"})
+    if "job" in task:
+        task["job"] = _without(task["job"], {"target", "options"})
+    if "external" in task:
+        task = _convert_to_call(_without(task, {"external", "defer"}), task["external"].get("args"))
+    elif "call" in task:
+        task = _convert_to_call(task, task["call"].get("args"))
+    return _adapt_stubbed_task(task) if is_stubbed else task
+
+
+def _adapt_stubbed_task(original: Fields) -> Fields:
+    task = _without(original, {"awaits", "approve", "cache"})
+    if "awaits" in original:
+        task = map_leaves(task, lambda leaf: _AWAITED_PATTERN.sub("awaited", leaf) if isinstance(leaf, str) else leaf)
+    if "workflow" in task:
+        retry = {"retry": _without(task["retry"], {"child"})} if "retry" in task else {}
+        return _convert_to_call(_without(task, {"workflow", "params"}) | retry, task.get("params"))
+    if "job" in task:
+        job = task["job"] = _without(task["job"], {"environment"})
+        if "application" in job:
+            job["argv"] = [job.pop("application"), *ensure_list(job.pop("args", []))]
+        if "resources." not in dump_json(task):  # No worker here may have the GPUs or the nodes.
+            job.pop("resources", None)
+    return task if task.keys() & {"job", "stage", "call"} else _convert_to_call(task, None)
+
+
+def _convert_to_call(task: Fields, args: Any) -> Fields:
+    return {**task, "call": {"function": f"{STUB_APP}.stub", "args": args or {}}}
+
+
+def _adapt_retry(retry: Any) -> Fields:
+    return {**(retry if isinstance(retry, dict) else {"count": retry or 0}), "delay": 0, "max_delay": 0}
+
+
+def _without(fields: Mapping[str, Any], names: Collection[str]) -> Fields:
+    return {name: value for name, value in fields.items() if name not in names}

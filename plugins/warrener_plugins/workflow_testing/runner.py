@@ -1,0 +1,197 @@
+"""Loads a workflow for a test, runs it, and collects the results before the services stop."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from datetime import datetime
+from functools import partial
+from os import PathLike
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+
+from warrener.api.tasks import TaskView
+from warrener.client.results import load_run_result
+from warrener.client.run_progress import read_log_tail
+from warrener.client.run_summary import summarize_run
+from warrener.client.sync_client import Client
+from warrener.client.tracing.compiler import WorkflowCompiler
+from warrener.client.tracing.errors import is_user_file
+from warrener.client.workflow_files import PYTHON_SUFFIX, find_python_workflow, split_workflow_name
+from warrener.client.workflow_files import load_workflow_file as load_file
+from warrener.core.errors import NotFoundError
+from warrener.core.ids import RunId
+from warrener.core.json_utils import Json
+from warrener.core.run_states import RunState
+from warrener.core.task_kinds import PUBLISH_TASK_NAME
+from warrener.core.task_states import TaskState
+from warrener.fs.code_package import CodePackage
+from warrener.fs.site_layout import SiteLayout
+from warrener.sdk.decorators import WorkflowFunction
+from warrener.sdk.encoding import VALUES_DIR
+from warrener.sdk.serialization import Decoder
+from warrener.sdk.storage import ValueStore
+from warrener.sdk.values import to_parameter
+from warrener.worker.startup import get_site
+from warrener.workflow.loader import set_directory
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener_plugins.workflow_testing.definitions import adapt_definition
+from warrener_plugins.workflow_testing.engine import run_engine
+from warrener_plugins.workflow_testing.models import RunResult, TaskResult
+from warrener_plugins.workflow_testing.stubs import Stubs, get_map_name
+
+_MAX_LOG_LINES = 1_000_000
+
+
+class _Workflow(NamedTuple):
+    definition: dict[str, Json]
+    params: Mapping[str, Json]
+    package: CodePackage | None = None
+    functions: Mapping[str, Callable[..., Any]] = {}
+
+
+class WorkflowTestRunner:
+    """The value of the fixture. `RunWorkflow` describes how it is called."""
+
+    def __init__(self, tmp_path_factory: pytest.TempPathFactory, root: Path) -> None:
+        self._tmp_path_factory, self._root = tmp_path_factory, root
+
+    def __call__(
+        self,
+        workflow: Callable[..., Any] | str | PathLike[str] | Mapping[str, Any],
+        params: Mapping[str, Any] | None = None,
+        *,
+        stubs: Mapping[Any, Any] | None = None,
+        check: bool = True,
+        timeout: float = 60,
+        secrets: Mapping[str, str] | None = None,
+        logical_time: datetime | None = None,
+    ) -> RunResult:
+        __tracebackhide__ = True
+        directory = self._tmp_path_factory.mktemp("warrener")
+        roots, published = (self._tmp_path_factory.getbasetemp(), self._root), directory / "results"
+        with self._load(workflow, params or {}) as loaded:
+            found = Stubs(stubs or {}, loaded.definition, loaded.functions)
+            definition = adapt_definition(loaded.definition, found.by_name, published)
+            with run_engine(directory / "state", roots, found) as (client, settings):
+                settings.secrets_dir.mkdir(mode=0o700, exist_ok=True)
+                for name, secret in (secrets or {}).items():
+                    (path := settings.secrets_dir / name).touch(0o600)
+                    path.write_text(secret)
+                if loaded.package is not None:
+                    client.upload_package(loaded.package)
+                run = client.submit(definition, loaded.params, logical_time=logical_time)
+                try:
+                    has_succeeded = run.wait(timeout).state == RunState.SUCCEEDED
+                except TimeoutError:
+                    raise found.test_failure or TimeoutError(_explain_timeout(client, run.id, timeout)) from None
+                if found.test_failure is not None:
+                    raise found.test_failure
+                if check and not has_succeeded:
+                    summary = summarize_run(client, run.id)
+                    failure = summary.failure
+                    cause = None if failure is None else found.errors.get((failure.run, failure.task.name))
+                    raise summary.build_error(with_commands=False) from cause
+                value = load_run_result(client, run.id, definition, loaded.package) if has_succeeded else None
+                reader = _ResultReader(client, get_site(settings), found, published)
+                result = reader.read_run(run.id, value)
+            found.check_names(reader.names, has_succeeded=has_succeeded)
+            return result
+
+    @contextmanager
+    def _load(self, workflow: object, params: Mapping[str, Any]) -> Iterator[_Workflow]:
+        """Load a workflow without checking its inputs, which only the tasks that really run need."""
+        if isinstance(workflow, WorkflowFunction):
+            yield self._compile(workflow, params)
+            return
+        if isinstance(workflow, Mapping):
+            definition = WorkflowDefinition.parse(set_directory(workflow, self._root))
+        elif isinstance(workflow, (str, PathLike)):
+            path, name = split_workflow_name(self._root / workflow)
+            if path.suffix == PYTHON_SUFFIX:
+                with _undo_imports():
+                    yield self._compile(find_python_workflow(path, name), params)
+                return
+            definition = load_file(path, name).definition
+        else:
+            raise TypeError(f"expected a @workflow function, the path of a file, or a mapping, got {workflow!r:.80}")
+        yield _Workflow(definition.definition, {name: to_parameter(value) for name, value in params.items()})
+
+    def _compile(self, workflow: WorkflowFunction[..., Any], params: Mapping[str, Any]) -> _Workflow:
+        compiler = WorkflowCompiler(workflow)
+        compiled = compiler.compile(params)
+        fields = set_directory(compiled.definition, self._root if compiler.file is None else compiler.file.parent)
+        definition = WorkflowDefinition.parse(fields, locate=compiled.locate)
+        return _Workflow(definition.definition, compiled.params, compiled.package, compiled.functions)
+
+
+@contextmanager
+def _undo_imports() -> Iterator[None]:
+    """Forget a workflow's file and its local imports afterwards. Another test may have modules of the same names."""
+    path, modules = [*sys.path], dict(sys.modules)
+    try:
+        yield
+    finally:
+        added, sys.path[:] = [entry for entry in sys.path if entry not in path], path
+        for name, module in [*sys.modules.items()]:
+            file = getattr(module, "__dict__", {}).get("__file__") or "<frozen >"
+            if modules.get(name) is module or not is_user_file(file):
+                continue
+            if name in modules:
+                sys.modules[name] = modules[name]
+            elif any(Path(file).is_relative_to(entry) for entry in added):
+                del sys.modules[name]
+
+
+def _explain_timeout(client: Client, run: str, timeout_s: float) -> str:
+    found = client.explain_run(run)
+    lines = [f"  {task.task}: {task.explanation}" for task in found.tasks] or [f"  {found.explanation}"]
+    return "\n".join([f"the run has not ended after {timeout_s:g} s; stub these tasks, or raise timeout=", *lines])
+
+
+class _ResultReader:
+    """Reads the results of a run and of its child runs.
+
+    Attributes:
+        names: The names, as used for stubs, of the tasks that have been read.
+    """
+
+    def __init__(self, client: Client, site: SiteLayout, stubs: Stubs, published: Path) -> None:
+        self._client, self._site, self._stubs, self._published = client, site, stubs, published
+        self.names: list[str] = []
+
+    def read_run(self, run: str, value: Any = None) -> RunResult:
+        detail = self._client.get_status(run, max_tasks=0)
+        directory = self._site.get_run_dir(RunId(run))
+        views = [view for view in self._iter_tasks(run) if view.name != PUBLISH_TASK_NAME]
+        self.names += [self._stubs.get_prefix(detail.workflow) + view.name for view in views]
+        tasks = {view.name: self._read_task(run, view, views, directory) for view in views}
+        return RunResult(str(detail.state), value, tasks, directory, self._published)
+
+    def _iter_tasks(self, run: str) -> Iterator[TaskView]:
+        page = self._client.list_tasks(run, limit=1_000)
+        yield from page.tasks
+        while page.next is not None:
+            page = self._client.list_tasks(run, after=page.next, limit=1_000)
+            yield from page.tasks
+
+    def _read_task(self, run: str, view: TaskView, views: list[TaskView], directory: Path) -> TaskResult:
+        output, has_succeeded = None, view.state is TaskState.SUCCEEDED
+        if has_succeeded:
+            with suppress(NotFoundError):
+                output = self._client.get_output(run, view.name)
+        is_function = get_map_name(view.name) in self._stubs.functions
+        decode = Decoder(ValueStore(directory / VALUES_DIR)).decode
+        members = [view] if view.items is None else [one for one in views if get_map_name(one.name) == view.name]
+        return TaskResult(
+            state=view.state.value,
+            attempts=view.attempt,
+            error="" if has_succeeded or view.state is TaskState.SKIPPED else view.message or "",
+            log="".join(f"{line}\n" for line in read_log_tail(self._client, run, view, _MAX_LOG_LINES)),
+            calls=[call for one in members for call in self._stubs.calls.get((run, one.name), ())],
+            child=None if view.child_run is None else self.read_run(view.child_run),
+            _load_output=partial(decode, output) if is_function else lambda: output,
+        )

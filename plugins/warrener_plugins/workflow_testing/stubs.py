@@ -1,0 +1,295 @@
+"""Matches stubs to tasks, and the executors that call a stub instead of doing a task's work."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import inspect
+import json
+import shlex
+import shutil
+import subprocess
+import threading
+import traceback
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
+from fnmatch import fnmatchcase
+from functools import partial
+from pathlib import Path
+from typing import Any
+from unittest.mock import NonCallableMock
+
+from warrener.client.tracing.task_fields import RESULT_HOOK_SCRIPT
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.json_utils import Json
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import suggest_name
+from warrener.fs.threads import run_in_thread
+from warrener.sdk.decorators import TaskFunction
+from warrener.sdk.encoding import VALUES_DIR, SerializationError
+from warrener.sdk.job import decode_argument
+from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Encoder
+from warrener.sdk.storage import ValueStore
+from warrener.sdk.values import to_parameter
+from warrener.worker.executor import AssignedAttempt
+from warrener.workflow.job_inputs import resolve_inputs
+from warrener.workflow.spec.job_forms import to_long_form
+from warrener.workflow.spec.task_kinds import JobSpec, StageTaskSpec
+from warrener_plugins.workflow_testing.definitions import iter_workflows
+from warrener_plugins.workflow_testing.models import Command, Files
+from warrener_services.data_staging.executor import StageExecutor
+from warrener_services.data_staging.transfers.registry import TransferRegistry
+from warrener_services.job_submission.executor import JobExecutor
+from warrener_services.job_submission.functions import CODE_DIR, get_staging_spec
+
+
+def get_map_name(name: str) -> str:
+    """Return the name of the map that an item belongs to. Any other name is returned unchanged."""
+    return name.partition("[")[0]
+
+
+class Stubs:
+    """The stubs of one run, and what has happened to them.
+
+    Args:
+        given: The stubs as the test has passed them.
+        definition: The workflow.
+        functions: The function of each task of a Python workflow.
+
+    Attributes:
+        by_name: The stub of each task or map item.
+        calls: The arguments of the calls, by run ID and task name.
+        errors: The exception of the latest call that raised one, by run ID and task name.
+        test_failure: The first failed assertion in a stub. It fails the test, whatever the workflow makes of it.
+
+    Raises:
+        ValueError: If a stub matches no task, or a task that cannot be stubbed.
+    """
+
+    def __init__(
+        self, given: Mapping[Any, Any], definition: Mapping[str, Any], functions: Mapping[str, Callable[..., Any]]
+    ) -> None:
+        self.functions, self._workflow, self._context = functions, definition["workflow"], contextvars.copy_context()
+        self._tasks = {
+            prefix + name: to_long_form(task)
+            for prefix, body in iter_workflows(definition)
+            for name, task in body["tasks"].items()
+        }
+        self.calls: dict[tuple[str, str], list[Any]] = defaultdict(list)
+        self.errors: dict[tuple[str, str], BaseException] = {}
+        self.test_failure: BaseException | None = None
+        self.by_name: dict[str, Any] = {}
+        # A function's stub covers all of its calls, except those that have a stub under their own task name.
+        matches = [(self._list_calls_of(key), key, stub) for key, stub in given.items()]
+        for names, _, stub in matches:
+            self.by_name |= dict.fromkeys(names, stub)
+        for names, key, stub in matches:
+            if not names or key in self._tasks:
+                self.by_name[self._validate_name(key)] = stub
+
+    def _list_calls_of(self, key: object) -> list[str]:
+        """Return the tasks that call a function, given as such or by its name."""
+        plain = inspect.unwrap(key.function) if isinstance(key, TaskFunction) else None
+        return [
+            name
+            for name, function in self.functions.items()
+            if inspect.unwrap(function) is plain or function.__name__ == key
+        ]
+
+    def _validate_name(self, key: object) -> str:
+        if not isinstance(key, str):
+            raise ValueError(f"stubs: the workflow {self._workflow} calls no task {getattr(key, '__name__', key)}")  # noqa: TRY004
+        task = self._tasks.get(name := get_map_name(key))
+        if task is None and not any(other.get("generates_tasks") for other in self._tasks.values()):
+            raise self._build_unknown_error(name, [*self._tasks])
+        if task is not None and task.keys() & {"switch", "env"}:
+            raise ValueError(f"stubs: {name} is a switch or an environment; stub the tasks around it instead")
+        if task is not None and "workflow" in task and name != key:
+            raise ValueError(f"stubs: {key} runs a sub-workflow; stub all of {name}, or {task['workflow']}/TASK")
+        return key
+
+    def _build_unknown_error(self, name: str, known: Sequence[str]) -> ValueError:
+        return ValueError(f"stubs: there is no task {name!r}; there are {', '.join(known)}{suggest_name(name, known)}")
+
+    def check_names(self, created: Sequence[str], *, has_succeeded: bool) -> None:
+        """Raise `ValueError` if a stub was meant for a map item or a generated task that the run did not have."""
+        for name in self.by_name.keys() - self._tasks.keys() - {*created} if has_succeeded else ():
+            siblings = [other for other in created if get_map_name(other) == get_map_name(name)]
+            raise self._build_unknown_error(name, siblings or created)
+
+    def get_prefix(self, workflow: str) -> str:
+        """Return the prefix that the tasks of a workflow have in the names of stubs."""
+        return "" if workflow == self._workflow else f"{workflow}/"
+
+    def find_name(self, assignment: AssignedAttempt) -> str | None:
+        """Return the name under which an attempt's task has a stub, or `None` if it must really run."""
+        name = self.get_prefix(assignment.dispatch.workflow) + assignment.dispatch.task_name
+        return next((one for one in (name, get_map_name(name)) if one in self.by_name), None)
+
+    async def call(self, assignment: AssignedAttempt, arguments: Command | dict[str, Any]) -> Any:
+        """Return the value of an attempt's stub. Raise `TaskFailedError` as the real task would if it raises."""
+        stub, key = self.by_name[self.find_name(assignment) or ""], (assignment.ref.run, assignment.dispatch.task_name)
+        self.calls[key].append(arguments)
+        if not callable(stub):
+            return stub
+        function = stub.function if isinstance(stub, TaskFunction) else stub
+        call = partial(function, arguments) if isinstance(arguments, Command) else partial(function, **arguments)
+        outcome = Future[tuple[Any, BaseException | None]]()
+        outcome.set_running_or_notify_cancel()
+        # A daemon thread does not keep pytest from exiting if the stub never returns.
+        threading.Thread(target=self._context.copy().run, args=(_run_stub, call, outcome), daemon=True).start()
+        value, error = await asyncio.wrap_future(outcome)
+        if error is None:
+            return None if isinstance(value, NonCallableMock) else value  # A `Mock` without a `return_value`.
+        self.errors[key] = error
+        if isinstance(error, AssertionError) or not isinstance(error, (Exception, SystemExit)):
+            self.test_failure = self.test_failure or error
+        assignment.log("stderr", "".join(traceback.format_exception(error)))
+        raise _convert_error(error, is_command=isinstance(arguments, Command))
+
+
+def _run_stub(call: Callable[[], Any], outcome: Future[tuple[Any, BaseException | None]]) -> None:
+    try:
+        value = call()
+        outcome.set_result((asyncio.run(value) if inspect.iscoroutine(value) else value, None))
+    except BaseException as error:  # noqa: BLE001 - `pytest.fail` raises such an exception
+        outcome.set_result((None, error))
+
+
+def _convert_error(error: BaseException, *, is_command: bool) -> TaskFailedError:
+    if isinstance(error, TaskFailedError):
+        return error
+    message = f"{type(error).__name__}: {error}"
+    if not is_command:
+        return TaskFailedError(FailureCause.ERROR, message)
+    exit_code = error.returncode if isinstance(error, subprocess.CalledProcessError) else 1
+    return TaskFailedError(FailureCause.EXIT, message, exit_code=exit_code)
+
+
+def _write_files(value: Any, directory: Path, declared: Sequence[str]) -> Any:
+    """Write the files of a stub's value if it has any, and return the task's output."""
+    if not isinstance(value, Files):
+        return value
+    for key, content in value.contents.items():
+        pattern = str(key)
+        names = (
+            [one for one in declared if "*" not in one and fnmatchcase(one, pattern)] if "*" in pattern else [pattern]
+        )
+        if not names or Path(pattern).is_absolute() or ".." in Path(pattern).parts:
+            message = f"the stub's file {pattern} matches none of the task's outputs: {', '.join(declared) or 'none'}"
+            raise TaskFailedError(FailureCause.REJECTED, message)
+        for path in (directory / name for name in names):
+            path.parent.mkdir(parents=True, exist_ok=True)
+            if isinstance(content, Path):
+                (shutil.copytree if content.is_dir() else shutil.copy)(content, path)
+            else:
+                path.write_bytes(content.encode() if isinstance(content, str) else content)
+    return value.output
+
+
+def _encode(encode: Callable[[Any], Json], value: Any) -> Json:
+    try:
+        return encode(value)
+    except SerializationError as error:
+        raise TaskFailedError(FailureCause.REJECTED, f"the stub's {error}") from None
+
+
+def _locate_paths(value: Any, inputs: Mapping[str, Path]) -> Any:
+    """Make the paths of a function's inputs absolute, because a stub does not run in the job's directory."""
+    if type(value) in (list, tuple):
+        return type(value)(_locate_paths(item, inputs) for item in value)
+    if type(value) is dict:
+        return {key: _locate_paths(item, inputs) for key, item in value.items()}
+    return inputs.get(str(value), value) if isinstance(value, Path) else value
+
+
+class StubbingJobExecutor(JobExecutor):
+    """Runs jobs, except that a stub takes the place of a job's process. Its outputs are committed as usual."""
+
+    def __init__(self, stubs: Stubs, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._stubs = stubs
+
+    async def _execute_job(self, assignment: AssignedAttempt) -> Json:
+        if self._stubs.find_name(assignment) is None:
+            return await super()._execute_job(assignment)
+        dispatch, spec = assignment.dispatch, assignment.parse_spec(JobSpec)
+        run_dir = self._stager.get_run_dir(dispatch)
+        # A stub reads its inputs in place, and they need not exist.
+        staged = spec.model_copy(update={"inputs": (), "produced": (), "directory": None, "code": None})
+        staged = staged.model_copy(update={"needs_directory": False, "argv": ("true",)})
+        await run_in_thread(partial(run_dir.mkdir, parents=True, exist_ok=True))
+        await self._stager.stage_inputs(dispatch, staged)
+        directory = self._stager.get_work_dir(dispatch.ref) if staged.declares_files else run_dir
+        resolve = partial(resolve_inputs, get_staging_spec(spec), run_dir, self._stager.access, missing_ok=True)
+        inputs = {found.file.name: found.path for found in await run_in_thread(resolve)}
+        call = self._call_command_stub if spec.function is None else self._call_function_stub
+        output = await call(assignment, spec, inputs, directory)
+        if spec.outputs:
+            await self._publish_outputs(assignment, spec.outputs)
+        return output
+
+    async def _call_command_stub(
+        self, assignment: AssignedAttempt, spec: JobSpec, inputs: dict[str, Path], directory: Path
+    ) -> Json:
+        text = spec.argv[-1] if spec.argv[-2:-1] == ("-c",) else shlex.join(spec.argv)
+        command = Command(assignment.dispatch.task_name, text, dict(spec.env), inputs, [*spec.outputs])
+        value = await self._stubs.call(assignment, command)
+        if (output := await run_in_thread(_write_files, value, directory, spec.outputs)) is not None:
+            return _encode(to_parameter, output)
+        # In a Python workflow, the result of a command is the paths of its outputs.
+        reports_paths = spec.after is not None and RESULT_HOOK_SCRIPT in spec.after.argv
+        return json.loads(spec.after.argv[-1]) if spec.after and reports_paths else {"exit_code": 0}
+
+    async def _call_function_stub(
+        self, assignment: AssignedAttempt, spec: JobSpec, inputs: dict[str, Path], directory: Path
+    ) -> Json:
+        name, run_dir = assignment.dispatch.task_name, self._stager.get_run_dir(assignment.dispatch)
+        await self._functions.stage(assignment.dispatch, spec, lambda _: None)
+        store = ValueStore(run_dir / VALUES_DIR, [run_dir / CODE_DIR / (spec.code or "none") / VALUES_DIR], sync=False)
+        function = self._stubs.functions.get(get_map_name(name))
+        arguments = await run_in_thread(
+            lambda: {
+                key: decode_argument(function and inspect.unwrap(function), key, node, store)
+                for key, node in spec.kwargs.items()
+            }
+        )
+        value = await self._stubs.call(assignment, _locate_paths(arguments, inputs))
+        output = await run_in_thread(_write_files, value, directory, spec.outputs)
+        limit = INLINE_BYTES if name == get_map_name(name) else INLINE_ITEM_BYTES
+        return await run_in_thread(_encode, partial(Encoder(store).encode, limit=limit, name="result"), output)
+
+
+class StubbingStageExecutor(StageExecutor):
+    """Runs stage tasks, except that a stub takes the place of a task's transfers."""
+
+    def __init__(self, stubs: Stubs, transfers: TransferRegistry) -> None:
+        super().__init__(transfers)
+        self._stubs = stubs
+
+    async def execute(self, assignment: AssignedAttempt) -> Json:
+        dispatch = assignment.dispatch
+        if "items" not in dispatch.body or self._stubs.find_name(assignment) is None:
+            return await super().execute(assignment)
+        items = assignment.parse_spec(StageTaskSpec).items
+        value = await self._stubs.call(assignment, {"items": [{"from": one.source, "to": one.to} for one in items]})
+        directory = assignment.site.get_run_dir(dispatch.run, dispatch.project)
+        output = await run_in_thread(_write_files, value, directory, [one.to for one in items if one.is_incoming])
+        return _encode(to_parameter, output)
+
+
+class StubCallExecutor:
+    """Runs the tasks that only a stub can run in a test, such as calls of a user's worker."""
+
+    kind = TaskKind.CALL
+
+    def __init__(self, stubs: Stubs) -> None:
+        self._stubs = stubs
+
+    async def execute(self, assignment: AssignedAttempt) -> Json:
+        if self._stubs.find_name(assignment) is None:
+            name = self._stubs.get_prefix(assignment.dispatch.workflow) + get_map_name(assignment.dispatch.task_name)
+            message = f"a test has no workers for calls and external jobs; pass stubs={{{name!r}: …}}"
+            raise TaskFailedError(FailureCause.REJECTED, message)
+        return _encode(to_parameter, await self._stubs.call(assignment, assignment.dispatch.body.get("args", {})))

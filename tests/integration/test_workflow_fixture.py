@@ -1,0 +1,236 @@
+"""The pytest fixture `run_workflow`, with which users test their own workflows."""
+
+from __future__ import annotations
+
+import logging
+import subprocess
+import sys
+import threading
+from datetime import date
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
+
+import psutil
+import pytest
+
+from warrener import TaskFailedError
+from warrener_plugins.workflow_testing import Files
+
+ETL = """
+from dataclasses import dataclass
+from datetime import date
+from pathlib import Path
+
+from warrener import File, shell, task, workflow
+
+@dataclass
+class Total:
+    value: int
+
+@task(wait_for=File("incoming/{day}.csv"), requirements=["no-such-package"], target="hpc", secrets={"KEY": "key"})
+def extract(day: date) -> list[int]:
+    raise RuntimeError("this must not run")
+
+@task
+def square(n: int) -> int:
+    print("squaring", n)
+    return n * n
+
+@task(retries=2, retry_delay="1h")
+def load(values, report=None) -> Total:
+    raise RuntimeError("this must not run")
+
+@workflow(on_failure="ada@example.org")
+def etl(day: date):
+    report = shell.options(outputs="report.txt")("no-such-program {day} > {outputs}", day=day)
+    return load(square.map(extract(day)), report), load([])
+"""
+
+PIPELINE = """
+workflow: pipeline
+params: {samples: [A, B]}
+publish: [all.txt]
+tasks:
+  fetch:
+    stage: [{from: "https://example.org/genome.fa", to: genome.fa}]
+  align:
+    for_each: params.samples
+    inputs: [genome.fa, "data/{{ item }}.fastq"]
+    outputs: ["mapped/{{ item }}.bam"]
+    delay: 1h
+    shell: cat {{ inputs }} > {{ outputs }}
+  merge:
+    inputs: ["mapped/*.bam"]
+    outputs: [all.txt]
+    shell: cat mapped/*.bam > all.txt; echo merged; echo warning >&2
+"""
+
+
+def define(**tasks):
+    return {"workflow": "example", "tasks": tasks}
+
+
+@pytest.fixture
+def project(tmp_path):
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/A.fastq").write_text("A\n")
+    (tmp_path / "pipeline.yaml").write_text(PIPELINE)
+    (tmp_path / "etl.py").write_text(ETL)
+    return tmp_path
+
+
+def test_python_workflow_runs_with_stubs(run_workflow, project):
+    reports = []
+
+    def load(values, report=None):
+        reports.extend([report.read_text()] if report else [])
+        if len(reports) == 1 and report:
+            raise ConnectionError("the database is down")
+        return date(2026, 1, 1 + sum(values))
+
+    stubs = {"extract": [2, 3], "square[1]": 10, "no-such-program": Files({"*": "text"}), "load": load}
+    run = run_workflow(project / "etl.py", {"day": date(2026, 12, 1)}, stubs=stubs)
+    assert run.result == (date(2026, 1, 15), date(2026, 1, 1))
+    assert run.tasks["extract"].calls == [{"day": date(2026, 12, 1)}]
+    assert run.tasks["square"].output == [4, 10]
+    assert run.tasks["square[0]"].log == "squaring 2\n"
+    assert (run.tasks["load"].attempts, reports) == (2, ["text", "text"])
+    assert run.tasks["load-2"].output == date(2026, 1, 1)
+    assert "etl" not in sys.modules
+
+
+def test_file_pipeline_leaves_the_project_and_the_process_as_they_were(run_workflow, project, monkeypatch, capsys):
+    monkeypatch.chdir(project)
+    monkeypatch.setenv("WARRENER_STATE", str(project / ".warrener"))
+    monkeypatch.setenv("WARRENER_GATEWAY", "http://127.0.0.1:1")
+    (project / "warrener.toml").write_text("not TOML")
+
+    def observe():
+        handlers = [(handler, handler.level) for handler in logging.root.handlers]
+        return sorted(project.rglob("*")), logging.root.level, handlers
+
+    before, threads, children = observe(), {*threading.enumerate()}, {*psutil.Process().children()}
+    stubs = {"fetch": Files({"genome.fa": "genome\n"}), "align[B]": Files({"mapped/*.bam": b"stub\n"})}
+    run = run_workflow(project / "pipeline.yaml", stubs=stubs)
+    assert (run.published / "all.txt").read_text() == "genome\nA\nstub\n"
+    assert (run.directory / "mapped/B.bam").read_text() == "stub\n"
+    assert run.states == dict.fromkeys(["fetch", "align", "align[A]", "align[B]", "merge"], "succeeded")
+    assert sorted(run.tasks["merge"].log.split()) == ["merged", "warning"]
+    (command,) = run.tasks["align"].calls
+    assert (command.task, command.outputs) == ("align[B]", ["mapped/B.bam"])
+    assert "data/B.fastq" in command.text
+    assert command.inputs == {"genome.fa": run.directory / "genome.fa"}
+    assert observe() == before
+    for thread in {*threading.enumerate()} - threads:
+        thread.join(60)  # The database's idle threads have been told to exit.
+        assert not thread.is_alive()
+    assert {*psutil.Process().children()} <= children
+    assert capsys.readouterr() == ("", "")
+
+
+def test_failed_run_raises_with_the_task_and_its_log(run_workflow):
+    with pytest.raises(TaskFailedError, match=r"(?s)Task broken failed: .*exit code 3.*\| s3 is missing"):
+        run_workflow(define(broken={"shell": "echo s3 is missing; exit 3"}))
+
+
+async def test_expected_failure_can_be_examined_in_an_async_test(run_workflow):
+    upload, alert = Mock(side_effect=subprocess.CalledProcessError(75, "scp")), AsyncMock()
+    definition = define(
+        upload={"shell": "scp a b:", "retry": {"count": 2, "delay": "1h", "on": ["exit:75"]}},
+        alert={"needs": [{"task": "upload", "on": "failed"}], "call": {"function": "chat.post", "args": {"n": 1}}},
+        forgotten={"call": {"function": "chat.post"}},
+    )
+    run = run_workflow(definition, stubs={"upload": upload, "alert": alert}, check=False)
+    assert (run.state, run.result) == ("failed", None)
+    assert run.states == {"upload": "failed", "alert": "succeeded", "forgotten": "failed"}
+    assert upload.call_count == 3
+    assert "CalledProcessError" in run.tasks["upload"].log
+    assert "stubs={'forgotten'" in run.tasks["forgotten"].error
+    alert.assert_awaited_once_with(n=1)
+
+
+def test_failed_assertion_in_a_stub_fails_the_test_even_if_the_run_succeeds(run_workflow):
+    with pytest.raises(AssertionError, match="wrong command"):
+        run_workflow(
+            define(a={"shell": "true", "allow_failure": True}),
+            stubs={"a": Mock(side_effect=AssertionError("wrong command"))},
+        )
+
+
+def test_sub_workflows_approvals_external_jobs_and_secrets(run_workflow):
+    inner = {"params": {"n": 1}, "tasks": {"work": {"shell": "exit 1"}}}
+    definition = define(
+        real={"workflow": "inner"},
+        replaced={"workflow": "inner", "params": {"n": 2}},
+        ask={"approve": {"fields": {"ok": False}}},
+        simulate={"external": {"name": "cluster", "args": {"ok": "{{ tasks.ask.output.ok }}"}}},
+        watch={"awaits": {"event": "go"}, "argv": ["echo", "{{ awaited[0].level }}"]},
+        login={"shell": 'test "$KEY" = hunter22', "env": {"KEY": "secret://key"}, "resources": {"cpus": 512}},
+    )
+    stubs = {"inner/work": {"x": 1}, "replaced": None, "ask": {"ok": True}, "simulate": 7, "watch": None}
+    run = run_workflow({**definition, "workflows": {"inner": inner}}, stubs=stubs, secrets={"key": "hunter22"})
+    assert run.tasks["real"].child.tasks["work"].output == {"x": 1}
+    assert run.tasks["replaced"].calls == [{"n": 2}]
+    assert (run.tasks["simulate"].calls, run.tasks["simulate"].output) == ([{"ok": True}], 7)
+
+
+@pytest.mark.parametrize(
+    ("name", "message"), [("alig", "no task 'alig'.*did you mean"), ("align[C]", r"no task 'align\[C\]'.*align\[A\]")]
+)
+def test_unknown_stub_is_an_error(run_workflow, name, message):
+    with pytest.raises(ValueError, match=message):
+        run_workflow(define(align={"for_each": ["A"], "shell": "true"}), stubs={name: None})
+
+
+def test_timeout_explains_the_wait_and_stops_the_jobs(run_workflow, tmp_path):
+    definition = define(
+        slow={"shell": f"echo $$ > {tmp_path}/pid; exec sleep 600"}, wait={"awaits": {"event": "go"}, "shell": "true"}
+    )
+    with pytest.raises(TimeoutError, match=r"(?s)after 2 s.*wait: .*go"):
+        run_workflow(definition, timeout=2)
+    for path in tmp_path.glob("pid"):  # On a very busy machine, the job may not have started.
+        assert not psutil.pid_exists(int(path.read_text()))
+
+
+def test_loading_the_plugin_imports_nothing_of_the_engine():
+    code = "import sys, warrener_plugins.workflow_testing.plugin; print(*sys.modules)"
+    modules = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True).stdout.split()
+    assert not {"warrener", "warrener_services", "warrener_plugins.testing", "pydantic"} & {*modules}
+
+
+@pytest.mark.slow
+def test_fixture_is_available_in_another_project(pytester):
+    pytester.makepyfile(
+        etl=ETL,
+        test_etl="""
+        from unittest.mock import Mock
+
+        from etl import Total, etl, extract, load
+        from warrener import task, workflow
+        from warrener_plugins.workflow_testing import Files
+
+        STUBS = {extract: [], "no-such-program": Files({"report.txt": ""})}
+
+        def test_passes(run_workflow):
+            run = run_workflow(etl, {"day": "2026-12-01"}, stubs={**STUBS, load: Total(1), "load-2": Total(2)})
+            assert run.result == (Total(1), Total(2))
+
+        def test_local_workflow(run_workflow):
+            @task
+            def double(n):
+                return 2 * n
+
+            @workflow
+            def local():
+                return double(2)
+
+            assert run_workflow(local).result == 4
+
+        def test_fails(run_workflow):
+            run_workflow(etl, {"day": "2026-12-01"}, stubs={**STUBS, load: Mock(side_effect=OSError("no route"))})
+        """,
+    )
+    result = pytester.runpytest_subprocess("-W", "error", "-p", "no:asyncio", "-p", "no:cacheprovider")
+    result.assert_outcomes(passed=2, failed=1)
+    result.stdout.fnmatch_lines(["*OSError: no route", "*direct cause*", "*Task load* failed: OSError: no route"])
+    assert not [*Path(pytester.path).glob(".warrener")]
