@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import socket
 import tempfile
 from collections.abc import Iterator
@@ -45,8 +46,9 @@ class MistakeTerminal(Terminal):
         """Submit a workflow with these tasks, wait for the run to finish, and return the output of `status`."""
         done = self.run("submit", self.write_file("now.yaml", f"workflow: now\ntasks:\n{tasks}"), "--watch")
         assert done.returncode in (0, 1), done.stderr
-        run = next(line.split()[0] for line in done.stdout.splitlines())
-        return self.run("status", run).stdout
+        started = re.match(r"Started run (\w+) of now\.", done.stdout)
+        assert started, done.stdout
+        return self.run("status", started[1]).stdout
 
 
 def _terminal(directory: Path) -> MistakeTerminal:
