@@ -117,7 +117,7 @@ def test_failed_launch_does_not_leak_secrets(tmp_path: Path, monkeypatch: pytest
     (tmp_path / "key").touch(0o600)
     (tmp_path / "key").write_text("hush")
     events_harness = make_harness(
-        tmp_path, launch='echo "bad $KEY$WARRENER_BROKER" >&2; exit 3', env={"KEY": "secret://key"}
+        tmp_path, launch='echo "bad $KEY${WARRENER_BROKER-}" >&2; exit 3', env={"KEY": "secret://key"}
     )
     run = events_harness.submit_external()
     events_harness.launch()
