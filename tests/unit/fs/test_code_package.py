@@ -105,7 +105,8 @@ def test_commit_gives_same_package_by_hash_short_hash_or_tag(tmp_path: Path) -> 
     commit = git(tmp_path, "rev-parse", "HEAD~")
     for name in (commit, commit[:8], "v1"):
         with prepare_attachments(f"{url}@{name}", None) as attachments:
-            assert attachments.workflow_fields == {"code": {"digest": digest, "source": f"{url}@{commit}"}}
+            code = {"digest": digest, "source": f"{url}@{commit}"}
+            assert attachments.workflow_fields == {"code": code, "directory": None}  # The checkout is temporary.
             with pytest.raises(InvalidRequestError, match="has no file"):
                 attachments.resolve_path("/etc/passwd")
     for wrong in (url, f"{url}@v2", f"{url}@--upload-pack=x", "git+ext::sh@a", "git+http://a:hush@127.0.0.1:1/x@a"):
