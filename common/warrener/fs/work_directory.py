@@ -287,12 +287,20 @@ def remove_stale_outputs(work_dir: Path, run_id: RunId, run_dir: Path, ranges: S
     shared = (
         _list_recorded_names(directory, exclude=stale) if any(record.is_staged for record in stale.values()) else set()
     )
-    for n, record in stale.items():
+    # A file that several tasks have changed in place is restored only if the latest change is undone first.
+    for n, record in sorted(stale.items(), key=lambda item: -_get_mtime_ns(directory / f"{item[0]}{_MANIFEST_SUFFIX}")):
         _roll_back_outputs(directory / str(n), run_dir, include_complete=True)
         _undo_loop(directory / f"{n}{_LOOP_SUFFIX}", run_dir, work_dir, last_attempt=record.attempt)
         _remove_outputs(record, run_dir, work_dir, keep=shared if record.is_staged else ())
         (directory / f"{n}{_MANIFEST_SUFFIX}").unlink(missing_ok=True)
     empty_trash(work_dir, lambda: None)
+
+
+def _get_mtime_ns(path: Path) -> int:
+    try:
+        return path.stat().st_mtime_ns
+    except FileNotFoundError:
+        return 0
 
 
 def _list_recorded_names(directory: Path, exclude: Container[int]) -> set[str]:

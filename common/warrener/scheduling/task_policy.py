@@ -158,6 +158,8 @@ class TaskPolicy(BaseModel):
     prefer: tuple[PlacementPreference, ...] = ()
     spread: PlacementSpread | None = None
     together: PlacementAffinity | None = None
+    hides_inputs: bool = False
+    """Whether an earlier task could mistake this task's outputs for its inputs, so that a rerun must remove them first."""
     uses_events: bool = False
     """Whether the event processor handles the task, because it has `awaits`, `produces`, `defer` or `cache`."""
 

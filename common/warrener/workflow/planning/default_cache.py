@@ -43,7 +43,7 @@ def apply_default_cache(
         workflow: The workflow.
         edges: The dependencies of each task, which must not contain a cycle.
         references: The names that each task's templates refer to.
-        writers: The tasks that may write a file that a task reads, by the number of the reading task.
+        writers: The tasks that write a file that a task reads, by the number of the reading task.
     """
     tasks = list(workflow.tasks)
     if not any("cache" in task.data or _is_candidate(task, workflow) for task in tasks):
@@ -120,6 +120,8 @@ def _find_conflict(task: TaskSpec, used: TemplateReferences, workflow: WorkflowS
         "it is a cleanup or finally task": policy.is_teardown,
         "it has a cleanup task": has_cleanup,
         "it has defer": "defer" in task.data,
+        # The awaited values are part of a job's own key, but not of the keys in a sub-workflow.
+        "it has awaits": task.kind is TaskKind.WORKFLOW and "awaits" in task.data,
         "it has repeat": policy.repeats,
         "it has generates_tasks": policy.generates_tasks,
         "it has abort_on": policy.abort_on is not None,

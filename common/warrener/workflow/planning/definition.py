@@ -597,7 +597,8 @@ def _link_tasks(graph: _DeclaredGraph, problems: list[ValidationProblem]) -> tup
         return ()
     edges = [make_generator_edge_neutral(task, own, graph.numbers) for task, own in zip(tasks, edges, strict=True)]
     writers = {n: inferred.writers for n, inferred in files.items()}
-    tasks = apply_default_cache(replace(graph.workflow, tasks=tuple(tasks)), edges, graph.references, writers)
+    certain = {n: inferred.certain_writers for n, inferred in files.items()}
+    tasks = apply_default_cache(replace(graph.workflow, tasks=tuple(tasks)), edges, graph.references, certain)
     tasks, all_edges = add_cleanup_edges(tasks, edges, writers, problems)
     owners = _find_list_owners(files)
     parsed = _map_by_spec(
@@ -610,15 +611,18 @@ def _add_produced(graph: _DeclaredGraph) -> Sequence[TaskSpec]:
     """Return the tasks with `produced` in their specs. Tasks share a spec only if `_parse_task` treats them alike."""
     tasks, specs = [*graph.workflow.tasks], dict[object, dict[str, Json]]()
     for n, task in enumerate(tasks):
-        produced = graph.files.by_task.get(n, _NO_FILES).produced
-        if task.for_each is not None and (task.for_each.glob is not None or n in graph.files.by_task):
+        files = graph.files.by_task.get(n, _NO_FILES)
+        produced, policy = files.produced, task.policy
+        if files.hides_inputs:
+            policy = policy.model_copy(update={"hides_inputs": True})
+        if files.hides_inputs or (task.for_each and (task.for_each.glob is not None or n in graph.files.by_task)):
             key: object = n
         elif produced:
             key = (id(task.spec), produced)
         else:
             continue
         spec = specs.setdefault(key, task.spec | ({"produced": [*produced]} if produced else {}))
-        tasks[n] = replace(task, spec=spec)
+        tasks[n] = replace(task, spec=spec, policy=policy)
     return tasks
 
 
@@ -723,7 +727,7 @@ def _parse_for_each(n: int, graph: _DeclaredGraph, list_owners: Mapping[int, int
         stored |= {"also": others} if others else {}
     elif for_each.glob is not None:
         in_run = bool(graph.edges[n] or files.writers or task.policy.is_finally or task.policy.is_cleanup)
-        directory = dict(graph.directory_fields)
+        directory = {} if files.is_glob_produced else dict(graph.directory_fields)
         directory["needs_directory"] = get_glob_path(for_each.glob) in directory.pop("source_paths", ())
         listing = {"pattern": stored.pop("over"), "in_run": in_run, "ignored": files.glob_ignored}
         stored["glob"] = GlobListingSpec(**listing, **directory).to_payload()

@@ -23,11 +23,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from graphlib import TopologicalSorter
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from typing import Final, NamedTuple
 
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import is_external_path
+from warrener.core.shell_and_paths import is_external_path, normalize_path
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
 from warrener.core.validation_messages import ValidationProblem
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_NOT_FAILED, EdgeCondition, JoinMode
@@ -53,6 +53,7 @@ from warrener.workflow.planning.path_patterns import (
     is_same_item,
     to_stars,
 )
+from warrener.workflow.spec.directory import iter_mentioned_paths, to_wildcards
 from warrener.workflow.spec.globs import match_glob, to_star_pattern
 from warrener.workflow.spec.task import TaskSpec
 from warrener.workflow.templates import TEMPLATE_OPEN
@@ -65,6 +66,8 @@ _MAX_SEARCH_STEPS: Final = 5_000_000
 """The maximum number of edges that are traversed to find out how tasks are ordered."""
 _MAX_EXPANDED_ITEMS: Final = 10_000
 """The items of a longer list are treated as unknown."""
+_MAX_NAMED_WRITERS: Final = 10
+"""The maximum number of writers of one path that are compared with each command that names the path."""
 _MAX_CYCLE_STEPS: Final = 10
 """The maximum number of dependencies that the error message about a cycle describes."""
 
@@ -83,6 +86,12 @@ class TaskFileDependencies:
     """See `JobSpec.produced`."""
     glob_ignored: tuple[str, ...] = ()
     """See `GlobListingSpec.ignored`."""
+    is_glob_produced: bool = False
+    """Whether all matches of the task's glob come from other tasks, and none from the workflow's directory."""
+    certain_writers: set[int] = field(default_factory=set)
+    """The `writers` without those whose outputs match an input only for some values of their wildcards."""
+    hides_inputs: bool = False
+    """See `TaskPolicy.hides_inputs`."""
 
 
 class FileDependencies(NamedTuple):
@@ -299,6 +308,10 @@ class _FileMatcher:
         return self._items[scope.source]
 
 
+def _list_star_paths(job: Mapping[str, Json], field_name: str) -> set[str]:
+    return {normalize_path(to_wildcards(text)) for text in job.get(field_name, ()) if isinstance(text, str)}
+
+
 def _is_whole_template(text: str) -> bool:
     return text.startswith(TEMPLATE_OPEN) and len(compile_template(text).pieces) == 1
 
@@ -393,7 +406,38 @@ class _EdgeBuilder:
         for match in found:
             if match.read.is_glob and match.written.n not in self._results[match.read.n].writers:
                 self._ignore_in_glob(match)
+            elif not match.read.is_glob and match.written.n not in self._results[match.read.n].writers:
+                self._results[match.written.n].hides_inputs = True
+        for n, uses in self._matcher.inputs.items():
+            if any(map(self._matcher.is_updater, uses)):
+                self._results[n].hides_inputs = True
+        self._check_named_files()
         return dict(self._results)
+
+    def _check_named_files(self) -> None:
+        """Handle the outputs of other jobs that a command names without declaring them, and so without an edge.
+
+        If the two jobs can run in any order, the command gets no file of that name. It would otherwise get either the
+        output or a file that is left over in the workflow's directory, depending on which job starts first.
+        """
+        jobs = {n: task.spec for n, task in enumerate(self._tasks) if task.kind is TaskKind.JOB}
+        writers: defaultdict[str, list[int]] = defaultdict(list)
+        for n, spec in jobs.items():
+            for path in _list_star_paths(spec, "outputs"):
+                writers[path].append(n)
+        inferred = {n: result.edges for n, result in self._results.items()}
+        order = _Ancestry([{*needs, *inferred.get(n, ())} for n, needs in enumerate(self._declared)] if writers else ())
+        for n, spec in jobs.items() if writers else ():
+            check_cpu_limit()
+            named = {word.text for word in iter_mentioned_paths(spec) if "{" not in word.text}
+            for path in sorted(named - _list_star_paths(spec, "inputs") - _list_star_paths(spec, "outputs")):
+                parents = accumulate(path.split("/"), lambda parent, name: f"{parent}/{name}")
+                for writer in (w for parent in parents for w in writers.get(parent, ())[:_MAX_NAMED_WRITERS] if w != n):
+                    if self._get_phase(writer) > self._get_phase(n) or order.is_before(n, writer):
+                        self._results[writer].hides_inputs = True
+                    elif self._get_phase(writer) == self._get_phase(n) and not order.is_before(writer, n):
+                        if not self._are_exclusive(n, writer):
+                            self._results[n].produced = tuple(dict.fromkeys((*self._results[n].produced, path)))
 
     def _get_phase(self, n: int) -> int:
         """Return 0 for a regular task, 1 for a cleanup task and 2 for a `finally` task, which run in this order."""
@@ -409,8 +453,11 @@ class _EdgeBuilder:
             return writer_phase < reader_phase
         if self._tasks[reader].policy.is_cleanup or self._declared_order.is_before(reader, writer):
             return False
+        return not self._are_exclusive(reader, writer)
+
+    def _are_exclusive(self, first: int, second: int) -> bool:
         reachability = self._reachability if self._has_branches else None
-        return reachability is None or not are_mutually_exclusive(reachability[reader], reachability[writer])
+        return reachability is not None and are_mutually_exclusive(reachability[first], reachability[second])
 
     def _select_acyclic(self, matches: Sequence[_Match]) -> list[_Match] | None:
         """Return the matches that more certain ones do not contradict, or report a cycle and return None."""
@@ -471,7 +518,9 @@ class _EdgeBuilder:
     def _add_dependencies(self, n: int, matches: Sequence[_Match]) -> None:
         task, declared, result = self._tasks[n], self._declared[n], self._results[n]
         result.writers = {match.written.n for match in matches}
+        result.certain_writers = {m.written.n for m in matches if m.overlap > Overlap.POSSIBLE or m.is_same_item}
         result.produced = self._list_produced(n, matches)
+        result.is_glob_produced = any(match.read.is_glob and self._is_produced(match) for match in matches)
         # A `finally` or cleanup task waits for the tasks of earlier phases without ordinary edges.
         matches = [match for match in matches if self._get_phase(match.written.n) == self._get_phase(n)]
         conditions = self._choose_conditions(n, matches)

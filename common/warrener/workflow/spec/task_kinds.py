@@ -662,7 +662,7 @@ class JobSpec(WorkflowDirectorySpec, JobCommandSpec):
     `*` matches any characters except `/`.
     """
     produced: SkipJsonSchema[tuple[Annotated[str, AfterValidator(normalize_path)], ...]] = ()
-    """The entries of `inputs` that come from another task. They are never looked up in the workflow's directory."""
+    """The inputs and named files that another task writes. They are never looked up in the workflow's directory."""
     outputs: DeclaredFiles = ()
     """The files and directories that appear in the run directory when the job has succeeded."""
     file_layout: SkipJsonSchema[dict[str, Json]] = Field(default={}, exclude=True)

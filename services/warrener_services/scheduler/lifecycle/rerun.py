@@ -44,7 +44,7 @@ from warrener_services.scheduler.lifecycle.maps import (
 from warrener_services.scheduler.lifecycle.priority_inheritance import refresh_inherited_urgency
 from warrener_services.scheduler.lifecycle.run_completion import recompute_run_outcome, reset_run_outcome
 from warrener_services.scheduler.lifecycle.site_pinning import unpin_if_site_lost
-from warrener_services.scheduler.lifecycle.stale_outputs import mark_replaced_items
+from warrener_services.scheduler.lifecycle.stale_outputs import mark_reopened_tasks, mark_replaced_items
 from warrener_services.scheduler.lifecycle.started_task_revision import update_item_specs
 from warrener_services.scheduler.lifecycle.successors import (
     apply_upstream_result,
@@ -374,6 +374,7 @@ def reopen_tasks(
     numbers = {row.name: row.n for row in rows.values() if row.parent is None}
     downstream = {n for need, n, _ in needs if need in rerun and (n in rerun or rows[n].state in FINAL_TASK_STATES)}
     _restore_unresolved_specs(tick, run, [rows[n] for n in sorted(downstream) if not rows[n].templated], numbers)
+    mark_reopened_tasks(run, (rows[n] for n in rerun - overrides.keys()))
     _reset_resume_points(tick, graph, rerun, discarded)
     _remove_from_run_counts(run, rows, rerun)
     _reactivate_run(tick, run)

@@ -2,7 +2,7 @@
 
 A job or stage task that is rerun removes its own earlier files. That does not cover the items of a replaced list, or a
 task that is skipped or fails in the rerun. A later task that reads a whole directory would mistake their files for
-current results. The run therefore keeps a list of these tasks, which is sent with every job and stage task. The worker
+current results. Nor does it cover a task whose outputs a task before it would read when both are rerun. The run therefore keeps a list of these tasks, which is sent with every job and stage task. The worker
 removes the files before it starts the task.
 """
 
@@ -33,16 +33,29 @@ class _StaleOutputTaskRange(NamedTuple):
 
 def mark_replaced_items(run: RunRow, items: Iterable[TaskRow]) -> None:
     """Mark the outputs of these items as stale, because their map is computing a new list."""
+    _mark_tasks(run, [(row, None if row.policy.hides_inputs else row.parent) for row in items])
+
+
+def mark_reopened_tasks(run: RunRow, rows: Iterable[TaskRow]) -> None:
+    """Mark the outputs of these tasks as stale, if a task that is rerun before them could take them for its inputs."""
+    hiding = (row for row in rows if row.policy.hides_inputs and not row.for_each)
+    _mark_tasks(run, [(row, None) for row in hiding if row.state is TaskState.SUCCEEDED])
+
+
+def _mark_tasks(run: RunRow, tasks: Iterable[tuple[TaskRow, int | None]]) -> None:
+    """Mark the outputs of tasks as stale. Each task is paired with the `after_map` of its range."""
     ranges: list[_StaleOutputTaskRange] = []
-    for row in sorted(filter(_has_outputs, items), key=lambda row: row.n):
-        if ranges and (ranges[-1].last + 1, ranges[-1].after_map) == (row.n, row.parent):
+    for row, after_map in sorted((task for task in tasks if _has_outputs(task[0])), key=lambda task: task[0].n):
+        # Tasks that run again share a range only if they have the same attempt, or it would cover their new outputs.
+        is_adjacent = ranges and (ranges[-1].last + 1, ranges[-1].after_map) == (row.n, after_map)
+        if is_adjacent and (after_map is not None or ranges[-1].attempt == row.attempt):
             ranges[-1] = ranges[-1]._replace(last=row.n, attempt=max(ranges[-1].attempt, row.attempt))
         else:
-            ranges.append(_StaleOutputTaskRange(row.n, row.n, row.attempt, row.parent))
+            ranges.append(_StaleOutputTaskRange(row.n, row.n, row.attempt, after_map))
     if ranges:
         known = _parse_ranges(run)
-        starts = {entry.first for entry in ranges}
-        _store_ranges(run, [*(entry for entry in known if entry.first not in starts), *ranges])
+        starts = {entry.first: entry.last for entry in ranges}
+        _store_ranges(run, [*(entry for entry in known if starts.get(entry.first, -1) < entry.last), *ranges])
 
 
 def mark_ended_task(tick: Tick, row: TaskRow) -> None:
