@@ -149,3 +149,40 @@ async def test_virtual_environment_of_project_is_used_in_place(project: Project,
     venv.create(project.path / ".venv", symlinks=True)
     prefix = await project.run(".venv/bin/python -c 'import os, sys; print(os.path.realpath(sys.prefix))'", **files)
     assert prefix == f"{project.path}/.venv\n"
+
+
+async def test_left_over_source_file_does_not_join_a_produced_directory(project: Project) -> None:
+    project.write("parts/old.txt", "old")
+    (project.worker.run_dir / "parts").mkdir()
+    (project.worker.run_dir / "parts/new.txt").write_text("new")
+    assert await project.run("cat parts/*.txt", inputs=["parts"], produced=["parts"]) == "new"
+
+
+@pytest.mark.parametrize("files", [{}, {"inputs": ["small.txt"]}])
+@pytest.mark.parametrize("script", [
+    "sort -o large.dat small.txt", "sort --output=large.dat small.txt", "cp small.txt large.dat",
+    "tee large.dat < small.txt", "cat small.txt > ./large.dat; cat large.dat", "sh write.sh",
+])  # fmt: skip
+async def test_command_that_writes_to_name_of_large_source_file_does_not_change_it(
+    project: Project, script: str, files: dict[str, Any]
+) -> None:
+    (project.path / "large.dat").chmod(0o644)
+    project.write("write.sh", "cat small.txt > large.dat; cat large.dat")
+    await project.run("wc large.dat")  # This leaves a link in the run directory.
+    await project.run(script, **files)
+    assert (project.path / "large.dat").read_text() == LARGE
+
+
+async def test_output_is_never_a_hard_link_to_another_file(project: Project) -> None:
+    original = project.write("../elsewhere/x", "x")
+    original.chmod(0o444)
+    await project.run(f"ln {original} out", outputs=["out"])
+    assert (original.stat().st_nlink, original.stat().st_mode & 0o777) == (1, 0o444)
+
+
+async def test_rerun_in_run_directory_does_not_see_deleted_source_file(project: Project) -> None:
+    project.write("notes/a.txt", "a")
+    deleted = project.write("notes/b.txt", "b")
+    assert await project.run("cat notes/*.txt") == "ab"
+    deleted.unlink()
+    assert await project.run("cat notes/*.txt") == "a"

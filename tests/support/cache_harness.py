@@ -14,6 +14,7 @@ from warrener.api.tasks import TaskView
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import RunId
 from warrener.fs.site_layout import SiteLayout
+from warrener.fs.work_directory import remove_stale_outputs
 from warrener.messages.cache import CACHE_ATTEMPT_FIELD
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
@@ -32,12 +33,14 @@ class CacheHarness(EventsHarness):
 
     Attributes:
         during_job: Called with each job's dispatch after the job has read its inputs.
+        inherited_env: The variables that jobs inherit from the worker.
     """
 
     def __init__(self, directory: Path) -> None:
         self.project, self.site = directory / "project", SiteLayout("local", directory / "site")
         self.project.mkdir(parents=True)
         self.during_job: Callable[[Dispatch], None] = lambda _: None
+        self.inherited_env: dict[str, str] = {}
         self.restart_worker()
         super().__init__()
         self.job_worker = make_job_worker("j", slots=50)
@@ -47,8 +50,8 @@ class CacheHarness(EventsHarness):
         """Forget everything that the worker has only in memory."""
         access = LocalAccess(trusts_workflows=True)
         self._stager = JobFileStager(None, self.site, access=access)  # type: ignore[arg-type]
-        self._handler = ResultCacheFileHandler(self.site, self._stager)
-        self._prober = CacheProber(self.site, access, self._stager.code_fetcher)
+        self._handler = ResultCacheFileHandler(self.site, self._stager, self.inherited_env)
+        self._prober = CacheProber(self.site, access, self._stager.code_fetcher, self.inherited_env)
 
     @property
     def gateway(self) -> GatewayContext:
@@ -100,7 +103,10 @@ class CacheHarness(EventsHarness):
         return self.site.get_run_dir(run or self.last_run) / name
 
     async def _execute(self, dispatch: Dispatch) -> dict[str, Any]:
+        run_dir = self.site.get_run_dir(dispatch.run)
         try:
+            if dispatch.stale_outputs:
+                remove_stale_outputs(self.site.work_dir, dispatch.run, run_dir, dispatch.stale_outputs)
             if CACHE_ATTEMPT_FIELD in dispatch.body:
                 return {"output": await self._handler.run(dispatch)}
             return await self._run_job(dispatch)

@@ -21,9 +21,9 @@ from warrener.core.doctor_findings import DoctorFinding, fault, ok, warning
 from warrener.core.sizes import format_size
 
 INHERITED_ENV_VARS: Final = ("PATH", "HOME", "LANG", "TMPDIR")
+"""The only variables that a job inherits from its host. Other variables may contain passwords."""
 _SHELL_ENV_VARS: Final = ("PWD", "OLDPWD", "SHLVL", "_")
 """The variables that describe the shell from which the worker was started, and would be wrong in a job."""
-"""The only variables that a job inherits from its host. Other variables may contain passwords."""
 _MAX_OUTPUT_BYTES: Final = 64 * 1024 * 1024
 _MIN_FREE_BYTES: Final = 10**9
 _MIN_FREE_FILES: Final = 10_000

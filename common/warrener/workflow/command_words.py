@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 _TOKEN_PATTERN = re.compile(
     r"""(?P<comment>\#[^\n]*)
@@ -22,6 +22,7 @@ _QUOTING_PATTERN = re.compile(r"""'([^']*)'|"((?:[^"\\]|\\.)*+)"|\\(.)|([^'"\\]+
 _VARIABLE_PATTERN = re.compile(r"\$(?:(\w+)|\{(\w+)\})")
 _FRAGMENT_PATTERN = re.compile(r"""[^\s'"`()\[\]{}<>|&;,=:@]+""")
 _SHELL_PATTERN = re.compile(r"(?:.*/)?(?:ba|da|z|k)?sh")
+_OUTPUT_OPTION_PATTERN = re.compile(r"-[oO]|--?out[\w-]*")
 _MAX_WORD_LENGTH = 4096
 
 
@@ -34,6 +35,8 @@ class CommandWord(NamedTuple):
 
     text: str
     is_fragment: bool = False
+    use: Literal["read", "output", "redirect"] = "read"
+    """`redirect` for the target of `>`, and `output` for a word that the command probably writes, as after `-o`."""
 
 
 def list_command_words(argv: Sequence[str], env: Mapping[str, str]) -> list[CommandWord]:
@@ -46,27 +49,23 @@ def list_command_words(argv: Sequence[str], env: Mapping[str, str]) -> list[Comm
     return list_script_words(argv[-1], env) if _is_script(argv) else list(_split_command(argv))
 
 
-def list_redirect_targets(argv: Sequence[str], env: Mapping[str, str]) -> list[str]:
-    """Return the files that a command redirects output to, if it is a shell script."""
-    tokens = _TOKEN_PATTERN.finditer(argv[-1] if _is_script(argv) else "")
-    return [_unquote(token[0], env) for before, token in pairwise(tokens) if before.lastgroup == "write"]
-
-
 def _is_script(argv: Sequence[str]) -> bool:
     return tuple(argv[-2:-1]) == ("-c",) and any(map(_SHELL_PATTERN.fullmatch, argv[:2]))
 
 
 def list_script_words(script: str, env: Mapping[str, str]) -> list[CommandWord]:
-    """Return the possible paths in a shell script, without its comments and the files that it redirects output to."""
+    """Return the possible paths in a shell script, without its comments."""
     commands: list[list[str]] = [[]]
-    previous = None
+    previous, redirects = None, []
     for token in _TOKEN_PATTERN.finditer(script.replace("\\\n", "")):
         if token.lastgroup == "separator":
             commands.append([])
-        elif token.lastgroup == "word" and previous != "write":
+        elif token.lastgroup == "word" and previous == "write":
+            redirects.append(CommandWord(_unquote(token[0], env), use="redirect"))
+        elif token.lastgroup == "word":
             commands[-1].append(_unquote(token[0], env))
         previous = token.lastgroup
-    return [word for command in commands for word in _split_command(command)]
+    return [word for command in commands for word in _split_command(command)] + redirects
 
 
 def list_argument_words(arguments: Iterable[str]) -> Iterator[CommandWord]:
@@ -86,11 +85,22 @@ def _split_command(argv: Sequence[str]) -> Iterator[CommandWord]:
         return
     is_on_path = re.fullmatch(r"[\w-]+", argv[0]) is not None
     yield from list_argument_words(argv[is_on_path:])
+    yield from (CommandWord(path, use="output") for path in _iter_probable_outputs(argv))
     for option, module in pairwise(argv):
         if option == "-m" and "python" in argv[0]:
             path = module.replace(".", "/")
             yield from (CommandWord(f"{path}.py"), CommandWord(f"{path}/__main__.py"))
             yield CommandWord(module.partition(".")[0])  # The whole package, which covers its relative imports.
+
+
+def _iter_probable_outputs(argv: Sequence[str]) -> Iterator[str]:
+    yield from {"tee": argv[1:], "cp": argv[-1:], "touch": argv[1:]}.get(argv[0], ())
+    for previous, argument in pairwise(argv):
+        option, has_value, value = argument.partition("=")
+        if _OUTPUT_OPTION_PATTERN.fullmatch(previous):
+            yield argument
+        elif has_value and (option == "of" or _OUTPUT_OPTION_PATTERN.fullmatch(option)):
+            yield value
 
 
 def _unquote(word: str, env: Mapping[str, str]) -> str:

@@ -1,7 +1,7 @@
 """Resolves the complete inputs of a job. Staging and the result cache both use `resolve_inputs`, so they agree.
 
-A job's inputs are its declared `inputs`, and the files of the workflow's directory that its command names. A relative
-path is looked up in the run directory, which includes the code package, and in the workflow's directory. If both have
+A job's inputs are its declared `inputs`, and the files of the workflow's directory that its command names. For a
+cached job, they also include other files that it names by their absolute path. A relative path is looked up in the run directory, which includes the code package, and in the workflow's directory. If both have
 the same path, the run directory wins. An absolute path, or one that starts with `../`, is used in place.
 
 The workflow's directory belongs to the user, so its symlinks are followed, as far as `LocalAccess` allows. Symlinks in
@@ -15,8 +15,7 @@ from __future__ import annotations
 import os
 import re
 import stat
-import time
-from collections.abc import Collection, Iterator, MutableMapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
 from pathlib import Path, PurePosixPath
@@ -24,15 +23,14 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, cast
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.shell_and_paths import is_external_path, normalize_path
+from warrener.core.shell_and_paths import CACHED_ENV_VAR, is_external_path, normalize_path
 from warrener.fs.job_files import (
     MAX_JOB_FILES,
     JobFile,
-    StatSignature,
     collect_files,
     expand_glob,
+    filter_by_names,
     has_overlap,
-    hash_file,
     matches_glob,
     normalize_mode,
 )
@@ -44,7 +42,6 @@ from warrener.workflow.command_words import (
     CommandWord,
     list_argument_words,
     list_command_words,
-    list_redirect_targets,
     list_script_words,
 )
 
@@ -55,6 +52,7 @@ _MISSING_MODULE_PATTERN = re.compile(r"No module named '([\w.]+)'")
 _QUOTED_PATTERN = re.compile(r"""['"‘]([^'"‘’\n]+)['"’]""")
 _IGNORED_NAMES = frozenset({".warrener", ".git", "__pycache__"})
 """Directories that change by themselves. They are left out when a directory that contains them is an input."""
+_VIRTUAL_DIRECTORIES = ("/dev/", "/proc/", "/sys/")
 _MAX_SUGGESTIONS = 2_000
 _QUERY_FIELDS = (
     "argv", "args", "before", "after", "env", "produced", "outputs", "directory", "directory_inode", "needs_directory",
@@ -72,11 +70,13 @@ class JobInput(NamedTuple):
         path: Where it is on this host.
         origin: `run` for the run directory and the code package, `workflow` for the workflow's directory, and
             `external` for an absolute or `../` path, which the job uses in place.
+        is_written: Whether it is a source file that the command appears to write to, and so must not be a symlink.
     """
 
     file: JobFile
     path: Path
     origin: Literal["run", "workflow", "external"]
+    is_written: bool = False
 
     @property
     def location(self) -> tuple[Path, str]:
@@ -110,15 +110,12 @@ def resolve_inputs(
         if not resolver.add_declared(name) and not missing_ok:
             raise resolver.build_missing_error(name)
     resolver.add_named(list_job_words(spec))
-    if code_files and not _gets_only_used_code(spec):
+    if code_files and not (spec.declares_files and spec.function is None and CACHED_ENV_VAR in spec.env):
         resolver.add_code(code_files)
-    return [resolver.found[name] for name in sorted(resolver.found)]
-
-
-def _gets_only_used_code(spec: JobSpec) -> bool:
-    from warrener.workflow.spec.data_fields import CACHED_ENV_VAR
-
-    return spec.declares_files and spec.function is None and CACHED_ENV_VAR in spec.env
+    found = resolver.found
+    for file in filter_by_names((i.file for i in found.values() if i.origin == "workflow"), resolver.written):
+        found[file.name] = found[file.name]._replace(is_written=True)
+    return [found[name] for name in sorted(found)]
 
 
 def build_source_query(spec: JobSpec, access: LocalAccess) -> dict[str, Any]:
@@ -140,23 +137,17 @@ def answer_source_query(query: dict[str, Any], run_dir: Path, site_dir: Path) ->
     return [job_input for job_input in inputs if job_input.origin == "workflow" and job_input.file.kind != "link"]
 
 
-def hash_input(job_input: JobInput, digest_cache: MutableMapping[StatSignature, str] | None = None) -> JobFile:
-    """Return the description of an input with its current size, mode and SHA-256 digest. See `hash_file`."""
-    directory, name = job_input.location
-    # Asking the file system for its time would touch the user's directory.
-    now_s = None if job_input.origin == "run" else time.time()
-    hashed = hash_file(directory, job_input.file._replace(name=name), digest_cache, now_s=now_s)
-    return hashed._replace(name=job_input.file.name)
-
-
 def list_job_words(spec: JobSpec) -> list[CommandWord]:
-    """Return the possible paths in a job's commands and variables, except those that it redirects output to."""
+    """Return the possible paths in a job's commands and variables."""
     commands = [command.argv for command in (spec, spec.before, spec.after) if command is not None]
     words = [word for argv in commands for word in list_command_words(argv, spec.env)]
-    written = {name for argv in commands for name in list_redirect_targets(argv, spec.env)}
-    return [
-        word for word in (*words, *list_argument_words((*spec.args, *spec.env.values()))) if word.text not in written
-    ]
+    return [*words, *list_argument_words((*spec.args, *spec.env.values()))]
+
+
+def list_written_paths(words: Iterable[CommandWord]) -> set[str]:
+    """Return the relative paths among a command's words that it appears to write to."""
+    paths = {normalize_path(word.text) for word in words if word.use != "read"}
+    return {path for path in paths if path.strip(".") and not path.startswith("/") and ".." not in path.split("/")}
 
 
 def explain_missing_files(
@@ -224,6 +215,7 @@ class _InputResolver:
         self._spec, self._run_dir, self._access = spec, run_dir, access
         self._code_paths = {str(path) for name in code_files for path in (name, *PurePosixPath(name).parents)}
         self.found: dict[str, JobInput] = {}
+        self.written: set[str] = set()
         self._directory: Path | None = None
         self.directory_error = ""
         try:
@@ -282,20 +274,24 @@ class _InputResolver:
         """Add the files that words name, and those that the scripts among them use in turn."""
         if self._directory is None and not self._code_paths:
             return
-        pending, seen = list(dict.fromkeys(words)), set(words)
+        redirected = {normalize_path(word.text) for word in words if word.use == "redirect"}
+        pending = [word for word in dict.fromkeys(words) if normalize_path(word.text) not in redirected]
+        seen = set(words)
         scanned: set[str] = set()
         while pending:
-            for script in self._add_word(pending.pop()):
+            word = pending.pop()
+            for script in self._add_word(word) if word.use == "read" else ():
                 if script.file.name not in scanned:
                     scanned.add(script.file.name)
                     more = [word for word in dict.fromkeys(self._scan_script(script)) if word not in seen]
                     seen.update(more)
                     pending += more
+        self.written = list_written_paths(seen)
 
     def _add_word(self, word: CommandWord) -> list[JobInput]:
         """Add the files that a word names. Return those that it names directly, and not through their directory."""
         added = []
-        for name in self._match_word(word.text):
+        for name in [word.text] if self._is_external_file(word) else self._match_word(word.text):
             if self._add_virtual_env(name):
                 continue
             is_directory = self._is_directory(name)
@@ -310,6 +306,17 @@ class _InputResolver:
             if not is_directory and name in self.found:
                 added.append(self.found[name])
         return added
+
+    def _is_external_file(self, word: CommandWord) -> bool:
+        """Return whether a word names a file outside the workflow's directory that belongs in the job's cache key."""
+        name, spec = word.text, self._spec
+        if self._directory is None or CACHED_ENV_VAR not in spec.env or word.is_fragment or not name.startswith("/"):
+            return False
+        if name.startswith((f"{spec.directory}/", *_VIRTUAL_DIRECTORIES)) or name != os.path.normpath(name):
+            return False
+        with suppress(TaskFailedError, OSError, ValueError):
+            return "*" not in name and self._access.resolve(name).is_file() and os.access(name, os.R_OK)
+        return False
 
     def _add_virtual_env(self, name: str) -> bool:
         """If a path such as `.venv/bin/python` is in a virtual environment, which cannot be copied, link to that."""
@@ -337,13 +344,13 @@ class _InputResolver:
             ]
         elif name in self._code_paths:
             matches.append(name)
-        # Produced files are also excluded: a file of that name in the workflow's directory is left over from elsewhere.
-        produced = [entry for entry in spec.produced if entry not in self.found]
-        excluded = [*spec.outputs, *spec.files, *produced, *([spec.results_dir] if spec.results_dir else ())]
+        excluded = [*spec.outputs, *spec.files, *([spec.results_dir] if spec.results_dir else ())]
+        # A file in the workflow's directory is left over from elsewhere if it has the path of a produced one.
         return [
             match
             for match in dict.fromkeys(matches)
-            if not has_overlap([match.removeprefix(f"{spec.directory}/")], excluded)
+            if not has_overlap([path := match.removeprefix(f"{spec.directory}/")], excluded)
+            and (match in self.found or not has_overlap([path], spec.produced))
         ]
 
     def _is_directory(self, name: str) -> bool:

@@ -1,7 +1,7 @@
 """Finds out, before a run, which files of its directory a workflow reads and which of them are missing.
 
 Clients use these functions, because only they are certain to see the directory that the user means. The results cover
-what is known at submission: a path that depends on the output of a task is left out.
+what is known at submission.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from warrener.workflow.glob_items import list_glob_items
 from warrener.workflow.job_inputs import match_source_paths, resolve_inputs, suggest_path
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.planning.map_items import GlobListingSpec, bind_item
-from warrener.workflow.planning.path_patterns import PathIndex, PathParser, compare_paths
+from warrener.workflow.planning.path_patterns import PathIndex, PathParser, compare_paths, to_stars
 from warrener.workflow.planning.plan import RunAttributes, TaskPlan
 from warrener.workflow.planning.unresolved_spec import render_spec
 from warrener.workflow.spec.directory import get_glob_path, iter_mentioned_paths, to_wildcards
@@ -40,6 +40,7 @@ from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.filters import TemplateCostBudget
 
 _OWN_FILES = LocalAccess(trusts_workflows=True)
+_PATH_FIELDS = ("inputs", "shell", "argv", "args")
 _MAX_SUB_WORKFLOW_CALLS = 100
 """The number of different calls of sub-workflows that are examined, because each one has to be planned."""
 
@@ -48,7 +49,8 @@ def list_source_files(definition: WorkflowDefinition, params: Mapping[str, Json]
     """Return the local files that a run would read, as far as they are known before the run.
 
     These are the declared inputs that no task produces, the files that commands name, the matches of globs in
-    `for_each`, and the files that stage tasks copy from `file:` URLs, also in sub-workflows.
+    `for_each`, and the files that stage tasks copy from `file:` URLs, also in sub-workflows. If a part of a path
+    is not known yet, such as the output of a task, all files that the rest of the path matches are included.
 
     Args:
         definition: The workflow.
@@ -60,16 +62,20 @@ def list_source_files(definition: WorkflowDefinition, params: Mapping[str, Json]
     found: set[Path] = set()
     for run in _iter_runs(definition, params):
         directory = Path(definition.directory or "/")
-        for pattern in run.iter_copied_and_listed_paths():
-            for path in (directory / name for name in match_source_paths(directory, pattern)):
-                found.update(filter(Path.is_file, path.rglob("*") if path.is_dir() else [path]))
+        patterns = {*run.iter_copied_and_listed_paths()}
         for job in (task for task in run.templates if task.kind is TaskKind.JOB):
+            is_open = False
             for item in run.list_items(job.n):
                 with suppress(ValidationError, TaskFailedError, OSError):
                     rendered = {name: value for name, value in run.render(job, item).items() if name != "environment"}
+                    is_open = is_open or TEMPLATE_OPEN in repr([rendered.get(name) for name in _PATH_FIELDS])
                     spec = JobSpec.model_validate(rendered, context=UNRENDERED_CONTEXT)
                     inputs = resolve_inputs(spec, None, _OWN_FILES, missing_ok=True)
                     found.update(Path(spec.directory or "/", file.name) for file, *_ in inputs if file.kind == "file")
+            patterns.update(run.iter_open_paths(job) if is_open else ())
+        for pattern in (pattern for pattern in patterns if definition.directory or pattern.startswith("/")):
+            for path in (directory / name for name in match_source_paths(directory, pattern)):
+                found.update(filter(Path.is_file, path.rglob("*") if path.is_dir() else [path]))
     return sorted(found)
 
 
@@ -260,12 +266,20 @@ class _KnownRun:
     def iter_copied_and_listed_paths(self) -> Iterator[str]:
         """Yield the local paths or patterns that stage tasks copy from, and that maps list."""
         for task in self.templates:
-            if (glob := self._get_glob(task.n)) is not None and not glob.in_run:
+            if (glob := self._get_glob(task.n)) is not None and (glob.directory or not glob.in_run):
                 yield to_star_pattern(glob.pattern)
             for item in self.list_items(task.n) if task.kind is TaskKind.STAGE else ():
                 transfers = self.render(task, item).get("items", ())
                 urls = (str(transfer.get("from")) for transfer in transfers if isinstance(transfer, dict))
                 yield from (unquote(url[5:].removeprefix("//localhost")) for url in urls if url.startswith("file:"))
+
+    def iter_open_paths(self, job: TaskPlan) -> Iterator[str]:
+        """Yield the patterns for a job's source files, with `*` for each value that is not known before the run."""
+        texts = (text for text in job.spec.get("inputs", ()) if text not in job.spec.get("produced", ()))
+        paths = [to_stars(pattern) for text in texts for pattern in self._parser.render(text, {})]
+        paths += (word.text for word in iter_mentioned_paths({**job.spec, "inputs": ()}) if not word.is_fragment)
+        written = {to_wildcards(text) for text in (*job.spec.get("produced", ()), *job.spec.get("outputs", ()))}
+        yield from (path for path in paths if "*" in path and path.strip("*/") and path not in written)
 
     def find_missing_inputs(self, code_files: Collection[str]) -> Iterator[ValidationProblem]:
         """Yield a problem for each declared input of a job, and each glob of a map, that matches nothing."""

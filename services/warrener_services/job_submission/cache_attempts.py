@@ -56,9 +56,9 @@ _MAX_PROBLEM_LENGTH = 500
 class ResultCacheFileHandler:
     """Hashes the inputs of cached jobs, records their outputs, and restores the outputs that another run has."""
 
-    def __init__(self, site: SiteLayout, stager: JobFileStager) -> None:
+    def __init__(self, site: SiteLayout, stager: JobFileStager, inherited_env: Mapping[str, str]) -> None:
         self._site, self._stager = site, stager
-        self._files = CachedFileStore(site, stager.access)
+        self._files = CachedFileStore(site, stager.access, inherited_env)
 
     async def run(self, dispatch: Dispatch) -> Json:
         """Run a cache attempt. Return the digests of the job's inputs, or `None` after restoring its outputs.
@@ -162,9 +162,11 @@ class ResultCacheFileHandler:
 class CacheProber:
     """Answers the questions of dry runs about files, with the same code as cache attempts."""
 
-    def __init__(self, site: SiteLayout, access: LocalAccess, code_fetcher: CodePackageFetcher) -> None:
+    def __init__(
+        self, site: SiteLayout, access: LocalAccess, code_fetcher: CodePackageFetcher, inherited_env: Mapping[str, str]
+    ) -> None:
         self._site, self._access, self._code_fetcher = site, access, code_fetcher
-        self._files = CachedFileStore(site, access, is_read_only=True)
+        self._files = CachedFileStore(site, access, inherited_env, is_read_only=True)
 
     async def probe(self, request: CacheProbeRequest) -> CacheProbeResponse:
         """Hash a job's inputs, list the items of a glob, or check cached outputs, as `request` asks."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -26,10 +27,12 @@ from warrener.fs.job_files import JobFile, collect_files, create_entry, open_fil
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.cache import MAX_KEY_FILE_NAME_CHARS, MAX_KEY_FILES, InputDigests
+from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.transfers.local_access import LocalAccess
 from warrener.workflow.job_inputs import JobInput, resolve_inputs
 from warrener.workflow.spec.task_kinds import JobSpec
 
+_VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
 _MAX_RECORD_BYTES = 64 * 1024 * 1024
 _MAX_NAMES_BYTES = 32 * 1024
 """The maximum total size of the file names in a cache key, which travel in an attempt's output."""
@@ -63,18 +66,21 @@ class CachedFileStore:
     Args:
         site: The site.
         access: The paths outside the site that jobs may read.
+        inherited_env: The variables that jobs inherit from the worker.
         is_read_only: Whether new digests are kept only in memory, as a dry run requires.
     """
 
-    def __init__(self, site: SiteLayout, access: LocalAccess, *, is_read_only: bool = False) -> None:
-        self._site, self._access = site, access
+    def __init__(
+        self, site: SiteLayout, access: LocalAccess, inherited_env: Mapping[str, str], *, is_read_only: bool = False
+    ) -> None:
+        self._site, self._access, self._inherited_env = site, access, inherited_env
         self.digests = FileDigestStore(site.digests_dir, is_read_only=is_read_only)
 
     def hash_inputs(
         self, spec: JobSpec, run_dir: Path, code_files: Collection[str], *,
         is_fast: bool = False, placeholders: Mapping[str, JobFile] | None = None,
     ) -> InputDigests:  # fmt: skip
-        """Return the digests of everything that a job reads.
+        """Return the digests of the files that a job reads, and of the inherited variables that it uses.
 
         Args:
             spec: The rendered job.
@@ -97,7 +103,16 @@ class CachedFileStore:
                 stamp.update(ascii((file.name, digests[file.name], status)).encode())
         except OSError as error:
             raise TaskFailedError(FailureCause.ERROR, f"cannot read the job's inputs: {error}") from error
+        for name in self._list_used_variables(spec):
+            digests[f"${name}"] = _compute_short_digest(self._inherited_env[name])
+            stamp.update(ascii((name, digests[f"${name}"])).encode())
         return InputDigests(files=_combine_digests(digests), stamp=stamp.hexdigest())
+
+    def _list_used_variables(self, spec: JobSpec) -> list[str]:
+        """Return the inherited variables that a job's commands expand, except those that only describe the host."""
+        words = (word for command in (spec, spec.before, spec.after) if command for word in command.argv)
+        used = {name for word in words for name in _VARIABLE_PATTERN.findall(word)} & self._inherited_env.keys()
+        return sorted(used.difference(spec.env, spec.secrets, INHERITED_ENV_VARS))
 
     def _hash_input(self, job_input: JobInput, *, is_fast: bool) -> tuple[JobFile, str]:
         """Return an input with its digest, and a text that changes whenever the file is written."""

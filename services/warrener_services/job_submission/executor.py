@@ -116,9 +116,9 @@ class JobExecutor:
         remote_site = self._stager.remote_site
         self._secrets_dir = secrets_dir
         self._site, self._remote_site = site, remote_site
-        self._worker, self._cache_attempts = worker, ResultCacheFileHandler(site, self._stager)
-        self._cache_prober = CacheProber(site, self._stager.access, self._stager.code_fetcher)
         self._base_env = get_base_env(inherit_all=inherit_env) if remote_site is None else {}
+        self._worker, self._cache_attempts = worker, ResultCacheFileHandler(site, self._stager, self._base_env)
+        self._cache_prober = CacheProber(site, self._stager.access, self._stager.code_fetcher, self._base_env)
         self._functions = FunctionJobs(self._stager, site, remote_python)
         self._handles: dict[AttemptRef, JobHandle] = {}
         self._redactors: dict[AttemptRef, SecretRedactor] = {}

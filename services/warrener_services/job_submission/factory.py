@@ -11,6 +11,7 @@ from warrener.config.settings import Settings
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import LOCAL_TARGET, qualify_with_account
 from warrener.targets.base import Target
+from warrener.targets.host_checks import get_base_env
 from warrener.targets.provider import TARGET_PROVIDERS, CrossSiteStager, TargetProvider, get_target_type
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.startup import get_site, get_worker_name
@@ -51,7 +52,10 @@ def create_cache_prober(settings: Settings) -> CacheProber:
     """Return the object that examines a site's files for dry runs, for a process that runs no job worker."""
     site = get_site(settings)
     return CacheProber(
-        site, LocalAccess.from_settings(settings), CodePackageFetcher(site.packages_dir, settings.gateway_url)
+        site,
+        LocalAccess.from_settings(settings),
+        CodePackageFetcher(site.packages_dir, settings.gateway_url),
+        get_base_env(inherit_all=settings.inherit_env),
     )
 
 

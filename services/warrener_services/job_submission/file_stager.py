@@ -11,6 +11,7 @@ transfers to and from that site.
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -23,9 +24,9 @@ from warrener.core.backoff import Backoff
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.core.shell_and_paths import is_external_path
+from warrener.fs.file_digests import FileDigestStore
 from warrener.fs.job_files import (
     JobFile,
-    StatSignature,
     TransferProgress,
     WaitReporter,
     copy_files,
@@ -47,7 +48,7 @@ from warrener.transfers.base import TransferSourceFile
 from warrener.transfers.confined_paths import confine_to_run_dir
 from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.receiver import receive_file
-from warrener.workflow.job_inputs import JobInput, build_source_query, explain_missing_files, hash_input, resolve_inputs
+from warrener.workflow.job_inputs import JobInput, build_source_query, explain_missing_files, resolve_inputs
 from warrener.workflow.spec.task_kinds import JobSpec
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher, list_installed_code
 from warrener_services.job_submission.input_links import (
@@ -57,6 +58,7 @@ from warrener_services.job_submission.input_links import (
     place_inputs,
     place_shared_inputs,
     record_originals,
+    remove_unsafe_copies,
 )
 
 _MAX_UPLOAD_ROUNDS = 4
@@ -87,7 +89,7 @@ class JobFileStager:
         self.code_fetcher = CodePackageFetcher(site.packages_dir, gateway)
         self._cross_site, self.access = cross_site, access
         self._remote_store = target if isinstance(target, TargetFileStore) else None
-        self._digests: dict[StatSignature, str] = {}
+        self._digests = FileDigestStore(site.digests_dir)
         self._removal_pool = ThreadPoolExecutor(1, "work-dir-removal")
         """A dedicated thread, because a removal may involve millions of files and other jobs need the shared ones."""
 
@@ -172,6 +174,9 @@ class JobFileStager:
             return
         # A remote job has its own run directory, where the same rule is applied when it starts.
         inputs = await run_in_thread(resolve_inputs, spec, None if self.remote_site else run, self.access, code_files)
+        if self._remote_store is None:
+            is_first = dispatch.attempt - dispatch.cache_attempts == 1
+            await run_in_thread(partial(remove_unsafe_copies, inputs, spec, run, is_first_attempt=is_first))
         if not (sources := [job_input for job_input in inputs if job_input.origin == "workflow"]):
             return
         if self._remote_store is None:
@@ -300,7 +305,7 @@ class JobFileStager:
     ) -> None:
         # An absolute path is used in place, so the target must have it too. A local virtual environment is of no use.
         files = {
-            await run_in_thread(hash_input, job_input, self._digests): job_input
+            await run_in_thread(self._hash_input, job_input): job_input
             for job_input in inputs
             if job_input.origin == "run" or (job_input.origin == "workflow" and job_input.file.kind != "link")
         }
@@ -311,6 +316,13 @@ class JobFileStager:
             except DiskFullError as error:
                 report_wait(f"waiting for disk space: {error}; see `warrener admin targets clean`")
                 await backoff.wait()
+
+    def _hash_input(self, job_input: JobInput) -> JobFile:
+        if job_input.file.kind != "file":
+            return job_input.file
+        with open_file(*job_input.location) as opened:
+            size_bytes = os.fstat(opened.fileno()).st_size
+            return job_input.file._replace(size_bytes=size_bytes, sha256=self._digests.get_digest(opened))
 
     async def _upload_inputs(
         self,

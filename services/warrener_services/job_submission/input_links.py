@@ -1,7 +1,8 @@
 """Puts a job's inputs into its directory without copying large files, and keeps their originals safe.
 
 A small input is copied. A large one is cloned if the file system supports that, and is otherwise a symlink. It is never
-a hard link, which would share its permissions with the original. An input that is also an output is always a real file.
+a hard link, which would share its permissions with the original. An input that is also an output is always a real file,
+and so is a source file that the command appears to write to.
 
 A job can write through a symlink, and a user can edit a file while a job reads it. Before the job starts, the state of
 each original is therefore saved in the attempt's directory, where a restarted worker also finds it. If an original
@@ -19,7 +20,7 @@ import json
 import os
 import secrets
 from collections import deque
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
@@ -39,8 +40,8 @@ from warrener.fs.job_files import (
     open_parent,
 )
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
-from warrener.fs.source_copies import get_source_version, install_source_copy, mark_damaged
-from warrener.workflow.job_inputs import JobInput
+from warrener.fs.source_copies import get_source_version, has_markers, install_source_copy, is_source_copy, mark_damaged
+from warrener.workflow.job_inputs import JobInput, list_job_words, list_written_paths
 from warrener.workflow.spec.task_kinds import JobSpec
 
 MIN_LINKED_BYTES = 16 * 1024 * 1024
@@ -87,7 +88,7 @@ def place_inputs(
         elif may_move and job_input.origin == "run":
             with open_parent(job_dir, file.name, create=True) as parent_fd:
                 os.rename(job_input.path, job_input.path.name, dst_dir_fd=parent_fd)
-        elif file.name not in outputs and file.size_bytes >= MIN_LINKED_BYTES:
+        elif file.name not in outputs and not job_input.is_written and file.size_bytes >= MIN_LINKED_BYTES:
             version = _get_version(job_input.path)
             if _clone_or_link(job_input, job_dir, file.name):
                 originals[n] = originals[n]._replace(version=version)
@@ -106,7 +107,7 @@ def place_shared_inputs(inputs: Sequence[JobInput], attempt_dir: Path, run_dir: 
         if file.kind == "directory":
             with open_parent(run_dir, f"{file.name}/*", create=True):
                 continue
-        is_large = file.size_bytes >= MIN_LINKED_BYTES
+        is_large = file.size_bytes >= MIN_LINKED_BYTES and not job_input.is_written
         if get_source_version(run_dir, file.name) != version:
             temp_name = secrets.token_hex(8)
             if file.kind == "link":
@@ -121,6 +122,33 @@ def place_shared_inputs(inputs: Sequence[JobInput], attempt_dir: Path, run_dir: 
             originals.append(_Original(file.name, str(job_input.path), version, is_in_run=False))
     if originals:
         _write_record(attempt_dir, originals)
+
+
+def remove_unsafe_copies(inputs: Sequence[JobInput], spec: JobSpec, run_dir: Path, *, is_first_attempt: bool) -> None:
+    """Remove what `place_shared_inputs` has put into the run directory earlier, but this job must not find there.
+
+    These are links to source files that the job would write through, and copies of files that have been deleted since.
+    """
+    if spec.directory is None or not has_markers(run_dir):
+        return
+    words = list_job_words(spec)
+    written = list_written_paths(words) | {job_input.file.name for job_input in inputs if job_input.is_written}
+    unsafe = [name for name in _list_source_copies(run_dir, written) if (run_dir / name).is_symlink()]
+    if not is_first_attempt:
+        named = _list_source_copies(run_dir, {word.text for word in words if not word.is_fragment})
+        unsafe += (name for name in named if not Path(spec.directory, name).exists())
+    for name in unsafe:
+        with suppress(FileNotFoundError), open_parent(run_dir, name) as parent_fd:
+            os.unlink(PurePosixPath(name).name, dir_fd=parent_fd)
+
+
+def _list_source_copies(run_dir: Path, patterns: Iterable[str]) -> list[str]:
+    paths: list[Path] = []
+    for pattern in patterns:
+        with suppress(OSError, TaskFailedError):  # Most words of a command are not paths in the run directory.
+            for path in (run_dir / name for name in expand_glob(run_dir, pattern) if name != "."):
+                paths += path.rglob("*") if path.is_dir() and not path.is_symlink() else [path]
+    return [name for path in paths if is_source_copy(run_dir, name := str(path.relative_to(run_dir)))]
 
 
 def record_originals(inputs: Sequence[JobInput], spec: JobSpec, attempt_dir: Path) -> None:
@@ -154,27 +182,24 @@ def check_originals(attempt_dir: Path) -> None:
 
 
 def detach_outputs(attempt_dir: Path, job_dir: Path, files_dir: Path, outputs: Sequence[str]) -> None:
-    """Replace the outputs that are links to inputs with real files, and move the job's directory to `files_dir`.
+    """Replace the outputs that are hard links, or symlinks to inputs, with copies, and move the job's directory to `files_dir`.
 
     Other links are left for `commit_outputs` to accept or reject. This can be repeated after a crash.
     """
     if job_dir != files_dir and (not job_dir.exists() or any(files_dir.iterdir())):
         return
-    originals = _read_record(attempt_dir)
-    if originals:
-        _OutputDetacher(originals, job_dir, outputs).run()
+    _OutputDetacher(_read_record(attempt_dir), job_dir, outputs).run()
     if job_dir != files_dir:
         job_dir.rename(files_dir)
 
 
 class _OutputDetacher:
-    """Finds the outputs of a job that share their content with an input, and gives them their own."""
+    """Finds the outputs of a job that share their content with another file, and gives them their own."""
 
     def __init__(self, originals: Sequence[_Original], job_dir: Path, outputs: Sequence[str]) -> None:
         self._job_dir, self._outputs = job_dir.resolve(), outputs
         placed = {self._job_dir / original.name for original in originals if not is_external_path(original.name)}
         self._inputs: Container[Path] = placed | {Path(os.path.realpath(original.path)) for original in originals}
-        self._versions = {original.version for original in originals}
         self._entry_count = 0
 
     def run(self) -> None:
@@ -186,7 +211,7 @@ class _OutputDetacher:
                     self._replace_with_copy(path)
             elif path.is_dir():
                 pending += [f"{name}/{child.name}" for child in path.iterdir()]
-            elif path.stat().st_nlink > 1 and _get_version(path) in self._versions:
+            elif path.stat().st_nlink > 1 and path.is_file():
                 self._replace_with_copy(path)
 
     def _count_entry(self) -> bool:
@@ -224,7 +249,7 @@ def _list_originals(inputs: Sequence[JobInput], spec: JobSpec) -> list[_Original
     A file that a command names by its absolute path without declaring it has no version, because it may be a log.
     """
     originals = []
-    for file, path, origin in inputs:
+    for file, path, origin, _ in inputs:
         is_watched = origin == "workflow" or (origin == "external" and has_overlap([file.name], spec.inputs))
         version = _get_version(path) if is_watched and file.kind == "file" else ""
         originals.append(_Original(file.name, str(path), version, is_in_run=origin == "run"))

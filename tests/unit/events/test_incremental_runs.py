@@ -394,3 +394,54 @@ def test_dry_run_predicts_the_run_and_results_are_those_of_a_fresh_run(rounds: l
         incremental = harness.get_output_path("plot").read_text()
         harness.run({name: tasks[name] for name in PIPELINE}, force=True)
         assert harness.get_output_path("plot").read_text() == incremental
+
+
+@pytest.mark.parametrize("later", [
+    {"b": step("data/C", inputs=["out"])},
+    {"b": step("data/{{ item }}", inputs=["out"], for_each=["A", "C"])},
+    {"b": step("plot.py", needs=["a"])},
+    {"c": step("genome", inputs=["genome"], needs=["b"]), "b": step("genome", inputs=["genome"], needs=["a"])},
+])  # fmt: skip
+def test_rerun_does_not_read_outputs_of_later_tasks(harness: CacheHarness, later: dict[str, Any]) -> None:
+    first = step("out", "genome", inputs=["data/*", "genome"], argv=["python", "plot.py"])
+    harness.run({"a": first, **later})
+    files = {name: harness.get_output_path(name).read_text() for name in ("out", "genome")}
+    harness.send_command(harness.last_run, "rerun", tasks=["a"])
+    assert "a" in harness.finish()
+    assert {name: harness.get_output_path(name).read_text() for name in files} == files
+
+
+def test_file_outside_the_directory_that_a_command_names_is_part_of_the_key(harness: CacheHarness) -> None:
+    harness.write("../reference", "1")
+    path = harness.project.with_name("reference")
+    tasks = {"a": step("out", argv=["work", "{{ params.ref }}", "/dev/null", "/proc/uptime", str(path.parent)])}
+    top = {"params": {"ref": {"type": "file", "default": str(path)}}}
+    harness.run(tasks, top)
+    assert harness.run(tasks, top) == {}
+    path.write_text("2")
+    assert harness.run(tasks, top) == {"a": f"{path} changed"}
+
+
+def test_inherited_variable_that_a_command_uses_is_part_of_the_key(harness: CacheHarness) -> None:
+    tasks = {"a": {"shell": 'work "${SEED:-0}" "$TMPDIR" "$OWN"', "outputs": ["out"], "env": {"OWN": "x"}}}
+    harness.run(tasks)
+    harness.inherited_env.update(UNUSED="1", TMPDIR="/scratch", OWN="y")
+    assert harness.run(tasks) == {}
+    harness.inherited_env["SEED"] = "1"
+    assert harness.dry_run(tasks)["a"].reason == "$SEED was added"
+    assert harness.run(tasks) == {"a": "$SEED was added"}
+    harness.inherited_env["SEED"] = "2"
+    assert harness.run(tasks) == {"a": "$SEED changed"}
+
+
+def test_need_that_only_might_write_an_input_still_counts_as_a_side_effect() -> None:
+    load = step("{{ name }}.txt", for_each="data/{name}", cache=False)
+    tasks = {"load": load, "export": step("out", inputs=["query.txt"], needs=["load"])}
+    export = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).task_templates[1]
+    assert export.uncached_reason == "it needs load, which is not cached"
+
+
+def test_sub_workflow_that_awaits_something_is_not_cached_by_default() -> None:
+    tasks = {"outer": {"workflow": "inner", "awaits": [{"event": "loaded"}]}}
+    definition = {"workflow": "w", "tasks": tasks, "workflows": {"inner": {"tasks": {"a": step("out")}}}}
+    assert WorkflowDefinition.parse(definition).task_templates[0].uncached_reason == "it has awaits"

@@ -13,15 +13,17 @@ from hypothesis import strategies as st
 
 from warrener.client.workflow_files import load_workflow_file
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
+from warrener.core.shell_and_paths import CACHED_ENV_VAR
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.transfers.local_access import LocalAccess
 from warrener.workflow.command_words import CommandWord, list_script_words
+from warrener.workflow.glob_items import list_glob_items
 from warrener.workflow.job_inputs import resolve_inputs
 from warrener.workflow.loader import load_workflow
 from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.map_items import GlobListingSpec
 from warrener.workflow.planning.plan import RunAttributes
 from warrener.workflow.sources import list_source_files
-from warrener.workflow.spec.data_fields import CACHED_ENV_VAR
 from warrener.workflow.spec.task_kinds import JobSpec
 
 FILES = {
@@ -203,3 +205,31 @@ def test_publish_task_depends_on_producers(publish: Any, needs: tuple[int, ...])
 def test_invalid_publish_is_rejected(publish: Any, message: str) -> None:
     with pytest.raises(InvalidWorkflowError, match=message):
         plan_publish(publish)
+
+
+@pytest.mark.parametrize("job", [
+    {"for_each": "data/{s}.fq", "inputs": ["out.txt", "data/{{ s }}.fq"], "shell": "true"},
+    {"for_each": "tasks.first.output", "inputs": "data/{{ item }}.fq", "shell": "true"},
+    {"for_each": "tasks.first.output", "shell": "cat data/{{ item }}.fq"},
+    {"shell": "cat data/{{ tasks.first.output }}.fq"},
+])  # fmt: skip
+def test_sources_include_what_a_task_may_read_after_another_task(project: Path, job: dict[str, Any]) -> None:
+    tasks = {"first": {"outputs": "out.txt", "shell": "true"}, "t": job}
+    assert list_sources(project, tasks) == ["data/A.fq", "data/B.fq"]
+
+
+@pytest.mark.parametrize(("output", "expected"), [("data", ["C"]), ("data/*.fq", ["C"]), ("data/C.fq", [*"ABC"])])
+def test_glob_of_produced_files_ignores_left_over_source_files(project: Path, output: str, expected: list[str]) -> None:
+    tasks = {"split": {"outputs": output, "shell": "true"}, "t": {"for_each": "data/{s}.fq", "shell": "true"}}
+    glob = GlobListingSpec(**load_workflow(save(project, tasks)).plan({}, run=RUN).tasks[1].spec["for_each"]["glob"])
+    (project.parent / "run/data").mkdir(parents=True)
+    (project.parent / "run/data/C.fq").touch()
+    items = list_glob_items(glob, project.parent / "run", LocalAccess(trusts_workflows=True))
+    assert [*items] == [f"data/{name}.fq" for name in expected]
+
+
+def test_named_file_that_a_concurrent_task_writes_is_not_taken_from_directory(project: Path) -> None:
+    reader = {"shell": "cat out.txt", "outputs": "copy"}
+    assert list_sources(project, {"w": {"outputs": "out.txt", "shell": "true"}, "r": reader}) == []
+    later = {"outputs": "out.txt", "shell": "true", "needs": ["r"]}
+    assert list_sources(project, {"w": later, "r": reader}) == ["out.txt"]

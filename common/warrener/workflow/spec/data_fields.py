@@ -14,6 +14,7 @@ from typing import Annotated, Any, Literal, NamedTuple, Self
 from pydantic import AfterValidator, BaseModel, Field, ValidationError, model_validator
 
 from warrener.core.json_utils import Json, dump_json
+from warrener.core.shell_and_paths import CACHED_ENV_VAR
 from warrener.core.task_kinds import TaskKind
 from warrener.core.timezones import SECOND, get_timezone
 from warrener.core.validation_messages import (
@@ -252,7 +253,6 @@ _Condition = WorkflowRunsConditionSpec | DatasetConditionSpec | EventConditionSp
 AwaitsField = Annotated[Any, JsonSchemaTypeHint(_Condition | list[_Condition] | None)]
 """The `awaits` field of a task or a workflow, which `parse_awaits` validates."""
 DEFER_TOKEN_ENV_VAR = "WARRENER_DEFER_TOKEN"  # noqa: S105 - a variable name, not a secret
-CACHED_ENV_VAR = "WARRENER_CACHED"
 _DATA_ENV_VARS = {"defer": (DEFER_TOKEN_ENV_VAR, "{{ defer_token }}"), "cache": (CACHED_ENV_VAR, "1")}
 _ATTEMPT_ENV_VAR_PATTERN = re.compile(r"WARRENER_(?:RUN|TASK|ATTEMPT|WORKER)[A-Z_]*")
 

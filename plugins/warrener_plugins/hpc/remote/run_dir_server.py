@@ -16,6 +16,7 @@ import fcntl
 import hashlib
 import os
 import shutil
+import time
 from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -42,7 +43,7 @@ from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.fs.source_copies import is_source_copy
 from warrener.fs.work_directory import AttemptWorkDirectory, build_superseded_error
 from warrener.targets.base import DiskFullError
-from warrener.workflow.job_inputs import answer_source_query, hash_input
+from warrener.workflow.job_inputs import answer_source_query
 from warrener_plugins.hpc.remote import codec
 from warrener_plugins.hpc.remote.file_cache import read_file_chunk
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
@@ -126,7 +127,14 @@ class _CrossSiteAttemptFiles:
             link = self._get_source_link(source.file.name)
             link.unlink(missing_ok=True)
             link.symlink_to(source.path)
-        return [hash_input(source, self._digests) for source in sources]
+        # Asking the file system for its time would touch the user's directory.
+        hashed = (
+            hash_file(path.parent, file._replace(name=path.name), self._digests, now_s=time.time())._replace(
+                name=file.name
+            )
+            for file, path, *_ in sources
+        )
+        return list(hashed)
 
     def read(self, name: str, at: int, max_bytes: int) -> str:
         directory = self._run_dir
