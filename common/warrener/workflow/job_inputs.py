@@ -1,8 +1,9 @@
 """Resolves the complete inputs of a job. Staging and the result cache both use `resolve_inputs`, so they agree.
 
 A job's inputs are its declared `inputs`, and the files of the workflow's directory that its command names. For a
-cached job, they also include other files that it names by their absolute path. A relative path is looked up in the run directory, which includes the code package, and in the workflow's directory. If both have
-the same path, the run directory wins. An absolute path, or one that starts with `../`, is used in place.
+cached job, they also include other files that it names by their absolute path. A relative path is looked up in the run
+directory, which includes the code package, and in the workflow's directory. If both have the same path, the run
+directory wins. An absolute path, or one that starts with `../`, is used in place.
 
 The workflow's directory belongs to the user, so its symlinks are followed, as far as `LocalAccess` allows. Symlinks in
 the run directory are never followed.

@@ -7,6 +7,7 @@ what is known at submission.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from graphlib import TopologicalSorter
@@ -39,7 +40,9 @@ from warrener.workflow.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec
 from warrener.workflow.templates import TEMPLATE_OPEN
 from warrener.workflow.templates.filters import TemplateCostBudget
 
+_RUN_FIELD_PATTERN = re.compile(r"logical_time|\brun\W+owner")
 _OWN_FILES = LocalAccess(trusts_workflows=True)
+_MAX_ALWAYS_PLANNED_TASKS = 1_000
 _PATH_FIELDS = ("inputs", "shell", "argv", "args")
 _MAX_SUB_WORKFLOW_CALLS = 100
 """The number of different calls of sub-workflows that are examined, because each one has to be planned."""
@@ -84,6 +87,8 @@ def find_missing_inputs(
 ) -> list[ValidationProblem]:
     """Return a problem for each input that does not exist, and that nothing in the run may still create.
 
+    This plans the run, so the result also has the template errors that the parameters cause.
+
     Args:
         definition: The workflow.
         params: The parameters of the run, or None to check only the paths that do not depend on any.
@@ -93,7 +98,8 @@ def find_missing_inputs(
         return []  # The workflow names a directory on the workers.
     tasks = (task for workflow in (definition, *definition.children.values()) for task in workflow.task_templates)
     has_maps = '"for_each"' in dump_json(definition.definition)
-    if not has_maps and not any(task.spec.get("inputs") for task in tasks):
+    is_large = definition.total_task_count > _MAX_ALWAYS_PLANNED_TASKS
+    if is_large and not has_maps and not any(task.spec.get("inputs") for task in tasks):
         return []  # Planning a large workflow takes seconds.
     code_files = [] if code is None else [file.name for file in list_package_files(code.content)]
     problems: dict[tuple[JsonPath, str], ValidationProblem] = {}
@@ -204,9 +210,12 @@ class _KnownRun:
         self.templates = definition.task_templates
         self._planned: Sequence[TaskPlan] = self.templates
         self._known: dict[str, Json] | None = None
+        self._planning_problems: list[ValidationProblem] = []
         with suppress(InvalidWorkflowError):  # Invalid parameters are reported at submission.
             if params is not None and any(self._reads_files(task) for task in self.templates):
-                plan = definition.plan(params, run=RunAttributes(id="0" * 16, owner=""))
+                plan = definition.plan(
+                    params, run=RunAttributes(id="0" * 16, owner=""), problems=self._planning_problems
+                )
                 self._planned, self._known = plan.tasks, {"params": plan.params, "run": {}}
         self._parser = PathParser(self._known)
         self._items: dict[int, list[Json]] = {}
@@ -283,6 +292,11 @@ class _KnownRun:
 
     def find_missing_inputs(self, code_files: Collection[str]) -> Iterator[ValidationProblem]:
         """Yield a problem for each declared input of a job, and each glob of a map, that matches nothing."""
+        # The client knows neither the logical time nor the owner, and a sub-workflow may never start.
+        if self._planning_problems and not self._prefix:
+            yield from (
+                () if _RUN_FIELD_PATTERN.search(dump_json(self._definition.definition)) else self._planning_problems
+            )
         directory = self._definition.directory
         outputs = [
             (task.n, pattern)

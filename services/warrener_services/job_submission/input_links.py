@@ -182,7 +182,7 @@ def check_originals(attempt_dir: Path) -> None:
 
 
 def detach_outputs(attempt_dir: Path, job_dir: Path, files_dir: Path, outputs: Sequence[str]) -> None:
-    """Replace the outputs that are hard links, or symlinks to inputs, with copies, and move the job's directory to `files_dir`.
+    """Copy the outputs that are hard links or point to inputs, and move the job's directory to `files_dir`.
 
     Other links are left for `commit_outputs` to accept or reject. This can be repeated after a crash.
     """

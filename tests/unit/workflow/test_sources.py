@@ -233,3 +233,9 @@ def test_named_file_that_a_concurrent_task_writes_is_not_taken_from_directory(pr
     assert list_sources(project, {"w": {"outputs": "out.txt", "shell": "true"}, "r": reader}) == []
     later = {"outputs": "out.txt", "shell": "true", "needs": ["r"]}
     assert list_sources(project, {"w": later, "r": reader}) == ["out.txt"]
+
+
+def test_template_error_that_parameters_cause_is_reported_with_its_line(project: Path) -> None:
+    (problem,) = find_problems(project, {"t": {"shell": "echo {{ 1 // params.n }}"}}, params={"n": 0})
+    assert problem.startswith("w.yaml:6: tasks.t.shell: ")
+    assert find_problems(project, {"t": {"shell": "echo {{ run.logical_time | date('%Y') }}"}}) == []

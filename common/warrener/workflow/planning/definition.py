@@ -229,9 +229,16 @@ class WorkflowDefinition:
         return resolve_params(self.params, params, directory=self.directory)
 
     def plan(
-        self, params: Mapping[str, Json], *, run: RunAttributes, eval_budget: TemplateCostBudget | None = None
+        self,
+        params: Mapping[str, Json],
+        *,
+        run: RunAttributes,
+        eval_budget: TemplateCostBudget | None = None,
+        problems: list[ValidationProblem] | None = None,
     ) -> RunPlan:
         """Build the plan of a run. The cost of planning is added to `eval_budget`.
+
+        The errors in tasks are also added to `problems`, an empty list, so that a caller can find their lines.
 
         Raises:
             InvalidWorkflowError: If the parameters are invalid or cause template errors. The error lists all problems.
@@ -240,18 +247,21 @@ class WorkflowDefinition:
         context: dict[str, dict[str, Json]] = {"params": filled, "run": self._get_run_fields(run)}
         eval_budget = eval_budget or TemplateCostBudget()
         with _wrap_template_errors():
-            tasks, size = plan_tasks(self._get_tasks(context, eval_budget), context, run.priority, eval_budget)
+            problems = [] if problems is None else problems
+            parsed = self._get_tasks(context, eval_budget, problems)
+            tasks, size = plan_tasks(parsed, context, run.priority, eval_budget, problems)
         if any(use.name.endswith("*") for use in self.limits):
             tasks = resolve_limits(tasks, context, eval_budget)
         if run.is_throttled and "" not in self.groups:
             tasks = add_to_run_group(tasks)
         return RunPlan(self.name, self.version, self.digest, filled, tasks, size, run, self.classes)
 
-    def _get_tasks(self, known: Mapping[str, Json], eval_budget: TemplateCostBudget) -> Sequence[ParsedTask]:
+    def _get_tasks(
+        self, known: Mapping[str, Json], eval_budget: TemplateCostBudget, problems: list[ValidationProblem]
+    ) -> Sequence[ParsedTask]:
         """Return the tasks with the dependencies that their files have for these values of `params` and `run`."""
         if self._graph is None:
             return self._tasks
-        problems: list[ValidationProblem] = []
         eval_budget.cost += _FILE_MATCHING_COST * len(self._tasks)
         files = self._graph.infer_files(known, problems)
         is_same = problems or files.by_task == self._graph.files.by_task

@@ -433,11 +433,11 @@ class _EdgeBuilder:
             for path in sorted(named - _list_star_paths(spec, "inputs") - _list_star_paths(spec, "outputs")):
                 parents = accumulate(path.split("/"), lambda parent, name: f"{parent}/{name}")
                 for writer in (w for parent in parents for w in writers.get(parent, ())[:_MAX_NAMED_WRITERS] if w != n):
-                    if self._get_phase(writer) > self._get_phase(n) or order.is_before(n, writer):
+                    lead = self._get_phase(n) - self._get_phase(writer)
+                    if lead < 0 or order.is_before(n, writer):
                         self._results[writer].hides_inputs = True
-                    elif self._get_phase(writer) == self._get_phase(n) and not order.is_before(writer, n):
-                        if not self._are_exclusive(n, writer):
-                            self._results[n].produced = tuple(dict.fromkeys((*self._results[n].produced, path)))
+                    elif not (lead or order.is_before(writer, n) or self._are_exclusive(n, writer)):
+                        self._results[n].produced = tuple(dict.fromkeys((*self._results[n].produced, path)))
 
     def _get_phase(self, n: int) -> int:
         """Return 0 for a regular task, 1 for a cleanup task and 2 for a `finally` task, which run in this order."""

@@ -197,15 +197,15 @@ def plan_tasks(
     known: dict[str, dict[str, Json]],
     priority: int | None,
     eval_budget: TemplateCostBudget,
+    problems: list[ValidationProblem],
 ) -> tuple[tuple[TaskPlan, ...], int]:
     """Plan the tasks of a run. Return the task plans and the total size of their specs.
 
     `known` holds the values of `params` and `run`. The cost of planning is added to `eval_budget`.
 
     Raises:
-        InvalidWorkflowError: If any task cannot be planned. The error lists all problems.
+        InvalidWorkflowError: If any task cannot be planned. The details are also added to `problems`.
     """
-    problems: list[ValidationProblem] = []
     tasks, size = [], 0
     eval_budget.cost += _TASK_COST * len(parsed)
     large = LargeParameters(known["params"])

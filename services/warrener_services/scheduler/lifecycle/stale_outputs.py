@@ -2,8 +2,9 @@
 
 A job or stage task that is rerun removes its own earlier files. That does not cover the items of a replaced list, or a
 task that is skipped or fails in the rerun. A later task that reads a whole directory would mistake their files for
-current results. Nor does it cover a task whose outputs a task before it would read when both are rerun. The run therefore keeps a list of these tasks, which is sent with every job and stage task. The worker
-removes the files before it starts the task.
+current results. Nor does it cover a task whose outputs an earlier task would read when both are rerun. The run
+therefore keeps a list of these tasks, which is sent with every job and stage task. The worker removes the files before
+it starts the task.
 """
 
 from __future__ import annotations
