@@ -32,8 +32,8 @@ def render() -> str:
 def _render_parameters(command: Any) -> str:
     rows = [
         (f"`{format_parameter(param)}`", _format_default(param), escape(markup.render(param.help or "").plain))
-        for param in command.params
-        if not getattr(param, "hidden", False)
+        for param in command.get_params(command.context_class(command))  # Unlike `params`, these have value names.
+        if param.name != "help" and not getattr(param, "hidden", False)
     ]
     return render_table(("argument or option", "default", "meaning"), rows)
 

@@ -30,6 +30,7 @@ _REFERENCES = {
 }
 _GENERATED_MARKER = "<!-- generated at build time -->"
 _LINK = re.compile(r"(?<=\]\()(?!\w+:|#)([^)#\s]+)(#[^)\s]*)?(?=\))")
+_CHILD_LINK = re.compile(r"\[([^]\n]+)\]\(([\w-]+(?:/README)?\.md)\)")
 _MERMAID = re.compile(r"^```mermaid\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _SCHEME = "repository"
 _MAX_SHOWN_BYTES = 200_000
@@ -62,8 +63,9 @@ def _add_navigation(index: Path, text: str) -> str:
 
     Sphinx warns about every page that is in no table of contents, so a page that its index omits fails the build.
     """
-    links = dict.fromkeys(link for link, _ in _LINK.findall(text))
-    children = [link for link in links if re.fullmatch(r"[\w-]+(/README)?\.md", link) and link != index.name]
+    labels = {link: label for label, link in _CHILD_LINK.findall(text) if link != index.name}
+    # A link's text is its label in the sidebar, unless it is only the number of a decision record.
+    children = [link if label[-1].isdigit() else f"{label} <{link}>" for link, label in labels.items()]
     title, _, body = text.partition("\n")
     return "\n".join([title, "", "```{toctree}", ":hidden:", *children, "```", body])
 

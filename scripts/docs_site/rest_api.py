@@ -19,12 +19,9 @@ def _iter_blocks(document: Schema) -> Iterator[str]:
     for path, methods in document["paths"].items():
         for method, operation in methods.items():
             groups[operation.get("tags", ["other"])[0]].append((f"{method.upper()} {path}", operation))
-    errors = {
-        status: response
-        for status, response in document["paths"]["/health"]["get"]["responses"].items()
-        if not status.startswith("2")
-    }
-    yield escape(document["info"]["description"])
+    responses = document["paths"]["/api/v1/runs"]["get"]["responses"]  # It has only the errors of all endpoints.
+    errors = {status: response for status, response in responses.items() if not status.startswith("2")}
+    yield escape(document["info"]["description"].partition("\n\n")[2])  # The page has its own first paragraph.
     yield from ("## Errors", "Any endpoint can respond with one of these errors.", _render_responses(errors))
     for tag, operations in groups.items():
         yield f"## {tag[0].upper()}{tag[1:]}"
