@@ -16,6 +16,7 @@ smartquotes = False  # It would turn the `--` of options into dashes.
 myst_heading_anchors = 4
 
 default_role = "code"  # Docstrings write code between single backticks, as Markdown does.
+napoleon_numpy_docstring = False
 add_module_names = False
 autodoc_member_order = "bysource"
 autodoc_preserve_defaults = True
