@@ -78,6 +78,9 @@ class DeferredWaitType(StrEnum):
     CALLBACK = "callback"  # The result of a task with `defer`, or of an external job.
 
 
+NO_RESULT_REASON = "no earlier result"
+"""The reason for the cache miss of a task that has not been computed before."""
+
 AWAITED_RUN_FAILED = "awaits"
 """The cause of a task that is `upstream_failed` because a run that it awaits has failed."""
 

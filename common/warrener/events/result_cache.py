@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
+from warrener.core.task_states import NO_RESULT_REASON
 from warrener.db.base import Transaction
 from warrener.db.rows.events import DatasetVersionRow, ResultCacheEntryRow, TaskWaitRow
 from warrener.events.cache_keys import describe_key_change
@@ -24,7 +25,7 @@ _MIN_RETENTION = timedelta(hours=1)
 """The minimum time a result is kept, so that the tasks already waiting for it get it however short its `ttl` is."""
 
 
-FORCED_REASON, NO_RESULT_REASON = "it is forced to run", "no earlier result"
+FORCED_REASON = "it is forced to run"
 
 
 def find_miss_reason(

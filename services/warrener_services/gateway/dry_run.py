@@ -22,7 +22,7 @@ from warrener.core.errors import ConflictError, InvalidWorkflowError, TaskFailed
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.core.task_states import FINAL_TASK_STATES, NO_RESULT_REASON, TaskState
 from warrener.core.timezones import SECOND
 from warrener.core.validation_messages import has_scheme
 from warrener.db.base import Transaction
@@ -36,7 +36,7 @@ from warrener.events.cache_keys import (
     needs_input_digests,
     render_cached_spec,
 )
-from warrener.events.result_cache import FORCED_REASON, NO_RESULT_REASON, find_miss_reason
+from warrener.events.result_cache import FORCED_REASON, find_miss_reason
 from warrener.fs.job_files import has_overlap
 from warrener.messages.cache import MAX_DRY_RUN_TASKS
 from warrener.scheduling.joins import (

@@ -17,7 +17,7 @@ from warrener.core.durations import format_duration, format_elapsed
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.sizes import format_binary_size, format_size
-from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskState
+from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, NO_RESULT_REASON, TaskState
 from warrener.messages.usage_and_progress import ProgressSnapshot, ResourceUsage
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_NOT_FAILED, ON_SUCCEEDED
 from warrener_services.cli.formatting.graph import TOO_WIDE, GraphDrawingLine, draw_graph
@@ -235,7 +235,8 @@ def format_task_note(task: TaskView) -> str:
         return format_attempt_progress(task.progress)
     note = task.message or ("" if task.state in IN_FLIGHT_STATES else task.cause) or ""
     is_plain = task.state is TaskState.SUCCEEDED and not (task.cache_hit or task.has_note)
-    if task.cache_miss and (is_plain or not note):
+    # In a first run, every task would report a miss, which looks like a problem and explains nothing.
+    if task.cache_miss not in (None, NO_RESULT_REASON) and (is_plain or not note):
         note, is_plain = f"cache miss: {task.cache_miss}", False
     return "" if is_plain or note == task.state else format_failure_line(note, get_max_width(_MAX_MESSAGE_CHARS))
 

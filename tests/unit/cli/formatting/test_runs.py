@@ -110,3 +110,10 @@ def test_map_progress_counts_only_succeeded_items_as_done() -> None:
 def test_message_of_succeeded_task_is_shown_only_for_cache_hit_or_note(fields: dict[str, bool], note: str) -> None:
     task = TASK.model_copy(update={"state": TaskState.SUCCEEDED, "message": "text", **fields})
     assert format_task_note(task) == note
+
+
+@pytest.mark.parametrize(
+    ("reason", "note"), [("a.txt changed", "cache miss: a.txt changed"), ("no earlier result", "")]
+)
+def test_cache_miss_is_shown_only_if_there_was_an_earlier_result(reason: str, note: str) -> None:
+    assert format_task_note(TASK.model_copy(update={"state": TaskState.SUCCEEDED, "cache_miss": reason})) == note
