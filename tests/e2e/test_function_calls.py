@@ -65,7 +65,7 @@ def breaks(how: str):
 
 
 class UpProcess:
-    """A restartable `warrener up` process that serves `APP` and the example app from the README."""
+    """A restartable `warrener up` process that serves `APP` and the example app from the documentation."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -92,8 +92,8 @@ class UpProcess:
 @pytest.fixture(scope="module")
 def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[UpProcess]:
     up = UpProcess(tmp_path_factory.mktemp("calls"))
-    readme = (ROOT / "README.md").read_text()
-    (images,) = re.findall(r"^```python\n(from warrener import Worker\n.*?)^```$", readme, re.MULTILINE | re.DOTALL)
+    guide = (ROOT / "docs/how-to/call-functions.md").read_text()
+    (images,) = re.findall(r"^```python\n(from warrener import Worker\n.*?)^```$", guide, re.MULTILINE | re.DOTALL)
     (up.directory / "images.py").write_text(images)
     (up.directory / "sums.py").write_text(APP)
     up.start()
