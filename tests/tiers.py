@@ -25,6 +25,7 @@ from tests.support.servers.rabbitmq import RABBITMQ_4
 
 MAX_FLAKY_TESTS = 5
 _TESTS = Path(__file__).parent
+_SAMTOOLS_READS = Path("/usr/share/doc/samtools/examples/ex1.sam.gz")
 
 
 class Tier(IntEnum):
@@ -74,6 +75,13 @@ def _unless_root() -> str:
     return "" if os.geteuid() == 0 else "These tests need root. Run them with sudo."
 
 
+@cache
+def _unless_samtools() -> str:
+    if all(map(shutil.which, ("bwa", "samtools", "bcftools"))) and _SAMTOOLS_READS.exists():
+        return ""
+    return "bwa, bcftools, or samtools with its sample reads is not installed. Run `scripts/setup examples` as root."
+
+
 _slurm_missing = _unless_installed("Slurm", "slurmctld", "cluster")
 
 REQUIREMENTS = {
@@ -100,6 +108,7 @@ REQUIREMENTS = {
     "serf": Requirement(
         "needs Serf", Tier.STANDARD, ("serf_agent",), ("serf",), _unless_installed("Serf", "serf", "fleet")
     ),
+    "samtools": Requirement("needs bwa, samtools and bcftools", Tier.STANDARD, skip_reason=_unless_samtools),
     "slurm": Requirement(
         "needs Slurm", Tier.ALL, ("slurm",), ("slurmctld",), lambda: _slurm_missing() or _unless_root()
     ),
