@@ -19,6 +19,7 @@ import pytest
 from uv import find_uv_bin
 
 from benchmarks import checkout as commit
+from tests.support.examples import list_example_files
 
 ROOT = Path(__file__).parents[2]
 SCANNED_PATHS = [
@@ -26,7 +27,6 @@ SCANNED_PATHS = [
     "benchmarks",
     "docker-compose.yml",
     "docs",
-    "examples",
     "plugins",
     "pyproject.toml",
     "README.md",
@@ -135,6 +135,7 @@ def test_no_script_image_or_document_hard_codes_package_server() -> None:
     """Every script must use the pip and apt configuration of the system."""
     server = re.compile(r"pypi\.org|pythonhosted\.org|\w\.(debian|ubuntu)\.(org|com|net)|//[^/\s]*/simple\b")
     files = [path for place in SCANNED_PATHS for path in [ROOT / place, *(ROOT / place).rglob("*")] if path.is_file()]
+    files += list_example_files()
     assert [path for path in files if server.search(path.read_text(errors="replace"))] == []
 
 

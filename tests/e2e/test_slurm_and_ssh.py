@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import sys
 from pathlib import Path
 
@@ -16,7 +15,24 @@ from tests.support.terminal import Terminal, wait_until_ready
 from tests.support.waiting import wait_until_sync
 from warrener import Client, InvalidWorkflowError, WorkflowBuilder
 
-EXPERIMENT = Path(__file__).parents[2] / "examples/experiment.yaml"
+MEAN = """\
+workflow: mean
+defaults:
+  retry: {count: 2, delay: 10s}
+tasks:
+  samples:
+    stage: [{from: "file:samples.txt", to: samples.txt}]
+  summarise:
+    inputs: [samples.txt]
+    before: {argv: [mkdir, report]}
+    resources: {cpus: 1, memory: 200MiB, time: 10m}
+    shell: |
+      echo "summing up" > "$WARRENER_PROGRESS"
+      awk '{ sum += $1 } END { print NR " samples, mean " sum / NR }' samples.txt > report/summary.txt
+    outputs: [report]
+  deliver:
+    stage: [{from: report/, to: "file:results/{{ run.id }}/"}]
+"""
 COUNT = """\
 workflow: count
 tasks:
@@ -130,10 +146,11 @@ def test_remote_jobs_survive_their_worker(terminal: Terminal) -> None:
 @pytest.mark.parametrize("terminal", TARGET_SETTINGS, indirect=True)
 def test_workflow_with_declared_files_gives_same_result_on_every_target(terminal: Terminal) -> None:
     (terminal.directory / "files.yaml").write_text(FILES)
+    (terminal.directory / "mean.yaml").write_text(MEAN)
     (terminal.directory / "words").write_text("b\nc\na\n")
     (terminal.directory / "samples.txt").write_text("1\n2\n6\n")
     with terminal.run_up(), Client(f"unix:{terminal.directory}/state/gateway.sock") as client:
-        experiment = client.submit(WorkflowBuilder.from_yaml(Path(shutil.copy(EXPERIMENT, terminal.directory))))
+        experiment = client.submit(WorkflowBuilder.from_yaml(terminal.directory / "mean.yaml"))
         run = terminal.submit("files.yaml").split()[0]
         experiment.result(timeout=90)
         assert (terminal.directory / "results" / experiment.id / "summary.txt").read_text() == "3 samples, mean 3\n"

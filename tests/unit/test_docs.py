@@ -14,6 +14,7 @@ from generators import asyncapi
 from generators.__main__ import GENERATORS
 from generators.message_types import MESSAGE_TYPES
 from tests.support.doc_examples import CURRENT_PAGES, list_examples
+from tests.support.examples import list_example_files
 from warrener import WorkflowBuilder
 from warrener.core.task_states import TaskState
 from warrener.scheduling.alerts import ALERT_KIND_INFO
@@ -31,6 +32,8 @@ ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 _OTHERS = ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "scripts/README.md", "tests/security/README.md")
 PAGES = [*(ROOT / name for name in _OTHERS), *sorted(DOCS.rglob("*.md"))]
+EXAMPLE_PAGES = [path for path in list_example_files() if path.suffix == ".md"]
+EXAMPLE_YAML = [path for path in list_example_files() if path.suffix == ".yaml"]
 _BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _LINK = re.compile(r"\]\((?!https?:|#)([^)#\s]+)")
 
@@ -71,9 +74,14 @@ def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_pat
     assert load_workflow(WorkflowBuilder.from_yaml(text).to_yaml()).digest == load_workflow(text).digest
 
 
-@pytest.mark.parametrize("path", sorted((ROOT / "examples").glob("*.yaml")), ids=lambda path: path.name)
+@pytest.mark.parametrize("path", EXAMPLE_YAML, ids=lambda path: path.name)
 def test_every_example_file_is_valid(path: Path) -> None:
-    assert read_autoscaler_config(path).pools if path.name == "autoscaler.yaml" else load_workflow(path).task_names
+    if path.name == "autoscaler.yaml":
+        assert read_autoscaler_config(path).pools
+    elif path.name == "policy.yaml":
+        assert load_config_file(path, parse_scheduling_policy)
+    else:
+        assert load_workflow(path).task_names
 
 
 @pytest.mark.parametrize("text", [*_examples("python"), *_examples("py")])
@@ -160,7 +168,7 @@ def test_every_workflow_field_and_filter_is_documented() -> None:
     assert sorted(name for name in named if not re.search(rf"`{name}\b|\b{name}:|{{{name}:|, {name}}}", page)) == []
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@pytest.mark.parametrize("page", [*PAGES, *EXAMPLE_PAGES], ids=lambda page: str(page.relative_to(ROOT)))
 def test_relative_links_resolve(page: Path) -> None:
     assert [link for link in _LINK.findall(page.read_text()) if not (page.parent / link).exists()] == []
 

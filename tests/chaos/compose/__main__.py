@@ -127,13 +127,14 @@ def _build_image(engine: DockerCompose) -> None:
 
 def _format_banner(built_s: float, started_s: float, *, ports: bool) -> str:
     port = os.environ.get("STACK_PORT", "8080")
+    example = _relative_to_cwd(ROOT / "examples/gateway-experiment")
     lines = [
         f"The stack is up: built in {built_s:.0f} s, healthy after another {started_s:.0f} s.",
         "",
         f"  export PATH={ROOT}/.venv/bin:$PATH",
         f"  export WARRENER_GATEWAY=http://127.0.0.1:{port}",
         f"  export WARRENER_TOKEN=$(cat {SECRETS}/token)",
-        f"  warrener run {_relative_to_cwd(ROOT / 'examples/seattle-weather.yaml')} -p results=/data/results",
+        f"  warrener run {example}/experiment.yaml --dir {example} -p destination=file:/data/results",
         "  warrener workers",
         "",
         "  scripts/stack ps | logs [SERVICE] | mail | test",
