@@ -1,1 +1,1 @@
-"""The demo, which turns a table of Seattle's weather into a plot."""
+"""Temporary servers for `scripts/demo --slurm` and `scripts/demo --fleet`."""
