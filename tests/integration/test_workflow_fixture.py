@@ -128,6 +128,12 @@ def test_file_pipeline_leaves_the_project_and_the_process_as_they_were(run_workf
     assert capsys.readouterr() == ("", "")
 
 
+def test_yaml_workflow_gets_a_code_package(run_workflow, tmp_path):
+    (tmp_path / "maths.py").write_text("def pair(n):\n    return n, n\n")
+    run = run_workflow(define(pair={"function": "maths:pair", "kwargs": {"n": 1}}), code=tmp_path)
+    assert run.tasks["pair"].output == (1, 1)
+
+
 def test_failed_run_raises_with_the_task_and_its_log(run_workflow):
     with pytest.raises(TaskFailedError, match=r"(?s)Task broken failed: .*exit code 3.*\| s3 is missing"):
         run_workflow(define(broken={"shell": "echo s3 is missing; exit 3"}))
@@ -162,14 +168,17 @@ def test_sub_workflows_approvals_external_jobs_and_secrets(run_workflow):
     definition = define(
         real={"workflow": "inner"},
         replaced={"workflow": "inner", "params": {"n": 2}},
+        today={"function": "clock:today"},
         ask={"approve": {"fields": {"ok": False}}},
         simulate={"external": {"name": "cluster", "args": {"ok": "{{ tasks.ask.output.ok }}"}}},
         watch={"awaits": {"event": "go"}, "argv": ["echo", "{{ awaited[0].level }}"]},
         login={"shell": 'test "$KEY" = hunter22', "env": {"KEY": "secret://key"}, "resources": {"cpus": 512}},
     )
     stubs = {"inner/work": {"x": 1}, "replaced": None, "ask": {"ok": True}, "simulate": 7, "watch": None}
+    stubs["today"] = date(2026, 12, 1)
     run = run_workflow({**definition, "workflows": {"inner": inner}}, stubs=stubs, secrets={"key": "hunter22"})
     assert run.tasks["real"].child.tasks["work"].output == {"x": 1}
+    assert run.tasks["today"].output == date(2026, 12, 1)
     assert run.tasks["replaced"].calls == [{"n": 2}]
     assert (run.tasks["simulate"].calls, run.tasks["simulate"].output) == ([{"ok": True}], 7)
 

@@ -112,6 +112,7 @@ class RunWorkflow(Protocol):
         timeout: float = 60,
         secrets: Mapping[str, str] | None = None,
         logical_time: datetime | None = None,
+        code: str | PathLike[str] | None = None,
     ) -> RunResult:
         """Run a workflow to its end, on a new and empty installation in this process.
 
@@ -126,6 +127,7 @@ class RunWorkflow(Protocol):
             timeout: The number of seconds after which the run is stopped.
             secrets: The secrets that tasks may ask for, by name.
             logical_time: The logical time of the run, as a schedule would set it.
+            code: The directory to package for a YAML workflow, as with `--dir`.
 
         Raises:
             InvalidWorkflowError: If the workflow or the parameters are invalid.

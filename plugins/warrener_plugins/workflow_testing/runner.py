@@ -20,15 +20,14 @@ from warrener.client.run_summary import summarize_run
 from warrener.client.sync_client import Client
 from warrener.client.tracing.compiler import WorkflowCompiler
 from warrener.client.tracing.errors import is_user_file
-from warrener.client.workflow_files import PYTHON_SUFFIX, find_python_workflow, split_workflow_name
-from warrener.client.workflow_files import load_workflow_file as load_file
+from warrener.client.workflow_files import PYTHON_SUFFIX, find_python_workflow, load_workflow_file, split_workflow_name
 from warrener.core.errors import NotFoundError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState
-from warrener.fs.code_package import CodePackage
+from warrener.fs.code_package import CodePackage, build_package
 from warrener.fs.site_layout import SiteLayout
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.sdk.encoding import VALUES_DIR
@@ -69,11 +68,12 @@ class WorkflowTestRunner:
         timeout: float = 60,
         secrets: Mapping[str, str] | None = None,
         logical_time: datetime | None = None,
+        code: str | PathLike[str] | None = None,
     ) -> RunResult:
         __tracebackhide__ = True
         directory = self._tmp_path_factory.mktemp("warrener")
         roots, published = (self._tmp_path_factory.getbasetemp(), self._root), directory / "results"
-        with self._load(workflow, params or {}) as loaded:
+        with self._load(workflow, params or {}, code) as loaded:
             found = Stubs(stubs or {}, loaded.definition, loaded.functions)
             definition = adapt_definition(loaded.definition, found.by_name, published)
             with run_engine(directory / "state", roots, found) as (client, settings):
@@ -102,23 +102,27 @@ class WorkflowTestRunner:
             return result
 
     @contextmanager
-    def _load(self, workflow: object, params: Mapping[str, Any]) -> Iterator[_Workflow]:
+    def _load(
+        self, workflow: object, params: Mapping[str, Any], code: str | PathLike[str] | None
+    ) -> Iterator[_Workflow]:
         """Load a workflow without checking its inputs, which only the tasks that really run need."""
         if isinstance(workflow, WorkflowFunction):
             yield self._compile(workflow, params)
             return
+        package = None if code is None else build_package(self._root / code)
+        overrides = {} if package is None else {"code": package.code}
         if isinstance(workflow, Mapping):
-            definition = WorkflowDefinition.parse(set_directory(workflow, self._root))
+            definition = WorkflowDefinition.parse(set_directory({**workflow, **overrides}, self._root))
         elif isinstance(workflow, (str, PathLike)):
             path, name = split_workflow_name(self._root / workflow)
             if path.suffix == PYTHON_SUFFIX:
                 with _undo_imports():
                     yield self._compile(find_python_workflow(path, name), params)
                 return
-            definition = load_file(path, name).definition
+            definition = load_workflow_file(path, name, overrides=overrides).definition
         else:
             raise TypeError(f"expected a @workflow function, the path of a file, or a mapping, got {workflow!r:.80}")
-        yield _Workflow(definition.definition, {name: to_parameter(value) for name, value in params.items()})
+        yield _Workflow(definition.definition, {name: to_parameter(value) for name, value in params.items()}, package)
 
     def _compile(self, workflow: WorkflowFunction[..., Any], params: Mapping[str, Any]) -> _Workflow:
         compiler = WorkflowCompiler(workflow)
@@ -167,8 +171,9 @@ class _ResultReader:
         detail = self._client.get_status(run, max_tasks=0)
         directory = self._site.get_run_dir(RunId(run))
         views = [view for view in self._iter_tasks(run) if view.name != PUBLISH_TASK_NAME]
-        self.names += [self._stubs.get_prefix(detail.workflow) + view.name for view in views]
-        tasks = {view.name: self._read_task(run, view, views, directory) for view in views}
+        prefix = self._stubs.get_prefix(detail.workflow)
+        self.names += [prefix + view.name for view in views]
+        tasks = {view.name: self._read_task(run, prefix, view, views) for view in views}
         return RunResult(str(detail.state), value, tasks, directory, self._published)
 
     def _iter_tasks(self, run: str) -> Iterator[TaskView]:
@@ -178,13 +183,13 @@ class _ResultReader:
             page = self._client.list_tasks(run, after=page.next, limit=1_000)
             yield from page.tasks
 
-    def _read_task(self, run: str, view: TaskView, views: list[TaskView], directory: Path) -> TaskResult:
+    def _read_task(self, run: str, prefix: str, view: TaskView, views: list[TaskView]) -> TaskResult:
         output, has_succeeded = None, view.state is TaskState.SUCCEEDED
         if has_succeeded:
             with suppress(NotFoundError):
                 output = self._client.get_output(run, view.name)
-        is_function = get_map_name(view.name) in self._stubs.functions
-        decode = Decoder(ValueStore(directory / VALUES_DIR)).decode
+        is_function = self._stubs.is_function(prefix + view.name)
+        decode = Decoder(ValueStore(self._site.get_run_dir(RunId(run)) / VALUES_DIR)).decode
         members = [view] if view.items is None else [one for one in views if get_map_name(one.name) == view.name]
         return TaskResult(
             state=view.state.value,

@@ -118,6 +118,10 @@ class Stubs:
             siblings = [other for other in created if get_map_name(other) == get_map_name(name)]
             raise self._build_unknown_error(name, siblings or created)
 
+    def is_function(self, name: str) -> bool:
+        """Return whether a task or an item, named as for a stub, is a function job."""
+        return "function" in self._tasks.get(get_map_name(name), {}).get("job", ())
+
     def get_prefix(self, workflow: str) -> str:
         """Return the prefix that the tasks of a workflow have in the names of stubs."""
         return "" if workflow == self._workflow else f"{workflow}/"
