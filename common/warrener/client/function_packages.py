@@ -31,6 +31,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
+from warrener.client.changed_globals import JobCode
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
 from warrener.fs.code_package import CodePackage, build_package_from_files, list_source_files
@@ -56,6 +57,13 @@ _SECRET_PATTERNS = (
     "id_ecdsa*",
     "*secret*",
     "*credential*",
+    "*password*",
+    "*.jks",
+    "*.token",
+    "token",
+    "token.json",
+    "kubeconfig",
+    "warrener.toml",
     ".*",
 )
 _DYNAMIC_LOOKUPS = frozenset({"globals", "vars", "eval", "exec", "modules", "__globals__", "import_module"})
@@ -226,10 +234,14 @@ def _is_package_data(path: Path, name: str) -> bool:
 # ── Making sure that the package has the code that was traced ────────────────────────────────────────────────
 
 
+def _get_loaded_module(name: str) -> types.ModuleType | None:
+    loaded = sys.modules.get("__main__" if name == get_module_name("__main__") else name)
+    return loaded if getattr(loaded, "__file__", None) else None
+
+
 def _check_unchanged(name: str, module: LocalModule) -> None:
     """Raise `InvalidRequestError` if a loaded module's functions or literal constants differ from those in its file."""
-    loaded = sys.modules.get("__main__" if name == get_module_name("__main__") else name)
-    if loaded is None or getattr(loaded, "__file__", None) is None:
+    if (loaded := _get_loaded_module(name)) is None:
         return
     if module.path.stat().st_ctime < _get_process_start_s():
         return
@@ -304,6 +316,8 @@ def _pickle(function: Function) -> tuple[bytes, set[str]]:
 
     class Pickler(cloudpickle.Pickler):  # type: ignore[misc,name-defined]
         def reducer_override(self, item: Any) -> Any:
+            if item is os.environ or item is os.environb:  # A copy would put the user's secrets into the package.
+                return getattr, (os, "environ" if item is os.environ else "environb")
             if isinstance(item, types.CodeType):
                 used.update(item.co_names)  # These include the modules that the function imports itself.
             elif isinstance(item, types.ModuleType):
@@ -360,7 +374,7 @@ class _Fingerprints:
     def __init__(self, modules: Mapping[str, LocalModule], data_files: Mapping[str, bytes]) -> None:
         self._modules = modules
         self._trees = {name: parse_source(module.source) for name, module in modules.items()}
-        self._dump = cache(ast.dump)
+        self._dump, self._checked = cache(ast.dump), set[frozenset[ast.stmt]]()
         # The files include the modules of a package that nothing imports by name.
         is_dynamic = any(_DYNAMIC_IMPORT_PATTERN.search(module.source) for module in modules.values())
         self._data = [
@@ -391,8 +405,26 @@ class _Fingerprints:
                 whole.add(name)
                 covered[name] = self._trees[name].body
                 pending += self._modules[name].imports
+        self._check_globals(covered)
         code = [(name, [*map(self._dump, body)]) for name, body in sorted(covered.items())]
         return hashlib.sha256(json.dumps([code, self._data]).encode()).hexdigest()
+
+    def _check_globals(self, covered: Mapping[str, list[ast.stmt]]) -> None:
+        """Raise `InvalidRequestError` if some code reads a variable that has been changed since it was imported."""
+        statements = {name: [node for node in body if not _is_main_block(node)] for name, body in covered.items()}
+        if (key := frozenset(node for body in statements.values() for node in body)) in self._checked:
+            return
+        self._checked.add(key)
+        code = JobCode(key)
+        for name, body in statements.items():
+            if (loaded := _get_loaded_module(name)) is None:
+                continue
+            blocks = [*filter(_is_main_block, self._trees[name].body)] if loaded.__name__ == "__main__" else []
+            for line, variable in code.iter_changed(body, blocks, vars(loaded)):
+                raise InvalidRequestError(
+                    f"{self._modules[name].path}:{line}: {variable} has been changed since the import, but tasks "
+                    "import the module in another process and would not see that; pass the value as an argument"
+                )
 
 
 def _select_statements(tree: ast.Module, function: str | None) -> list[ast.stmt]:
