@@ -55,9 +55,11 @@ class Source:
             argument.
         keys: The keys that select a part of the value.
         is_constant: Whether an encoded value is written in the definition. Only such a value may contain a `Call`.
+        is_typed: Whether `annotation` alone decides the value's type. Otherwise, if it is unknown, the annotation of
+            the function that receives the value does.
     """
 
-    __slots__ = ("annotation", "is_constant", "is_encoded", "keys", "root")
+    __slots__ = ("annotation", "is_constant", "is_encoded", "is_typed", "keys", "root")
 
     def __init__(
         self,
@@ -67,14 +69,15 @@ class Source:
         annotation: Any = None,
         keys: tuple[str | int, ...] = (),
         is_constant: bool = False,
+        is_typed: bool = False,
     ) -> None:
         self.root, self.is_encoded, self.annotation, self.keys = root, is_encoded, annotation, keys
-        self.is_constant = is_constant
+        self.is_constant, self.is_typed = is_constant, is_typed
 
     @classmethod
     def for_parameter(cls, name: str, annotation: Any = None) -> Source:
         """Return a parameter of the workflow. `annotation` is its type, such as `list[date]`, and not a string."""
-        return cls(f"params[{_quote(name)}]", annotation=annotation)
+        return cls(f"params[{_quote(name)}]", annotation=annotation, is_typed=annotation is not None)
 
     @classmethod
     def for_result(cls, task: str, *, is_function: bool = True) -> Source:
@@ -101,6 +104,7 @@ class Source:
             annotation=annotation,
             keys=(*self.keys, key),
             is_constant=self.is_constant,
+            is_typed=self.is_typed,
         )
 
     @property
@@ -124,7 +128,7 @@ class Source:
             )
         described = describe_type(self.annotation)
         node = {TAG: "data", VALUE: f"{{{{ {self.expression} }}}}"}
-        return Placeholder(node if described is None else {**node, "as": described})
+        return Placeholder(node if described is None and not self.is_typed else {**node, "as": described})
 
 
 class Call:
@@ -189,7 +193,8 @@ def build_for_each(
         over = [build_argument(item, constants, get_source) for item in items]
         return {"over": over, "max_items": MAX_MAP_ITEMS}, Source("item", is_encoded=True, is_constant=True)
     expression = f"{source._select(source.root)} | elements" if source.is_encoded else source.expression  # noqa: SLF001
-    item = Source("item", is_encoded=source.is_encoded, annotation=get_item_type(source.annotation))
+    annotation = get_item_type(source.annotation)
+    item = Source("item", is_encoded=source.is_encoded, annotation=annotation, is_typed=source.is_typed)
     return {"over": expression, "max_items": MAX_MAP_ITEMS}, item
 
 

@@ -25,6 +25,8 @@ from python_examples import Window, add, add_two, count_to, echo, total
 from warrener import File, InvalidWorkflowError, branch, shell, task, workflow
 from warrener.client.tracing.compiler import WorkflowCompiler
 from warrener.client.workflow_files import load_python_workflow, load_workflow_file
+from warrener.sdk.job import decode_argument
+from warrener.sdk.storage import ValueStore
 from warrener.workflow.planning.plan import RunAttributes
 
 RUN = RunAttributes("0123456789abcdef", "ana")
@@ -375,3 +377,14 @@ def test_import_error_shows_only_the_users_code(project: Path, code: str, messag
         "flows.py",
         "flow_helpers.py",
     }
+
+
+def test_unannotated_parameter_of_a_deployed_workflow_stays_json_as_in_a_single_run(tmp_path: Path) -> None:
+    def typed(a: date) -> None: ...
+
+    def body(day, days):
+        return echo(day), echo(days[0]), echo.map(days)
+
+    for job in (fields["job"] for fields in compile_body(body)["tasks"].values()):
+        (node,) = job["kwargs"].values()
+        assert decode_argument(typed, "a", {**node, "value": "2026-12-01"}, ValueStore(tmp_path)) == "2026-12-01"
