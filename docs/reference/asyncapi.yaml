@@ -239,7 +239,7 @@ channels:
         description: 1 to 32 of a-z and 0-9, unique for each request
   run-file-requests:
     description: A gateway requests a page of a file in a run directory from a worker.
-    address: run-file
+    address: control.{worker}.{instance_id}
     messages:
       run-file-request:
         $ref: '#/components/messages/run-file-request'
@@ -247,16 +247,21 @@ channels:
       amqp:
         is: routingKey
         exchange:
-          name: warrener.control
-          type: topic
+          name: ''
+          type: default
           durable: true
         bindingVersion: 0.3.0
     x-queue:
-      name: control.{who}
+      name: control.{worker}.{instance_id}
       durable: false
       exclusive: true
       arguments:
         x-max-priority: 10
+    parameters:
+      worker:
+        description: the worker's name, 1 to 64 of a-z, 0-9 and -
+      instance_id:
+        description: the ID of the current worker instance, as in its heartbeats
   run-file-pages:
     description: One page of a file or directory, in response to a request.
     address: run-file.{token}

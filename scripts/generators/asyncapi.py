@@ -146,9 +146,9 @@ _ROUTES = (
     ),
     _Route(
         "run-file-requests",
-        messages_topology.CONTROL_EXCHANGE,
-        "run-file",
-        messages_topology.get_control_queue("{who}", "run-file"),
+        "",
+        "control.{worker}.{instance_id}",
+        messages_topology.get_worker_control_queue("{worker}", "{instance_id}"),
         "gateway",
         (RunFileRequest,),
         "A gateway requests a page of a file in a run directory from a worker.",

@@ -154,6 +154,11 @@ def test_client_on_another_host_downloads_the_result(
         client.download_file(flow.handle.id, "missing", tmp_path / "missing")
     with pytest.raises(InvalidWorkflowError, match="not a path inside the run directory"):
         client.download_file(flow.handle.id, "../../site-id", tmp_path / "stolen")
+    (stored,) = Path(os.environ["WARRENER_STATE"]).glob(f"site/runs/{flow.handle.id}/.values/*/note.txt")
+    stored.chmod(0o644)
+    stored.write_text("forged")
+    with pytest.raises(ValueError, match="changed after its task had stored it"):
+        load_run_result(client, flow.handle.id, flow.definition)
 
 
 def test_cache_hit_restores_stored_values_and_follows_their_content(client: Client, code: ModuleType) -> None:

@@ -11,7 +11,9 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.worker_harness import FakeScheduler, WorkerHarness
+from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
+from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.core.ids import WorkerName
@@ -39,13 +41,20 @@ async def test_file_is_streamed_through_a_worker(tmp_path: Path, monkeypatch: py
 
     monkeypatch.setattr(GatewayContext, "read", read_without_store)
     monkeypatch.setattr(run_files, "find_run", lambda *_: RUN)
-    monkeypatch.setattr(run_files, "choose_job_worker", lambda *_: "w1")
     scheduler = FakeScheduler()
     await scheduler.listen()
+    monkeypatch.setattr(
+        run_files, "find_job_worker", lambda *_: SimpleNamespace(name="w1", instance_id=scheduler.instance_id)
+    )
+    # A process that saw a request would know its token, and could answer before the worker does.
+    spy = get_control_queue("spy", "run-file")
+    overheard = await scheduler.broker.subscribe([spy], prefetch=10)
     executor = JobExecutor(LocalTarget(site.attempts_dir), tmp_path, site=site, worker=WorkerName("w1"))
     clock = DatabaseSyncedClock(SystemClock(), None)
     gateway = GatewayContext(None, MemoryBroker(scheduler.broker.node), clock, Random(2), "gateway-1")
     async with asyncio.timeout(100), WorkerHarness(scheduler, executor, site, clock=SystemClock()):
+        while not scheduler.instance_id:  # The worker has not sent its first heartbeat yet.
+            await asyncio.sleep(0)
         response = await run_files.download_file(RUN.id, "out/big", gateway)
         assert b"".join([part async for part in response.body_iterator]) == content
         listing = await run_files.get_file_page(RUN.id, "out", gateway)
@@ -56,4 +65,6 @@ async def test_file_is_streamed_through_a_worker(tmp_path: Path, monkeypatch: py
         for path in ("../../secret", str(tmp_path / "secret")):
             with pytest.raises(InvalidRequestError):
                 await run_files.download_file(RUN.id, path, gateway)
+        await scheduler.broker.publish(Message(CONTROL_EXCHANGE, "run-file", "marker", b"{}", "1", durable=False))
+        assert [delivery.kind for delivery in await overheard.receive(10)] == ["marker"]
     await scheduler.close()

@@ -95,7 +95,7 @@ def get_control_queue(consumer: str, *topics: str) -> QueueDeclaration:
 
 def get_worker_control_queue(worker: str, instance_id: str) -> QueueDeclaration:
     """Return the control queue of one worker instance."""
-    return get_control_queue(f"{worker}.{instance_id}", "heartbeat-request", "full-log", "run-file")
+    return get_control_queue(f"{worker}.{instance_id}", "heartbeat-request", "full-log")
 
 
 def get_event_queue(consumer: str, *topics: str) -> QueueDeclaration:

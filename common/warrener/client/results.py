@@ -17,7 +17,7 @@ from warrener.core.task_states import TaskState
 from warrener.fs.code_package import CodePackage, list_package_files
 from warrener.sdk.encoding import VALUES_DIR, SerializationError, get_digest, iter_references, wrap_templates
 from warrener.sdk.serialization import Decoder
-from warrener.sdk.storage import MissingValueError, ValueStore, iter_all_references
+from warrener.sdk.storage import MissingValueError, ValueStore, hash_file, hash_tree, iter_all_references
 from warrener.workflow.planning.definition import WorkflowDefinition
 from warrener.workflow.templates.compiler import compile_template, iter_strings
 from warrener.workflow.templates.evaluator import evaluate
@@ -105,6 +105,7 @@ def _decode_with_files(client: Client, run: str, node: Json, package: CodePackag
                 store.locate(reference)
             except MissingValueError:
                 _download(client, run, digest := get_digest(reference), directory)
+                _verify(store, reference)
                 kept.update([digest] if reference.get("format") == "file" else ())
         return Decoder(store, may_import=False).decode_definition(node)
     finally:
@@ -117,6 +118,15 @@ def _download(client: Client, run: str, digest: str, directory: Path) -> None:
         client.download_file(run, f"{VALUES_DIR}/{digest}", directory / digest)
     except NotFoundError as error:
         raise MissingValueError(f"a part of the result is gone; run the workflow again: {error}") from error
+
+
+def _verify(store: ValueStore, reference: dict[str, Json]) -> None:
+    """Check a downloaded value against its reference, because the messages that have carried it are not signed."""
+    path = store.locate(reference)
+    if (hash_tree(path) if reference.get("format") == "file" else hash_file(path)) != get_digest(reference):
+        raise SerializationError(
+            "a part of the result was changed after its task had stored it; run the workflow again"
+        )
 
 
 def _open_value(store: ValueStore, reference: dict[str, Json]) -> IO[bytes]:

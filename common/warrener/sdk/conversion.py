@@ -65,8 +65,9 @@ def find_object(name: str, *, may_import: bool = True) -> Any:
         raise SerializationError(f"the value contains a {qualname} of the module {module}; import that module first")
     try:
         for attribute in qualname.split("."):
-            found = getattr(found, attribute)
-    except AttributeError:
+            # The `__getattr__` of a module may import other modules.
+            found = getattr(found, attribute) if may_import else vars(found)[attribute]
+    except (AttributeError, KeyError, TypeError):
         raise SerializationError(
             f"the module {module} has no {qualname}; define it at the top level, outside `if __name__ == '__main__'`"
         ) from None

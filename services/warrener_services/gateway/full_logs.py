@@ -11,6 +11,7 @@ from warrener.core.errors import BrokerUnavailableError, ConflictError, InvalidM
 from warrener.core.ids import AttemptRef, WorkerName, new_token
 from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Transaction
+from warrener.db.rows.workers import WorkerRow
 from warrener.messages.base import decode
 from warrener.messages.reports import FullLogPage, FullLogRequest
 from warrener.runtime.messaging import request_reply
@@ -63,14 +64,20 @@ def _locate_attempt(tx: Transaction, run: str, name: str, attempt: int | None) -
 
 
 def choose_job_worker(tx: Transaction, worker: str | None, site: str, now: datetime) -> WorkerName | None:
+    """Return the name of the worker that `find_job_worker` chooses."""
+    found = find_job_worker(tx, worker, site, now)
+    return None if found is None else found.name
+
+
+def find_job_worker(tx: Transaction, worker: str | None, site: str, now: datetime) -> WorkerRow | None:
     """Choose the worker that ran the attempt, or else another worker at its site, which shares the same files."""
     live_workers = [
         item
         for item in tx.workers.list_recent(now)
         if item.kind == TaskKind.JOB and item.state != "leaving" and not item.is_silent(now)
     ]
-    own = [item.name for item in live_workers if item.name == worker]
-    others = [item.name for item in live_workers if item.site == site]
+    own = [item for item in live_workers if item.name == worker]
+    others = [item for item in live_workers if item.site == site]
     return (own or others)[0] if own or others else None
 
 

@@ -7,6 +7,7 @@ import datetime as dt
 import enum
 import json
 import math
+import sys
 import tracemalloc
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -286,3 +287,15 @@ def test_polars_values_round_trip(store: ValueStore, limit: int) -> None:
     found, column = pass_on((frame, frame["b"]), store, limit)
     assert found.equals(frame)
     assert column.equals(frame["b"], check_dtypes=True, check_names=True)
+
+
+def test_result_cannot_make_a_client_import_through_a_lazy_module(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    requested: list[str] = []
+    lazy = type(sys)("lazy")
+    lazy.__getattr__ = lambda name: None if name.startswith("__") else requested.append(name)
+    monkeypatch.setitem(sys.modules, "lazy", lazy)
+    with pytest.raises(SerializationError, match="has no submodule"):
+        Decoder(ValueStore(tmp_path), may_import=False).decode({"$type": "enum", "value": 1, "class": "lazy:submodule"})
+    assert requested == []

@@ -13,6 +13,7 @@ from fastapi import APIRouter, Path, Query
 from fastapi.responses import StreamingResponse
 
 from warrener.api.run_files import RunFilePageView
+from warrener.broker.topology import get_worker_control_queue
 from warrener.core.errors import (
     BrokerUnavailableError,
     ConflictError,
@@ -27,7 +28,7 @@ from warrener.messages.base import decode
 from warrener.messages.run_files import MAX_PATH_LENGTH, RUN_FILE_TOPIC, RunFilePage, RunFileRequest, read_run_file
 from warrener.runtime.messaging import request_reply
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.full_logs import choose_job_worker
+from warrener_services.gateway.full_logs import find_job_worker
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
 
@@ -99,17 +100,18 @@ async def _request_page(gateway: GatewayContext, run: RunRow, path: str, start: 
     if (site := run.site) is None:
         raise NotFoundError(f"run {run.id} has no directory, because none of its tasks has used one")
     for _ in range(_MAX_REQUESTS):  # A busy worker drops requests.
-        worker = await gateway.read(lambda tx: choose_job_worker(tx, None, site, gateway.clock.now()))
+        worker = await gateway.read(lambda tx: find_job_worker(tx, None, site, gateway.clock.now()))
         if worker is None:
             break
         request = RunFileRequest(
-            to=worker, worker=worker, run=run.id, project=run.project, path=path, start=start,
+            to=worker.name, worker=worker.name, run=run.id, project=run.project, path=path, start=start,
             token=new_token(gateway.rng),
         )  # fmt: skip
         try:
             return await request_reply(
                 gateway.broker, gateway.name, RUN_FILE_TOPIC, request,
                 lambda reply: decode(reply.kind, reply.body, RunFilePage), timeout_s=_REPLY_TIMEOUT_S,
+                direct_queue=get_worker_control_queue(worker.name, worker.instance_id).name,
             )  # fmt: skip
         except (TimeoutError, BrokerUnavailableError, InvalidMessageError):
             continue
