@@ -16,6 +16,7 @@ import pytest
 from warrener import TaskFailedError
 from warrener_plugins.workflow_testing import Files
 
+GUIDE = Path(__file__).parents[2] / "docs/how-to/testing.md"
 ETL = """
 from dataclasses import dataclass
 from datetime import date
@@ -211,6 +212,7 @@ def test_loading_the_plugin_imports_nothing_of_the_engine():
 def test_fixture_is_available_in_another_project(pytester):
     pytester.makepyfile(
         etl=ETL,
+        test_guide=GUIDE.read_text().partition("```python\n")[2].partition("```")[0],
         test_etl="""
         from unittest.mock import Mock
 
@@ -240,6 +242,6 @@ def test_fixture_is_available_in_another_project(pytester):
         """,
     )
     result = pytester.runpytest_subprocess("-W", "error", "-p", "no:asyncio", "-p", "no:cacheprovider")
-    result.assert_outcomes(passed=2, failed=1)
+    result.assert_outcomes(passed=3, failed=1)
     result.stdout.fnmatch_lines(["*OSError: no route", "*direct cause*", "*Task load* failed: OSError: no route"])
     assert not [*Path(pytester.path).glob(".warrener")]

@@ -20,7 +20,7 @@ STUB_APP = "test-stubs"
 _INSTALLATION_FIELDS = frozenset({"site", "class", "limits", "requires", "prefer", "spread", "together"})
 """These fields refer to the hosts and the configuration of a real installation."""
 _DEPLOYMENT_FIELDS = frozenset({"notify", "site", "class"})
-_AWAITED_PATTERN = re.compile(r"\{\{(?:(?!\}\}).)*\bawaited\b.*?\}\}", re.DOTALL)
+_TEMPLATE_PATTERN = re.compile(r"\{\{[^{}]*\}\}")
 
 Fields = dict[str, Any]
 
@@ -84,7 +84,7 @@ def _adapt_task(original: Fields, *, is_stubbed: bool) -> Fields:
 def _adapt_stubbed_task(original: Fields) -> Fields:
     task = _without(original, {"awaits", "approve", "cache"})
     if "awaits" in original:
-        task = map_leaves(task, lambda leaf: _AWAITED_PATTERN.sub("awaited", leaf) if isinstance(leaf, str) else leaf)
+        task = map_leaves(task, _remove_awaited)
     if "workflow" in task:
         retry = {"retry": _without(task["retry"], {"child"})} if "retry" in task else {}
         return _convert_to_call(_without(task, {"workflow", "params"}) | retry, task.get("params"))
@@ -95,6 +95,13 @@ def _adapt_stubbed_task(original: Fields) -> Fields:
         if "resources." not in dump_json(task):  # No worker here may have the GPUs or the nodes.
             job.pop("resources", None)
     return task if task.keys() & {"job", "stage", "call"} else _convert_to_call(task, None)
+
+
+def _remove_awaited(value: Any) -> Any:
+    """Replace the templates that use the values of a task's wait conditions with a fixed word."""
+    if not isinstance(value, str):
+        return value
+    return _TEMPLATE_PATTERN.sub(lambda found: "awaited" if re.search(r"\bawaited\b", found[0]) else found[0], value)
 
 
 def _convert_to_call(task: Fields, args: Any) -> Fields:
