@@ -1439,6 +1439,12 @@ components:
           - type: 'null'
           default: null
           title: Glob
+        temporary:
+          default: []
+          items:
+            type: string
+          title: Temporary
+          type: array
         is_fast:
           default: false
           title: Is Fast
@@ -1490,6 +1496,10 @@ components:
           default: false
           title: Is Pending
           type: boolean
+        lacks_temporary:
+          default: false
+          title: Lacks Temporary
+          type: boolean
         inputs:
           anyOf:
           - $ref: '#/components/schemas/InputDigests'
@@ -1529,6 +1539,10 @@ components:
         may_link:
           default: false
           title: May Link
+          type: boolean
+        takes_temporary:
+          default: false
+          title: Takes Temporary
           type: boolean
       title: CachedJobOptions
       type: object
@@ -1923,6 +1937,14 @@ components:
           - $ref: '#/components/schemas/CachedJobOptions'
           - type: 'null'
           default: null
+        recreates:
+          anyOf:
+          - maximum: 2147483647
+            minimum: 0
+            type: integer
+          - type: 'null'
+          default: null
+          title: Recreates
         code_address:
           anyOf:
           - $ref: '#/components/schemas/CodePackageDownloadLink'

@@ -159,6 +159,35 @@ def test_workflow_with_declared_files_gives_same_result_on_every_target(terminal
     assert describe_run_files(terminal.directory / "state/site/runs" / run) == EXPECTED_FILES
 
 
+TEMPORARY = """\
+from pathlib import Path
+from warrener import shell, task, workflow
+
+@task(outputs={"numbers": "numbers.txt"}, temporary=["numbers"], cache=True)
+def generate() -> None:
+    Path("numbers.txt").write_text("b\\na\\n")
+
+@workflow
+def main() -> None:
+    generate()
+    ordered = shell("sort {inputs} > {outputs}", inputs="numbers.txt", outputs="sorted.txt", temporary=True)
+    shell("head -n 1 {ordered} > {outputs}", ordered=ordered, outputs="end.txt")
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("terminal", ["ssh"], indirect=True)
+def test_temporary_outputs_of_a_python_workflow_are_deleted_and_recreated(terminal: Terminal) -> None:
+    runs = terminal.directory / "state/site/runs"
+    with terminal.run_up():
+        for program, counts, result in ("head", "3 ran", "a\n"), ("head", "0 ran", "a\n"), ("tail", "3 ran", "b\n"):
+            (terminal.directory / "temporary.py").write_text(TEMPORARY.replace("head", program))
+            earlier = {*runs.glob("*")}
+            assert counts in terminal.check_output("run", "temporary.py")
+            (directory,) = {*runs.glob("*")} - earlier
+            assert {path.name: path.read_text() for path in directory.glob("*.txt")} == {"end.txt": result}
+
+
 @pytest.mark.rabbitmq
 def test_workflow_gives_same_result_across_sites_without_shared_directory(
     tmp_path: Path, slurm: SlurmServer, sshd: SshServer

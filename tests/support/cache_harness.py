@@ -15,10 +15,11 @@ from warrener.core.errors import TaskFailedError
 from warrener.core.ids import RunId
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.work_directory import remove_stale_outputs
-from warrener.messages.cache import CACHE_ATTEMPT_FIELD
+from warrener.messages.cache import CACHE_ATTEMPT_FIELD, TEMPORARY_FIELD
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.transfers.local_access import LocalAccess
+from warrener.worker.temporary_outputs import run_temporary_request
 from warrener.workflow.spec.task_kinds import JobSpec
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.job_submission.cache_attempts import CacheProber, ResultCacheFileHandler
@@ -87,7 +88,12 @@ class CacheHarness(EventsHarness):
     def execute(self, attempts: list[Dispatch]) -> None:
         for attempt in attempts:
             worker = self.job_worker if attempt.task_kind == "job" else self.worker
+            if attempt.stale_outputs:
+                run_dir = self.site.get_run_dir(attempt.run)
+                remove_stale_outputs(self.site.work_dir, attempt.run, run_dir, attempt.stale_outputs)
             report = asyncio.run(self._execute(attempt)) if attempt.task_kind == "job" else {}
+            if TEMPORARY_FIELD in attempt.body:
+                report = {"output": run_temporary_request(self.site, attempt)}
             outcome = AttemptOutcome.FAILED if "cause" in report else AttemptOutcome.SUCCEEDED
             self.deliver(worker.report(attempt if attempt.token else self.grant(worker, attempt), outcome, **report))
         self.settle()
@@ -101,6 +107,10 @@ class CacheHarness(EventsHarness):
 
     def get_output_path(self, name: str, run: RunId | None = None) -> Path:
         return self.site.get_run_dir(run or self.last_run) / name
+
+    def compute_content(self, dispatch: Dispatch, inputs: list[tuple[str, bytes]]) -> str:
+        """Return what a job writes to its outputs, given the names and contents of its inputs."""
+        return hashlib.sha256(repr((dispatch.body["argv"], inputs)).encode()).hexdigest()
 
     async def _execute(self, dispatch: Dispatch) -> dict[str, Any]:
         run_dir = self.site.get_run_dir(dispatch.run)
@@ -124,13 +134,15 @@ class CacheHarness(EventsHarness):
         seen = [
             (str(path.relative_to(directory)), path.read_bytes()) for path in directory.rglob("*") if path.is_file()
         ]
-        digest = hashlib.sha256(repr((spec.argv, sorted(seen))).encode()).hexdigest()
+        digest = self.compute_content(dispatch, sorted(seen))
         self.during_job(dispatch)
         for name in spec.outputs:
             (directory / name).parent.mkdir(parents=True, exist_ok=True)
             with (directory / name).open("w") as file:
                 file.write(digest)
                 file.truncate(int(spec.env.get("SIZE", len(digest))))
+        if dispatch.recreates is not None:
+            return {"output": await self._stager.put_back_outputs(dispatch, spec)}
         is_cacheable = await self._handler.are_inputs_unchanged(dispatch)
         await self._stager.commit_outputs(dispatch, spec.outputs)
         return {"is_uncacheable": not (is_cacheable and await self._handler.record_outputs(dispatch, None))}

@@ -50,7 +50,7 @@ class TaskView(ResponseModel):
     cause: LongString | None = None
     wait_type: LongString | None = Field(
         default=None,
-        description="What a deferred task is waiting for: `awaits`, `approval`, `cache` or `callback`. "
+        description="What a deferred task is waiting for: `awaits`, `approval`, `cache`, `temporary` or `callback`. "
         "It is null if the task is waiting for its map items or its child run.",
     )
     message: LongString | None = None

@@ -135,7 +135,7 @@ def _count_tasks(client: Client, run: RunDetailView) -> Counter[str]:
 def _count_task(client: Client, task: TaskView) -> Counter[str]:
     if task.child_run is not None and not task.cache_hit:
         return _count_tasks(client, client.get_status(task.child_run))
-    if task.state is TaskState.SUCCEEDED and not (task.attempt or task.cache_hit):
+    if task.state is TaskState.SUCCEEDED and not (task.attempt or task.cache_hit or task.cache_miss):
         return Counter()  # There was nothing to run, as for a switch or a map without items.
     return Counter(["cached" if task.cache_hit else _COUNT_LABELS.get(task.state, "not started")])
 

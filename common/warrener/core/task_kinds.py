@@ -47,5 +47,8 @@ It holds the function's name in workflows and the function itself.
 """
 
 
+RECREATE_SUFFIX, DELETE_SUFFIX = "[recreate]", "[delete][]"
+"""What is appended to a task's name for the tasks that create its temporary outputs again, and that delete them."""
+
 PUBLISH_TASK_NAME = "warrener.publish"
 """The name of the stage task that is added to a workflow with `publish`."""

@@ -30,6 +30,7 @@ _IGNORED_FIELDS = frozenset(
         "once",
         "inputs",
         "produced",
+        "temporary",
         "file_layout",
         "code",
         "fingerprint",

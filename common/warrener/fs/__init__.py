@@ -6,6 +6,7 @@ confined_reader.py  reading workflow files that refer to each other, without lea
 source_copies.py    copies of source files in a run directory, and inputs that a job has damaged
 job_files.py        finding, hashing and copying the input and output files of jobs
 work_directory.py   the private directory of an attempt, and committing its outputs to the run directory
+temporary_files.py  the placeholders of deleted temporary outputs
 tree_removal.py     measuring and removing directory trees whose content is controlled by jobs
 cleanup_policy.py   the rules that select what a site cleanup removes
 cache_eviction.py   eviction for content-addressed file caches

@@ -158,6 +158,26 @@ def has_overlap(paths: Iterable[str], names: Iterable[str]) -> bool:
     )
 
 
+def may_overlap(first: str, second: str) -> bool:
+    """Return whether two paths or patterns may refer to the same file, or one may be inside the other."""
+
+    def may_match(one: str, other: str) -> bool:
+        if "*" not in one or "*" not in other:
+            return matches_glob(one, other) or matches_glob(other, one)
+        starts, ends = (sorted((split(one), split(other)), key=len) for split in (_get_prefix, _get_suffix))
+        return starts[1].startswith(starts[0]) and ends[1].endswith(ends[0])
+
+    return all(map(may_match, PurePosixPath(first).parts, PurePosixPath(second).parts))
+
+
+def _get_prefix(pattern: str) -> str:
+    return pattern.partition("*")[0]
+
+
+def _get_suffix(pattern: str) -> str:
+    return pattern.rpartition("*")[2]
+
+
 def compute_fingerprint(directory: Path, name: str) -> str:
     """Return a fingerprint that survives moving a file or directory, but changes when its content is modified.
 

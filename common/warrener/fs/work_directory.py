@@ -44,6 +44,7 @@ from warrener.core.ids import AttemptRef, RunId
 from warrener.fs.job_files import collect_files, compute_fingerprint, expand_glob, has_overlap, open_parent, set_mode
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.site_layout import REPLACED_DIR_NAME
+from warrener.fs.temporary_files import DeletedOutputs
 from warrener.fs.tree_removal import empty_trash, generate_trash_name, move_to_trash
 
 _LOST_PREFIX = "lost-"
@@ -134,6 +135,20 @@ class AttemptWorkDirectory:
         manifest = _read_manifest(self.directory)
         return () if manifest is None else manifest.names
 
+    def list_recorded_outputs(self, *, unmodified_in: Path | None = None) -> Sequence[str] | None:
+        """Return the paths that the task has committed, or None if it has no record or a later attempt has one.
+
+        If `unmodified_in` is the run directory, only the paths that still have their committed contents are returned.
+        """
+        record = _read_manifest(self._retained_dir.parent, f"{self._ref.n}{_MANIFEST_SUFFIX}")
+        if record is None or record.attempt > self._ref.attempt:
+            return None
+        return [
+            name
+            for name, expected in zip(record.names, record.fingerprints, strict=True)
+            if unmodified_in is None or compute_fingerprint(unmodified_in, name) == expected
+        ]
+
     def commit_outputs(
         self, names: Sequence[str], run_dir: Path, on_moved: Callable[[], None] = lambda: None, *,
         inputs: Sequence[str] = (), iteration: int = 1,
@@ -151,6 +166,12 @@ class AttemptWorkDirectory:
             TaskFailedError: If an output is missing, or if another attempt has started.
         """
         manifest = _read_manifest(self.directory) or self._create_manifest(names, run_dir, inputs, iteration)
+        if not self.directory.exists():
+            raise build_superseded_error()
+        deleted = DeletedOutputs(self._work_dir, self._ref.run, self._ref.n, run_dir)
+        if _is_partial(self.directory, manifest) or not manifest.names:
+            deleted.forget()
+            deleted.discard_placeholders(manifest.names)
         for number, name in enumerate(manifest.names):
             for _ in range(2):  # Try twice, because another task may remove the empty parent directory concurrently.
                 _move_output(self.directory, number, name, run_dir)
@@ -291,6 +312,7 @@ def remove_stale_outputs(work_dir: Path, run_id: RunId, run_dir: Path, ranges: S
     for n, record in sorted(stale.items(), key=lambda item: -_get_mtime_ns(directory / f"{item[0]}{_MANIFEST_SUFFIX}")):
         _roll_back_outputs(directory / str(n), run_dir, include_complete=True)
         _undo_loop(directory / f"{n}{_LOOP_SUFFIX}", run_dir, work_dir, last_attempt=record.attempt)
+        DeletedOutputs(work_dir, run_id, n, run_dir).forget()
         _remove_outputs(record, run_dir, work_dir, keep=shared if record.is_staged else ())
         (directory / f"{n}{_MANIFEST_SUFFIX}").unlink(missing_ok=True)
     empty_trash(work_dir, lambda: None)

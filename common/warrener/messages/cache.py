@@ -17,6 +17,8 @@ MAX_DRY_RUN_TASKS = 20_000
 """The maximum number of tasks and items in a dry run."""
 CACHE_ATTEMPT_FIELD = "cache_attempt"
 """The only field in the body of a cache attempt's dispatch. It holds a `CacheAttemptRequest`."""
+TEMPORARY_FIELD = "temporary_outputs"
+"""The only field in the body of a stage task that deletes or checks files. It holds a `TemporaryOutputsRequest`."""
 
 _RequestId = Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
 
@@ -42,6 +44,16 @@ class CacheAttemptRequest(MessageModel):
     restore: AttemptScopedModel | None = None
 
 
+class TemporaryOutputsRequest(MessageModel):
+    """An instruction to delete the temporary outputs of another task of the run, or to report whether they exist."""
+
+    n: int
+    attempt: int
+    """The last attempt of that task."""
+    paths: list[str]
+    delete: bool
+
+
 class CacheProbeRequest(MessageBody):
     """A gateway's request to a job worker during a dry run. The worker changes nothing.
 
@@ -60,6 +72,8 @@ class CacheProbeRequest(MessageBody):
     job: dict[str, Json] | None = None
     glob: dict[str, Json] | None = None
     """A `GlobListingSpec`."""
+    temporary: list[str] = Field(default=[])
+    """The outputs of `holders` that may be missing."""
     is_fast: bool = False
     code_address: CodePackageDownloadLink | None = None
 
@@ -70,6 +84,8 @@ class CacheProbeResponse(MessageBody):
     kind: Literal["cache-probe/1"] = "cache-probe/1"
     is_pending: bool = False
     """Whether the worker is still reading files, so that the gateway must ask again."""
+    lacks_temporary: bool = False
+    """Whether a hit would come without its temporary outputs."""
     inputs: InputDigests | None = None
     items: list[Json] | None = Field(default=None, max_length=MAX_DRY_RUN_TASKS + 1)
     problem: MessageText = ""

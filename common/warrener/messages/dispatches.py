@@ -63,6 +63,8 @@ class CachedJobOptions(MessageModel):
     may_link: bool = False
     """Whether this run's large outputs may be hard links that other runs share, because none of its jobs can reach them
     for writing."""
+    takes_temporary: bool = False
+    """Whether the run from which outputs are restored has finished, so that its temporary outputs can be deleted."""
 
 
 class Dispatch(AttemptScopedModel):
@@ -102,6 +104,11 @@ class Dispatch(AttemptScopedModel):
     cache_attempts: Count = 0
     """How many attempts of the task have only hashed or restored files. Users do not count these."""
     cache: CachedJobOptions | None = None
+    recreates: Count | None = None
+    """The number of the task whose deleted temporary outputs this job creates again. Its other outputs are discarded.
+
+    The attempt's output is whether the new files equal the deleted ones.
+    """
     code_address: CodePackageDownloadLink | None = None
     """The download address for a job with `code`, if the database contains that code package."""
     run_site: RunSite | None = None

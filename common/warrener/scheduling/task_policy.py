@@ -131,6 +131,9 @@ class TaskPolicy(BaseModel):
     """Whether this is a cleanup task. Only a second cancellation stops it."""
     has_cleanup: bool = False
     """Whether a cleanup task waits for this task to finish."""
+    has_temporary_outputs: bool = False
+    reads_temporary_files: bool = False
+    """Whether the task may read a temporary output of another task."""
     repeats: bool = False
     """Whether the task has `repeat`, and so starts again after each success until it is done."""
     continue_exit: int | None = None

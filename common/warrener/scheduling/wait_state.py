@@ -90,6 +90,8 @@ class TaskWaitState:
         defer_tokens: The callback tokens of the task's recent tries, oldest first.
         token_tries: The value of the task's `tries` when it got the last token.
         external_job_id: The ID of the external job that the task has launched.
+        helper: The number of the latest task that deletes, checks or recreates this task's temporary outputs.
+        waiters: For such a helper, the numbers of the tasks to wake when it has finished.
     """
 
     ticket: str | None = None
@@ -110,6 +112,8 @@ class TaskWaitState:
     defer_tokens: tuple[str, ...] = ()
     token_tries: int | None = None
     external_job_id: str | None = None
+    helper: int | None = None
+    waiters: tuple[int, ...] = ()
 
     @property
     def history(self) -> TaskWaitState:

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, overload
 from warrener.sdk.options import TaskOptions, WorkflowOptions
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable, Mapping
+    from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
     from inspect import Parameter
     from typing import ParamSpec, Unpack
 
@@ -250,7 +250,14 @@ class Shell:
         self._settings = settings
 
     def __call__(
-        self, command: str, /, *, inputs: Files | None = None, outputs: Files | None = None, **values: Any
+        self,
+        command: str,
+        /,
+        *,
+        inputs: Files | None = None,
+        outputs: Files | None = None,
+        temporary: bool | str | Sequence[str] | None = None,
+        **values: Any,
     ) -> Any:
         """Add a task that runs a command with bash, as in `shell("sort {table} > {out}", table=…, outputs={"out": …})`.
 
@@ -259,6 +266,7 @@ class Shell:
                 `{outputs}` for all of them. Values are quoted automatically. Write `{{` and `}}` for literal braces.
             inputs: The files that the command reads. The outputs of other commands in `values` are added automatically.
             outputs: The files that the command writes. Paths can contain placeholders for `values`.
+            temporary: The outputs to delete after their last reader: their names or paths, or `True` for all.
             **values: Constants, parameters or results of other tasks.
 
         Returns:
@@ -268,7 +276,7 @@ class Shell:
         Raises:
             RuntimeError: If no workflow is being traced.
         """
-        return self._add(command, inputs, outputs, values, None)
+        return self._add(command, {"inputs": inputs, "outputs": outputs, "temporary": temporary}, values, None)
 
     def map(
         self,
@@ -278,10 +286,12 @@ class Shell:
         *,
         inputs: Files | None = None,
         outputs: Files | None = None,
+        temporary: bool | str | Sequence[str] | None = None,
         **values: Any,
     ) -> list[Any]:
         """Run a command once for each item, which is `{item}` in the command and in paths. See `TaskFunction.map`."""
-        results: list[Any] = self._add(command, inputs, outputs, values, (items,))
+        files: TaskOptions = {"inputs": inputs, "outputs": outputs, "temporary": temporary}
+        results: list[Any] = self._add(command, files, values, (items,))
         return results
 
     def options(self, **options: Unpack[TaskOptions]) -> Shell:
@@ -296,19 +306,14 @@ class Shell:
     def _add(
         self,
         command: str,
-        inputs: Files | None,
-        outputs: Files | None,
+        files: TaskOptions,
         values: dict[str, Any],
         items: tuple[Any] | None,
     ) -> Any:
         tracer = ACTIVE_TRACER.get()
         if tracer is None:
             raise RuntimeError("shell() works only in a workflow function; in a task, use subprocess.run()")
-        options = self._settings.copy()
-        if inputs is not None:
-            options["inputs"] = inputs
-        if outputs is not None:
-            options["outputs"] = outputs
+        options: Any = {**self._settings, **{name: value for name, value in files.items() if value is not None}}
         return tracer.call_shell(command, options, values, items)
 
 

@@ -118,6 +118,8 @@ class TaskOptions(TypedDict, total=False):
     """The files that the task reads. Paths can contain placeholders for the task's arguments, such as `{day}`."""
     outputs: Files | None
     """The files that the task writes. Paths can contain placeholders."""
+    temporary: bool | str | Sequence[str] | None
+    """The outputs to delete when all tasks that read them have succeeded: their names or paths, or `True` for all."""
     wait_for: Condition | Sequence[Condition] | None
     """What to wait for before the task starts: a `File`, a `Dataset`, a URL, or an entry of `awaits` as a mapping."""
     produces: str | Sequence[str] | None

@@ -14,13 +14,16 @@ from warrener.workflow.planning.map_items import GlobListingSpec
 from warrener.workflow.spec.globs import match_glob, to_star_pattern
 
 
-def list_glob_items(spec: GlobListingSpec, run_dir: Path | None, access: LocalAccess) -> dict[str, Json]:
+def list_glob_items(
+    spec: GlobListingSpec, run_dir: Path | None, access: LocalAccess, placeholder_dir: Path | None = None
+) -> dict[str, Json]:
     """Return the items of a glob by path, sorted by path. This blocks on disk I/O.
 
     Args:
         spec: The glob, with its templates rendered.
         run_dir: The run directory, or None to list only the files that exist before the run.
         access: The paths that this host may read.
+        placeholder_dir: The placeholders of the run's deleted temporary outputs, which match like the files.
 
     Raises:
         TaskFailedError: If nothing matches, if a matching name cannot be used as an item, or if this host may not read
@@ -31,6 +34,7 @@ def list_glob_items(spec: GlobListingSpec, run_dir: Path | None, access: LocalAc
     paths, places = list[str](), list[str]()
     if spec.in_run and run_dir is not None and not is_external_path(pattern):
         paths += expand_glob(run_dir, pattern)
+        paths += expand_glob(placeholder_dir, pattern) if placeholder_dir else ()
         ignored = {path for other in spec.ignored for path in match_glob(other, paths)}
         paths = [path for path in paths if path not in ignored]
         places.append(f"the run directory {run_dir}")

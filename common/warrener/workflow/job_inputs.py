@@ -38,13 +38,9 @@ from warrener.fs.job_files import (
 from warrener.fs.python_imports import find_local_imports
 from warrener.fs.safe_io import open_regular_file, read_regular_file
 from warrener.fs.source_copies import has_markers, is_damaged, is_source_copy
+from warrener.fs.temporary_files import read_placeholder
 from warrener.transfers.local_access import LocalAccess, OtherDirectoryError
-from warrener.workflow.command_words import (
-    CommandWord,
-    list_argument_words,
-    list_command_words,
-    list_script_words,
-)
+from warrener.workflow.command_words import CommandWord, list_argument_words, list_command_words, list_script_words
 
 if TYPE_CHECKING:
     from warrener.workflow.spec.task_kinds import JobSpec
@@ -70,13 +66,14 @@ class JobInput(NamedTuple):
         file: Its description, without a digest. `file.name` is the path by which the job refers to it.
         path: Where it is on this host.
         origin: `run` for the run directory and the code package, `workflow` for the workflow's directory, and
-            `external` for an absolute or `../` path, which the job uses in place.
+            `external` for an absolute or `../` path, which the job uses in place. It is `deleted` for a temporary
+            output of which only a placeholder is left.
         is_written: Whether it is a source file that the command appears to write to, and so must not be a symlink.
     """
 
     file: JobFile
     path: Path
-    origin: Literal["run", "workflow", "external"]
+    origin: Literal["run", "workflow", "external", "deleted"]
     is_written: bool = False
 
     @property
@@ -89,7 +86,7 @@ class JobInput(NamedTuple):
 
 def resolve_inputs(
     spec: JobSpec, run_dir: Path | None, access: LocalAccess, code_files: Collection[str] = (), *,
-    missing_ok: bool = False,
+    missing_ok: bool = False, placeholder_dir: Path | None = None,
 ) -> list[JobInput]:  # fmt: skip
     """List everything that a job reads, sorted by name and with the contents of directories. This blocks on disk I/O.
 
@@ -100,6 +97,7 @@ def resolve_inputs(
         code_files: The files of the job's code package, which must already be installed in `run_dir`. A cached command
             with declared files gets only those that it declares, names or imports. Other jobs get all of them.
         missing_ok: Whether to ignore declared inputs that do not exist.
+        placeholder_dir: The placeholders of the run's deleted temporary outputs, which are then listed too.
 
     Raises:
         TaskFailedError: If a declared input is missing or not allowed, or if the job needs the workflow's directory and
@@ -107,6 +105,7 @@ def resolve_inputs(
         OSError: If a file cannot be examined.
     """
     resolver = _InputResolver(spec, run_dir, access, code_files)
+    resolver.placeholder_dir = placeholder_dir
     for name in spec.inputs:
         if not resolver.add_declared(name) and not missing_ok:
             raise resolver.build_missing_error(name)
@@ -219,6 +218,7 @@ class _InputResolver:
         self.written: set[str] = set()
         self._directory: Path | None = None
         self.directory_error = ""
+        self.placeholder_dir: Path | None = None
         try:
             self._directory = access.resolve_workflow_directory(spec.directory, spec.directory_inode)
         except TaskFailedError as error:
@@ -234,7 +234,7 @@ class _InputResolver:
         """Add the files that an entry of `inputs` matches, and return whether there are any."""
         if name.startswith("/"):
             self._access.resolve(name.partition("*")[0])  # Do not reveal whether a forbidden file exists.
-        in_run = [] if is_external_path(name) else self._collect_from_run(name)
+        in_run = [] if is_external_path(name) else [*self._collect_from_run(name), *self._collect_deleted(name)]
         is_produced = name in self._spec.produced
         sources = [] if is_produced else self._collect_sources(name)
         self._add([*in_run, *sources])
@@ -405,6 +405,14 @@ class _InputResolver:
                 message = f"a job has modified the input {file.name} in place; rerun the task that produced it"
                 raise TaskFailedError(FailureCause.REJECTED, message)
         return [JobInput(file, run_dir / file.name, "run") for file in files]
+
+    def _collect_deleted(self, name: str) -> list[JobInput]:
+        directory = self.placeholder_dir
+        if directory is None or not expand_glob(directory, name):
+            return []
+        declared = [entry for entry in self._spec.inputs if not is_external_path(entry)]
+        files = collect_files(directory, [name], link_targets=declared).values()
+        return [JobInput(read_placeholder(directory, file), directory / file.name, "deleted") for file in files]
 
     def _collect_sources(self, name: str) -> list[JobInput]:
         base = Path("/") if name.startswith("/") else self._directory

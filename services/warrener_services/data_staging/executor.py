@@ -24,8 +24,10 @@ from warrener.core.sizes import format_size
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.validation_messages import format_name, has_scheme
 from warrener.fs.site_layout import SiteLayout
+from warrener.fs.temporary_files import get_placeholder_dir
 from warrener.fs.threads import run_in_steps, run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
+from warrener.messages.cache import TEMPORARY_FIELD
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.attempt_progress import update_progress
 from warrener.transfers.base import (
@@ -40,6 +42,7 @@ from warrener.transfers.directory_listing import get_base_dir, join_location
 from warrener.transfers.http import RestrictedHttpClient
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.executor import AssignedAttempt
+from warrener.worker.temporary_outputs import run_temporary_request
 from warrener.workflow.glob_items import list_glob_items
 from warrener.workflow.planning.map_items import ReadItemFileSpec, get_glob_page, read_item_page
 from warrener.workflow.planning.stored_items import read_stored_page
@@ -155,7 +158,10 @@ class StageExecutor:
         run = RunDirectoryTransfer(site, directory)
         if "glob" in dispatch.body:
             access = LocalAccess.from_settings(self._settings)
-            return await asyncio.to_thread(_list_items_page, assignment.parse_spec(ReadItemFileSpec), directory, access)
+            listing, deleted = assignment.parse_spec(ReadItemFileSpec), get_placeholder_dir(site.work_dir, dispatch.run)
+            return await asyncio.to_thread(_list_items_page, listing, directory, access, deleted)
+        if TEMPORARY_FIELD in dispatch.body:
+            return await run_in_thread(run_temporary_request, site, dispatch)
         if "read" in dispatch.body:
             return await asyncio.to_thread(_read_items_page, assignment.parse_spec(ReadItemFileSpec), run)
         spec = assignment.parse_spec(StageTaskSpec)
@@ -264,11 +270,11 @@ async def _copy_directory(
     )
 
 
-def _list_items_page(spec: ReadItemFileSpec, run_dir: Path, access: LocalAccess) -> Json:
+def _list_items_page(spec: ReadItemFileSpec, run_dir: Path, access: LocalAccess, placeholder_dir: Path) -> Json:
     """List the next batch of items for a `for_each` task with a glob."""
     assert spec.glob is not None
     try:
-        return get_glob_page(list_glob_items(spec.glob, run_dir, access), spec.cursor).model_dump()
+        return get_glob_page(list_glob_items(spec.glob, run_dir, access, placeholder_dir), spec.cursor).model_dump()
     except OSError as error:
         raise TaskFailedError(FailureCause.ERROR, f"cannot list {spec.glob.pattern}: {error}") from error
 

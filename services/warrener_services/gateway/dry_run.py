@@ -37,7 +37,7 @@ from warrener.events.cache_keys import (
     render_cached_spec,
 )
 from warrener.events.result_cache import FORCED_REASON, find_miss_reason
-from warrener.fs.job_files import has_overlap
+from warrener.fs.job_files import has_overlap, may_overlap
 from warrener.messages.cache import MAX_DRY_RUN_TASKS
 from warrener.scheduling.joins import (
     ON_EACH,
@@ -88,6 +88,9 @@ class _Prediction:
         entry: The cache entry that it would use.
         writes: The paths and patterns that it would write in the run directory.
         is_repeatable: Whether it runs every time, but usually with the same result, as a stage task does.
+        reads: The paths and patterns that it would read, or nothing if they are not known.
+        missing: Its temporary outputs, if a cache hit would come without them.
+        producers: The tasks and items whose temporary outputs it may read.
     """
 
     name: str
@@ -99,6 +102,9 @@ class _Prediction:
     entry: ResultCacheEntryRow | None = None
     writes: Sequence[str] = ()
     is_repeatable: bool = False
+    reads: Sequence[str] = ()
+    missing: Sequence[str] = ()
+    producers: Sequence[_Prediction] = ()
 
 
 @dataclass(slots=True)
@@ -174,7 +180,7 @@ async def predict_tasks(
     """
     dry_run = _DryRun(gateway, run, CacheProbeClient(gateway, run.project))
     await _RunPredictor(dry_run, definition, plan).predict()
-    return dry_run.views
+    return [DryRunTaskView.from_row(prediction) for prediction in dry_run.listed]
 
 
 @dataclass(slots=True)
@@ -184,7 +190,7 @@ class _DryRun:
     gateway: GatewayContext
     root: RunRow
     probes: CacheProbeClient
-    views: list[DryRunTaskView] = field(default_factory=list)
+    listed: list[_Prediction] = field(default_factory=list)
     computed: dict[str, _Prediction] = field(default_factory=dict)
 
 
@@ -213,15 +219,27 @@ class _RunPredictor:
                 ancestors |= self._outcomes[need].ancestors | 1 << need
             outcome = self._outcomes[task.n] = await self._predict_task(task, ancestors)
             outcome.ancestors = ancestors
-            for prediction in outcome.predictions:
+            for index, prediction in enumerate(outcome.predictions):
                 self._writers.add(task.n, prediction)
+                prediction.producers = self._list_producers(task, None if outcome.items is None else index)
+                _predict_recreation(prediction)
+
+    def _list_producers(self, task: TaskPlan, index: int | None) -> list[_Prediction]:
+        """Return the predictions for the tasks and items whose deleted temporary outputs a task or item may read."""
+        return [
+            producer
+            for name, is_same_item in task.temporary_needs.items()
+            if self._numbers[name] in self._outcomes
+            for producer in self._list_upstream(task, name, index if is_same_item else None)
+            if producer.missing
+        ]
 
     def _add(self, prediction: _Prediction) -> _Prediction:
-        if len(self._dry_run.views) >= MAX_DRY_RUN_TASKS:
+        if len(self._dry_run.listed) >= MAX_DRY_RUN_TASKS:
             raise ConflictError(
                 f"the workflow would be accepted, but a dry run can cover at most {MAX_DRY_RUN_TASKS:,} tasks and items"
             )
-        self._dry_run.views.append(DryRunTaskView.from_row(prediction))
+        self._dry_run.listed.append(prediction)
         return prediction
 
     async def _predict_task(self, task: TaskPlan, ancestors: int) -> _TaskOutcome:
@@ -374,6 +392,7 @@ class _RunPredictor:
         prediction.writes = _list_written_paths(
             task.kind, spec["template"], None if isinstance(body, _Prediction) else body
         )
+        prediction.reads = () if isinstance(body, _Prediction) else body.get("inputs", ())
         prediction.is_repeatable = task.kind in (TaskKind.ENV, TaskKind.STAGE)
         return self._add(prediction)
 
@@ -444,7 +463,9 @@ class _RunPredictor:
             return _predict_dependent(name, dry_run.computed[key.digest])
         prediction = await dry_run.gateway.read(lambda tx: self._read_entry(tx, name, key, cache))
         if prediction.entry is not None and has_output_files(task.kind, body):
-            response = await dry_run.probes.probe(task.scheduling_key.task_queue, [prediction.entry.holder])
+            temporary, holder = body.get("temporary", []), prediction.entry.holder
+            response = await dry_run.probes.probe(task.scheduling_key.task_queue, [holder], temporary=temporary)
+            prediction.missing = temporary if response.lacks_temporary else ()
             prediction = _Prediction(name, "run", response.problem) if response.problem else prediction
         if prediction.action == "run":
             dry_run.computed[key.digest] = prediction
@@ -468,6 +489,25 @@ class _RunPredictor:
         if entry is None or reason is not None:
             return _Prediction(name, "run", reason or "")
         return _Prediction(name, "cached", f"computed by {entry.run}/{entry.task}", output=entry.output, entry=entry)
+
+
+def _predict_recreation(reader: _Prediction) -> None:
+    """Change the predictions for the cached tasks that would run again to give a task their temporary outputs."""
+    pending = [reader] if reader.action in ("run", "unknown") and reader.state is not TaskState.FAILED else []
+    while pending:
+        reader = pending.pop()
+        for producer in reader.producers:
+            is_read = not reader.reads or any(may_overlap(a, b) for a in producer.missing for b in reader.reads)
+            if is_read and _get_certainty(producer) < _get_certainty(reader):
+                verb = "needs" if reader.action == "run" else "may need"
+                producer.action, producer.depends_on = reader.action, reader.depends_on
+                producer.reason = f"{reader.name} {verb} its temporary output"
+                pending.append(producer)
+
+
+def _get_certainty(prediction: _Prediction) -> int:
+    """Return a number that is higher the more certain it is that a task runs."""
+    return {"unknown": 1, "run": 2 if prediction.depends_on else 3}.get(prediction.action, 0)
 
 
 def _check_edges(

@@ -3,6 +3,8 @@
 A hit restores a large output as a hard link if neither run has a job that works directly in its run directory. The file
 then becomes read-only, so that no run can change it for the others. All other outputs are cloned or copied.
 
+A hit takes temporary outputs along if they still exist, and otherwise gets placeholders for them.
+
 A job that runs at a different site than its run's directory cannot see these files, so it is never cached.
 """
 
@@ -18,9 +20,11 @@ from pathlib import Path, PurePosixPath
 from pydantic import ValidationError
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
 from warrener.fs.job_files import JobFile, filter_by_names, open_parent, set_mode
 from warrener.fs.site_layout import SiteLayout
+from warrener.fs.temporary_files import DeletedOutputs, get_placeholder_dir
 from warrener.fs.threads import run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.cache import (
@@ -33,6 +37,7 @@ from warrener.messages.cache import (
 from warrener.messages.dispatches import CachedJobOptions, CodePackageDownloadLink, Dispatch
 from warrener.sdk.encoding import iter_references
 from warrener.transfers.local_access import LocalAccess
+from warrener.worker.temporary_outputs import TemporaryOutputs
 from warrener.workflow.glob_items import list_glob_items
 from warrener.workflow.planning.map_items import GlobListingSpec
 from warrener.workflow.spec.globs import to_star_pattern
@@ -61,7 +66,10 @@ class ResultCacheFileHandler:
         self._files = CachedFileStore(site, stager.access, inherited_env)
 
     async def run(self, dispatch: Dispatch) -> Json:
-        """Run a cache attempt. Return the digests of the job's inputs, or `None` after restoring its outputs.
+        """Run a cache attempt.
+
+        Returns:
+            The digests of the job's inputs or, after restoring its outputs, whether none of them is a placeholder.
 
         Raises:
             TaskFailedError: If an input is missing, or if the cached outputs are gone or have changed.
@@ -75,8 +83,22 @@ class ResultCacheFileHandler:
         if request.restore is None:
             return await self._hash_inputs(dispatch)
         record = await run_in_thread(self._files.load_record, request.restore.ref)
-        await self._restore(dispatch, self._site.get_run_dir(request.restore.run, dispatch.project), record)
-        return None
+        return await self._restore_available(dispatch, request.restore.ref, record)
+
+    async def _restore_available(self, dispatch: Dispatch, holder: AttemptRef, record: OutputRecord) -> bool:
+        source_dir, patterns = self._site.get_run_dir(holder.run, dispatch.project), dispatch.body.get("temporary", ())
+        kept, temporary = record.split_temporary(patterns)
+        if not await run_in_thread(_are_intact, self._files, source_dir, temporary):
+            await self._restore(dispatch, source_dir, kept, record)
+            deleted = DeletedOutputs(self._site.work_dir, dispatch.run, dispatch.n, self._get_run_dir(dispatch))
+            with explain_damage(temporary[0]):
+                await run_in_thread(deleted.save, temporary)
+            return False
+        await self._restore(dispatch, source_dir, record, record)
+        if temporary and _get_options(dispatch).takes_temporary:
+            with suppress(OSError, TaskFailedError):  # The files then stay until that run's directory is removed.
+                await run_in_thread(TemporaryOutputs(self._site, dispatch.project, holder, patterns).delete)
+        return True
 
     async def are_inputs_unchanged(self, dispatch: Dispatch) -> bool:
         """Return whether a finished job has read the inputs that are in its cache key. Call this before the commit."""
@@ -112,11 +134,14 @@ class ResultCacheFileHandler:
         spec, run_dir = _parse_job(dispatch.body), self._get_run_dir(dispatch)
         code_files = await _install_code(self._stager.code_fetcher, spec, dispatch.code_address, run_dir)
         is_fast = _get_options(dispatch).is_fast
-        return (
-            await run_in_thread(partial(self._files.hash_inputs, spec, run_dir, code_files, is_fast=is_fast))
-        ).model_dump()
+        deleted_dir = get_placeholder_dir(self._site.work_dir, dispatch.run)
+        hashing = partial(self._files.hash_inputs, spec, run_dir, code_files, is_fast=is_fast, deleted_dir=deleted_dir)
+        return (await run_in_thread(hashing)).model_dump()
 
-    async def _restore(self, dispatch: Dispatch, source_dir: Path, record: OutputRecord) -> None:
+    async def _restore(
+        self, dispatch: Dispatch, source_dir: Path, record: OutputRecord, complete: OutputRecord
+    ) -> None:
+        """Restore the outputs in `record`, and save `complete`, which also has the deleted ones, for this attempt."""
         files_dir, run_dir = self._get_work_dir(dispatch).files_dir, self._get_run_dir(dispatch)
         may_link = _get_options(dispatch).may_link
         originals = await run_in_thread(self._files.verify_outputs, source_dir, record.all_files)
@@ -134,9 +159,9 @@ class ResultCacheFileHandler:
             await run_in_thread(restore_values, source_dir, run_dir, [*record.references])
         except OSError as error:
             raise TaskFailedError(FailureCause.ERROR, f"its cached result cannot be restored: {error}") from error
-        if record.names:
+        if complete.names:
             await self._stager.commit_outputs(dispatch, record.names)
-        await run_in_thread(self._adopt, dispatch, record._replace(may_link=may_link), originals, linked)
+        await run_in_thread(self._adopt, dispatch, complete._replace(may_link=may_link), originals, linked)
 
     def _adopt(
         self, dispatch: Dispatch, record: OutputRecord, originals: dict[str, os.stat_result], linked: Collection[str]
@@ -144,7 +169,7 @@ class ResultCacheFileHandler:
         """Record the restored outputs for this run, so that neither it nor a later run has to read them again."""
         run_dir = self._get_run_dir(dispatch)
         with suppress(OSError):  # Without the record, the next lookup is a miss.
-            for file in (file for file in record.all_files if file.kind == "file"):
+            for file in (file for file in record.all_files if file.name in originals):
                 if file.name in linked:
                     set_mode(run_dir, file._replace(mode=file.mode & ~0o222))
                 stats, original = _stat(run_dir, file.name), originals[file.name]
@@ -176,12 +201,15 @@ class CacheProber:
                 return await self._hash_inputs(request, _parse_job(request.job), records)
             if request.glob is not None:
                 return await run_in_thread(self._list_items, GlobListingSpec.model_validate(request.glob), records)
+            is_complete = True
             for holder, record in zip(request.holders, records, strict=True):
                 directory = self._site.get_run_dir(holder.run, request.project)
-                await run_in_thread(self._files.verify_outputs, directory, record.all_files)
+                kept, temporary = record.split_temporary(request.temporary)
+                await run_in_thread(self._files.verify_outputs, directory, kept.all_files)
+                is_complete &= await run_in_thread(_are_intact, self._files, directory, temporary)
         except (TaskFailedError, OSError, ValidationError) as error:
             return CacheProbeResponse(problem=str(error)[:_MAX_PROBLEM_LENGTH])
-        return CacheProbeResponse()
+        return CacheProbeResponse(lacks_temporary=not is_complete)
 
     async def _hash_inputs(
         self, request: CacheProbeRequest, spec: JobSpec, records: Sequence[OutputRecord]
@@ -204,6 +232,14 @@ class CacheProber:
             _create_placeholders(Path(directory), records, [to_star_pattern(spec.pattern)])
             items = list_glob_items(spec, Path(directory), self._access)
         return CacheProbeResponse(items=[*items.values()][: MAX_DRY_RUN_TASKS + 1])
+
+
+def _are_intact(store: CachedFileStore, directory: Path, files: Sequence[JobFile]) -> bool:
+    try:
+        store.verify_outputs(directory, files)
+    except TaskFailedError:
+        return False
+    return all(os.path.lexists(directory / file.name) for file in files)
 
 
 def _create_placeholders(run_dir: Path, records: Sequence[OutputRecord], names: Sequence[str]) -> dict[str, JobFile]:

@@ -23,9 +23,10 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
 from warrener.fs.file_digests import FileDigestStore
-from warrener.fs.job_files import JobFile, collect_files, create_entry, open_file, open_parent
+from warrener.fs.job_files import JobFile, collect_files, create_entry, filter_by_names, open_file, open_parent
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
+from warrener.fs.temporary_files import select_temporary
 from warrener.messages.cache import MAX_KEY_FILE_NAME_CHARS, MAX_KEY_FILES, InputDigests
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.transfers.local_access import LocalAccess
@@ -59,6 +60,13 @@ class OutputRecord(NamedTuple):
     def all_files(self) -> list[JobFile]:
         return [*self.files, *self.value_files]
 
+    def split_temporary(self, patterns: Sequence[str]) -> tuple[OutputRecord, list[JobFile]]:
+        """Return the record without the outputs that match a job's `temporary` paths, and the files of those."""
+        names = {*select_temporary(self.names, patterns)}
+        temporary = dict.fromkeys(filter_by_names(self.files, names))
+        files = [file for file in self.files if file not in temporary]
+        return self._replace(names=[name for name in self.names if name not in names], files=files), [*temporary]
+
 
 class CachedFileStore:
     """The files of a site's cached jobs.
@@ -78,7 +86,7 @@ class CachedFileStore:
 
     def hash_inputs(
         self, spec: JobSpec, run_dir: Path, code_files: Collection[str], *,
-        is_fast: bool = False, placeholders: Mapping[str, JobFile] | None = None,
+        is_fast: bool = False, placeholders: Mapping[str, JobFile] | None = None, deleted_dir: Path | None = None,
     ) -> InputDigests:  # fmt: skip
         """Return the digests of the files that a job reads, and of the inherited variables that it uses.
 
@@ -88,16 +96,19 @@ class CachedFileStore:
             code_files: The files of the code package, which is installed in `run_dir`.
             is_fast: Whether the size and modification time of a source file stand for its content.
             placeholders: The files in `run_dir` that only stand in for these recorded outputs, by name.
+            deleted_dir: The directory with the placeholders of the run's deleted temporary outputs.
 
         Raises:
             TaskFailedError: If an input is missing or cannot be read.
         """
         digests, stamp = {}, hashlib.sha256()
         try:
-            for job_input in resolve_inputs(spec, run_dir, self._access, code_files):
+            for job_input in resolve_inputs(spec, run_dir, self._access, code_files, placeholder_dir=deleted_dir):
                 file, status = (placeholders or {}).get(job_input.file.name), ""
                 if file is None or job_input.origin != "run":
                     file, status = self._hash_input(job_input, is_fast=is_fast)
+                if job_input.origin == "run" and deleted_dir and os.path.lexists(deleted_dir / file.name):
+                    status = ""  # The stamp must be the same before and after the file is created again.
                 is_executable = file.kind == "file" and bool(file.mode & 0o100)
                 digests[file.name] = _compute_short_digest([file.kind, file.link, file.sha256, is_executable])
                 stamp.update(ascii((file.name, digests[file.name], status)).encode())
@@ -116,7 +127,7 @@ class CachedFileStore:
 
     def _hash_input(self, job_input: JobInput, *, is_fast: bool) -> tuple[JobFile, str]:
         """Return an input with its digest, and a text that changes whenever the file is written."""
-        if job_input.file.kind != "file":
+        if job_input.file.kind != "file" or job_input.origin == "deleted":
             return job_input.file, ""
         with open_file(*job_input.location) as opened:
             stats, is_source = os.fstat(opened.fileno()), job_input.origin != "run"

@@ -133,6 +133,8 @@ class JobExecutor:
             if CACHE_ATTEMPT_FIELD in assignment.dispatch.body:
                 assignment.timeout_start_s = float("inf")  # The timeout is meant for the job itself.
                 return await self._cache_attempts.run(assignment.dispatch)
+            if assignment.dispatch.recreates is not None and assignment.dispatch.run_site is not None:
+                return False  # Files cannot be compared across sites, so the task itself is rerun.
             return await self._execute_job(assignment)
         except BaseException as error:
             if assignment.stop_reason is not None or not isinstance(error, asyncio.CancelledError):
@@ -205,6 +207,10 @@ class JobExecutor:
         assignment.timeout_start_s = float("inf")
         await _shield_from_stop(assignment, self._stager.check_inputs(assignment.ref))
         dispatch = assignment.dispatch
+        if dispatch.recreates is not None:
+            await _shield_from_stop(assignment, self._stager.detach_outputs(dispatch, spec))
+            await self._stager.download_outputs(dispatch, spec.temporary)
+            return await _await_uninterrupted(self._stager.put_back_outputs(dispatch, spec))
         is_cacheable = dispatch.cache is not None and await _shield_from_stop(
             assignment, self._cache_attempts.are_inputs_unchanged(dispatch)
         )

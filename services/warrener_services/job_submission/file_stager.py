@@ -38,6 +38,7 @@ from warrener.fs.job_files import (
     validate_remote_files,
 )
 from warrener.fs.site_layout import SiteLayout
+from warrener.fs.temporary_files import get_placeholder_dir
 from warrener.fs.threads import acquire_in_thread, run_in_steps, run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
@@ -48,6 +49,7 @@ from warrener.transfers.base import TransferSourceFile
 from warrener.transfers.confined_paths import confine_to_run_dir
 from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.receiver import receive_file
+from warrener.worker.temporary_outputs import TemporaryOutputs
 from warrener.workflow.job_inputs import JobInput, build_source_query, explain_missing_files, resolve_inputs
 from warrener.workflow.spec.task_kinds import JobSpec
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher, list_installed_code
@@ -144,7 +146,11 @@ class JobFileStager:
                 stager = self.get_cross_site_stager(dispatch)
                 code_files |= {*await stager.stage_sources(dispatch, query, run, report_wait, code_files)}
                 spec = spec.model_copy(update={"needs_directory": False})
-        inputs = await run_in_thread(resolve_inputs, spec, run, self.access, code_files)
+        deleted = get_placeholder_dir(self._site.work_dir, dispatch.run)
+        inputs = await run_in_thread(
+            partial(resolve_inputs, spec, run, self.access, code_files, placeholder_dir=deleted)
+        )
+        inputs = _reject_deleted(inputs)
         if self._remote_store is None:
             await run_in_steps(
                 place_inputs(inputs, spec, work_dir.directory, job_dir, may_move=dispatch.run_site is not None)
@@ -249,6 +255,15 @@ class JobFileStager:
                 inputs=dispatch.body.get("inputs", ()),
                 iteration=dispatch.iteration,
             )
+
+    async def put_back_outputs(self, dispatch: Dispatch, spec: JobSpec) -> bool:
+        """Move recreated temporary outputs into the run directory, and return whether they equal the deleted ones."""
+        assert dispatch.recreates is not None
+        outputs = TemporaryOutputs(
+            self._site, dispatch.project, dispatch.ref._replace(n=dispatch.recreates), spec.temporary
+        )
+        with _translate_os_errors("cannot move the job's outputs into the run directory"):
+            return await run_in_thread(outputs.put_back, self._get_local_work_dir(dispatch.ref).files_dir)
 
     async def deliver_cross_site_outputs(
         self, dispatch: Dispatch, names: Sequence[str], report_wait: WaitReporter
@@ -364,6 +379,15 @@ class JobFileStager:
         if dispatch.run_site is None:
             return self._site.get_run_dir(dispatch.run, dispatch.project)
         return self._get_local_work_dir(dispatch.ref).directory / "run"
+
+
+def _reject_deleted(inputs: Sequence[JobInput]) -> list[JobInput]:
+    """Return the inputs that exist. A job must not run with only some of the files that a pattern stands for."""
+    for job_input in inputs:
+        if job_input.origin == "deleted" and job_input.file.kind != "directory":
+            message = f"the job's input {job_input.file.name} is a temporary output that has been deleted"
+            raise TaskFailedError(FailureCause.REJECTED, f"{message}; rerun the task that writes it")
+    return [job_input for job_input in inputs if job_input.origin != "deleted"]
 
 
 def _download_chunks(store: TargetFileStore, directory: Path, file: JobFile, _start: int) -> AsyncIterator[bytes]:

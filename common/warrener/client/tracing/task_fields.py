@@ -200,6 +200,15 @@ def name_files(files: Any, implied: list[str] | None = None) -> dict[str, Json]:
     )
 
 
+def list_temporary(temporary: Any, outputs: Any, placeholders: Placeholders) -> Json:
+    """Return the field `temporary`, with the names replaced by paths. `outputs` comes from `format_files`."""
+    if temporary is None or isinstance(temporary, bool):
+        return temporary or None
+    names = outputs if isinstance(outputs, dict) else {}
+    groups = [names.get(entry) or format_files(entry, placeholders) for entry in iter_leaves(temporary)]
+    return [text.template for text in iter_leaves(groups)]
+
+
 def build_result_hook(outputs: Any) -> dict[str, Json]:
     """Return the `after` hook with which a command reports the paths of its outputs as its result."""
     expression = _to_expression(outputs)

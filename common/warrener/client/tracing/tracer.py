@@ -225,6 +225,7 @@ class WorkflowTracer:
             job |= drop_empty({
                 "inputs": [*iter_leaves(task_fields.name_files(inputs, implied))],
                 "outputs": [*iter_leaves(task_fields.name_files(outputs))],
+                "temporary": task_fields.list_temporary(call.options.get("temporary"), outputs, placeholders),
             })  # fmt: skip
             if "outputs" in job:
                 fields.setdefault("cache", False)  # A function is cached only on request.
@@ -259,6 +260,7 @@ class WorkflowTracer:
             job |= drop_empty({
                 "inputs": task_fields.name_files(inputs, implied),
                 "outputs": task_fields.name_files(outputs),
+                "temporary": task_fields.list_temporary(call.options.get("temporary"), outputs, placeholders),
                 "after": outputs and task_fields.build_result_hook(outputs),
             })  # fmt: skip
             name = self._add(task_fields.get_program_name(command), call, {**fields, "job": {"shell": script, **job}})

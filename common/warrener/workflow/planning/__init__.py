@@ -6,6 +6,7 @@ map_chains.py               finds the tasks that run for the items of another ta
 file_dependencies.py        the dependencies that follow from inputs and outputs
 path_patterns.py            compares paths that contain wildcards and templates
 cleanup_tasks.py            the dependencies of cleanup tasks
+temporary_outputs.py        checks temporary outputs, and finds their readers
 file_conflicts.py           detects tasks that would write a file while other tasks read or write it
 converter_insertion.py      inserts converter tasks between external jobs with incompatible data formats
 sub_workflow_validation.py  validates and orders the sub-workflows of a definition

@@ -72,6 +72,7 @@ from warrener.workflow.planning.sub_workflow_validation import (
     sort_sub_workflows,
     validate_call_params,
 )
+from warrener.workflow.planning.temporary_outputs import find_temporary_problems, list_temporary_needs
 from warrener.workflow.planning.unresolved_spec import validate_spec
 from warrener.workflow.spec import workflow as fields
 from warrener.workflow.spec.data_fields import split_map_data
@@ -603,6 +604,7 @@ def _link_tasks(graph: _DeclaredGraph, problems: list[ValidationProblem]) -> tup
     reachability = compute_reachability(tasks, edges, problems)
     if not problems:
         problems.extend(find_file_conflicts(tasks, edges, reachability, graph.workflow.groups))
+        problems.extend(find_temporary_problems(tasks, edges))
     if problems:
         return ()
     edges = [make_generator_edge_neutral(task, own, graph.numbers) for task, own in zip(tasks, edges, strict=True)]
@@ -614,7 +616,21 @@ def _link_tasks(graph: _DeclaredGraph, problems: list[ValidationProblem]) -> tup
     parsed = _map_by_spec(
         tasks, lambda n: _parse_task(n, tasks[n], graph, _parse_for_each(n, graph, owners), problems), problems
     )
-    return tuple(_bind_task(shared, n, tasks[n], graph, all_edges[n]) for n, shared in enumerate(parsed))
+    bound = tuple(_bind_task(shared, n, tasks[n], graph, all_edges[n]) for n, shared in enumerate(parsed))
+    if not any("temporary" in task.spec for task in tasks):
+        return bound
+    return tuple(
+        _add_temporary_needs(task, list_temporary_needs(n, tasks, edges, files)) for n, task in enumerate(bound)
+    )
+
+
+def _add_temporary_needs(task: ParsedTask, needs: Mapping[str, bool]) -> ParsedTask:
+    flags = {"has_temporary_outputs": "temporary" in task.plan.spec, "reads_temporary_files": bool(needs)}
+    if not any(flags.values()):
+        return task
+    return replace(
+        task, plan=replace(task.plan, temporary_needs=needs, policy=task.plan.policy.model_copy(update=flags))
+    )
 
 
 def _add_produced(graph: _DeclaredGraph) -> Sequence[TaskSpec]:

@@ -84,6 +84,8 @@ class TaskFileDependencies:
     """The maps that the task follows item by item, each with the condition of the edges between their items."""
     produced: tuple[str, ...] = ()
     """See `JobSpec.produced`."""
+    temporary_writers: dict[int, bool] = field(default_factory=dict)
+    """The writers whose temporary outputs the task may read, each with whether it reads only those of the same item."""
     glob_ignored: tuple[str, ...] = ()
     """See `GlobListingSpec.ignored`."""
     is_glob_produced: bool = False
@@ -217,7 +219,7 @@ class _FileMatcher:
         """Yield the paths in the run directory that a task reads."""
         task = self._tasks[n]
         # A path that is just the result of a task is a file of that task, on which this one already depends.
-        paths = (path for path in list_declared_paths(task, "inputs") if not _is_task_result(path.text))
+        paths = (path for path in list_declared_paths(task, "inputs") if not is_task_result(path.text))
         uses = [*self._parse(n, paths)]
         if task.for_each is not None and task.for_each.glob is not None and not task.inherits_items:
             glob = DeclaredPath(task.for_each.glob, (*task.task_path, "for_each"))
@@ -316,7 +318,8 @@ def _is_whole_template(text: str) -> bool:
     return text.startswith(TEMPLATE_OPEN) and len(compile_template(text).pieces) == 1
 
 
-def _is_task_result(text: str) -> bool:
+def is_task_result(text: str) -> bool:
+    """Return whether a declared path is nothing but a template that uses the result of a task."""
     return _is_whole_template(text) and bool(compile_template(text).references.tasks)
 
 
@@ -521,6 +524,7 @@ class _EdgeBuilder:
         result.certain_writers = {m.written.n for m in matches if m.overlap > Overlap.POSSIBLE or m.is_same_item}
         result.produced = self._list_produced(n, matches)
         result.is_glob_produced = any(match.read.is_glob and self._is_produced(match) for match in matches)
+        result.temporary_writers = self._find_temporary_writers(n, matches)
         # A `finally` or cleanup task waits for the tasks of earlier phases without ordinary edges.
         matches = [match for match in matches if self._get_phase(match.written.n) == self._get_phase(n)]
         conditions = self._choose_conditions(n, matches)
@@ -541,6 +545,18 @@ class _EdgeBuilder:
             self._problems.append(ValidationProblem(path.location, describe_unexplained_item(path.text)))
         if task.policy.join is JoinMode.ANY and result.edges:
             self._check_join_any(n, matches)
+
+    def _find_temporary_writers(self, n: int, matches: Sequence[_Match]) -> dict[int, bool]:
+        found: dict[int, bool] = {}
+        for match in matches:
+            writer, text = self._tasks[match.written.n], match.written.path.text
+            if text not in writer.spec.get("temporary", ()):
+                continue
+            found[match.written.n] = found.get(match.written.n, True) and match.is_same_item
+            if self._tasks[n].name == PUBLISH_TASK_NAME and match.overlap > Overlap.POSSIBLE:
+                message = f"{text[:200]} is published, so it cannot be temporary; remove it from temporary or publish"
+                self._problems.append(ValidationProblem((*writer.spec_path, "temporary"), message))
+        return found
 
     def _list_produced(self, n: int, matches: Sequence[_Match]) -> tuple[str, ...]:
         if self._tasks[n].kind is not TaskKind.JOB:

@@ -98,6 +98,8 @@ class JobRenderer:
     """Whether to leave the templates that need the results of other tasks as they are."""
     _unavailable: set[str] = field(default_factory=set)
     """The job variables that have no value, because their own templates are deferred or have failed."""
+    _outputs: dict[str, Json] = field(default_factory=dict)
+    """The rendered entries of `outputs`, by their text. `temporary` refers to them."""
 
     def render(self) -> dict[str, Json]:
         """Return the job with its templates rendered, and with `inputs` and `outputs` as flat lists."""
@@ -107,7 +109,7 @@ class JobRenderer:
             if name in FILE_FIELDS:
                 variables[name] = files = self._render_files(name)
                 rendered[name] = [file.text if isinstance(file, FilePattern) else file for file in files]
-            elif name in LITERAL_FIELDS[TaskKind.JOB]:
+            elif name in LITERAL_FIELDS[TaskKind.JOB] or name == "temporary":
                 rendered[name] = value
             elif name not in _FIELDS_WITH_JOB_VARIABLES:
                 rendered[name] = render_value(
@@ -118,6 +120,9 @@ class JobRenderer:
                     self.problems,
                     keep_deferred=self.keep_deferred,
                 )
+        if "temporary" in self.job:
+            files = _flatten([self._outputs[text] for text in self.job["temporary"]])
+            rendered["temporary"] = [file.text if isinstance(file, FilePattern) else file for file in files]
         self.context = {**self.context, **variables, "resources": {"cpus": _count_cpus(rendered.get("resources"))}}
         return {
             name: rendered[name] if name in rendered else self._render_command_field(value, (name,))
@@ -149,6 +154,8 @@ class JobRenderer:
                 entries.append(self._render_text(text, location, partial(self._render_path, is_input=is_input)))
             else:
                 entries.append(FilePattern(tuple(text.split("*")), is_input) if "*" in text else text)
+        if not is_input:
+            self._outputs = dict(zip(self.job[variable], entries, strict=True))
         layout = self.job.get(FILE_LAYOUT_FIELD, {}).get(variable)
         names = {
             name: entries[group] if isinstance(group, int) else _flatten([entries[n] for n in group])

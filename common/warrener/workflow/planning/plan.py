@@ -109,6 +109,9 @@ class TaskPlan:
     """The earlier tasks that may write a file that this task reads. Some of them may be indirect dependencies."""
     inferred_needs: frozenset[int] = frozenset()
     """The entries of `needs` that follow only from files."""
+    temporary_needs: Mapping[str, bool] = field(default_factory=dict)
+    """The tasks whose temporary outputs this task may read, by name. True means that each item reads only those of the
+    item that it follows."""
 
     @property
     def spec_path(self) -> JsonPath:

@@ -10,13 +10,15 @@ must use `get_job_section`.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from itertools import count
 from typing import Any, Final
 
 from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import JsonPath
+from warrener.core.validation_messages import JsonPath, ValidationProblem
 from warrener.workflow.spec.base import UNSUPPORTED_FIELDS
 from warrener.workflow.spec.task_kinds import COMMAND_FIELDS, JobSpec
 
@@ -86,6 +88,33 @@ def flatten_files(job: Mapping[str, Json]) -> dict[str, Json]:
         **{field: list_paths(files) for field, files in written.items()},
         FILE_LAYOUT_FIELD: {field: _build_layout(files) for field, files in written.items()},
     }
+
+
+def resolve_temporary(job: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]) -> dict[str, Json]:
+    """Return a valid job section whose `temporary`, if it has any, is a list of entries of its `outputs`."""
+    value, outputs = job.get("temporary"), job.get("outputs")
+    rest = {name: field for name, field in job.items() if name != "temporary"}
+    if not value:
+        return rest
+    paths, names = list_paths(outputs), outputs if isinstance(outputs, Mapping) else {}
+    if not paths:
+        problems.append(ValidationProblem((*path, "temporary"), "the task has no outputs; declare them in outputs"))
+        return rest
+    by_key = {_get_path_key(text): text for text in paths}
+    found: list[Json] = []
+    for entry in paths if value is True else list_paths(value):
+        if entry in names and value is not True:
+            found += list_paths(names[entry])
+        elif _get_path_key(entry) in by_key:
+            found.append(by_key[_get_path_key(entry)])
+        else:
+            message = f"{entry[:200]} is neither the name nor the path of one of the task's outputs"
+            problems.append(ValidationProblem((*path, "temporary"), message, entry, [*names, *paths]))
+    return {**rest, "temporary": [*dict.fromkeys(found)]} if found else rest
+
+
+def _get_path_key(text: str) -> str:
+    return re.sub(r"(?<=\{\{)\s+|\s+(?=\}\})", "", normalize_path(text))
 
 
 def _build_layout(files: Json) -> Json:

@@ -50,7 +50,20 @@ from warrener.workflow.spec.base import SpecModel
 from warrener.workflow.templates import TEMPLATE_OPEN
 
 NON_TEMPLATE_FIELDS = frozenset(
-    {"function", "once", "manager", "lock", "time", "application", "target", "options", "files", "cases", "kwargs"}
+    {
+        "function",
+        "once",
+        "manager",
+        "lock",
+        "time",
+        "application",
+        "target",
+        "options",
+        "files",
+        "cases",
+        "kwargs",
+        "temporary",
+    }
 )
 """The fields that cannot be given as a template. In other fields, a template is validated once it is rendered."""
 
@@ -344,6 +357,16 @@ DeclaredFiles = Annotated[
     PlainSerializer(list),
 ]
 """The `inputs` or `outputs` of a job: a path, a list of paths, or a mapping of names to either. The result is flat."""
+
+
+def _validate_temporary(value: Any, info: ValidationInfo) -> tuple[str, ...]:
+    """Check the form of `temporary`. In a definition, `resolve_temporary` then looks its entries up in `outputs`."""
+    if isinstance(value, bool):
+        return info.data.get("outputs", ()) if value else ()
+    entries = [value] if isinstance(value, str) else value
+    if not isinstance(entries, (list, tuple)) or not all(isinstance(entry, str) for entry in entries):
+        raise ValueError(f"expected true, or a list of names or paths of outputs, got {describe_value(value)}")
+    return tuple(map(normalize_path, entries))
 
 
 def _validate_manager(name: str) -> str:
@@ -665,6 +688,12 @@ class JobSpec(WorkflowDirectorySpec, JobCommandSpec):
     """The inputs and named files that another task writes. They are never looked up in the workflow's directory."""
     outputs: DeclaredFiles = ()
     """The files and directories that appear in the run directory when the job has succeeded."""
+    temporary: Annotated[
+        tuple[str, ...],
+        PlainValidator(_validate_temporary, json_schema_input_type=bool | str | list[str]),
+        PlainSerializer(list),
+    ] = ()
+    """The outputs to delete when all tasks that read them have succeeded: their names or paths, or `true` for all."""
     file_layout: SkipJsonSchema[dict[str, Json]] = Field(default={}, exclude=True)
     """How `inputs` and `outputs` were written; see `job_forms.py`. It is not part of a dispatch."""
     target: Annotated[str, AfterValidator(_validate_target_name)] | None = None

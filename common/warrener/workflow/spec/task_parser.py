@@ -41,7 +41,14 @@ from warrener.workflow.spec.control_flow import (
 )
 from warrener.workflow.spec.data_fields import DeferredCompletionSpec, apply_data_settings, parse_task_data
 from warrener.workflow.spec.external_jobs import EXTERNAL_FIELD, convert_to_call
-from warrener.workflow.spec.job_forms import JOB_FIELDS, flatten_files, get_job_section, is_short_form, to_long_form
+from warrener.workflow.spec.job_forms import (
+    JOB_FIELDS,
+    flatten_files,
+    get_job_section,
+    is_short_form,
+    resolve_temporary,
+    to_long_form,
+)
 from warrener.workflow.spec.params import parse_params
 from warrener.workflow.spec.task import (
     KIND_FIELDS,
@@ -97,7 +104,7 @@ class TaskKindSpecParser:
             return None
         if not self._validate(kind, spec, path):
             return None
-        return flatten_files(spec) if kind is TaskKind.JOB else spec
+        return flatten_files(resolve_temporary(spec, path, self.problems)) if kind is TaskKind.JOB else spec
 
     def validate_retry_growth(
         self, task: TaskFieldsSpec, spec: Mapping[str, Json], retry: Json, path: JsonPath

@@ -278,6 +278,8 @@ def explain_deferred(task: TaskRow, run: RunRow, context: RunExplanationContext,
         )
     if task.wait_type is DeferredWaitType.APPROVAL:
         return f"It is waiting for approval: `{command}`{_explain_approval_timeout(task, now)}."
+    if task.wait_type is DeferredWaitType.TEMPORARY:
+        return f"It is waiting, without using a slot, for {task.message}."
     return _explain_map(task, run, context, now)
 
 

@@ -10,9 +10,9 @@ from functools import lru_cache
 from warrener.broker.base import Message
 from warrener.broker.topology import DISPATCH_EXCHANGE
 from warrener.core import task_queues
-from warrener.core.ids import DEFAULT_PROJECT, TaskRef, new_token
+from warrener.core.ids import DEFAULT_PROJECT, RunId, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import TaskKind
+from warrener.core.task_kinds import RECREATE_SUFFIX, TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.cache_keys import has_output_files
@@ -27,6 +27,7 @@ from warrener.sdk.progress import format_progress_line
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_policy, build_attempt_spec
 from warrener_services.scheduler.lifecycle.stale_outputs import list_stale_ranges
 from warrener_services.scheduler.lifecycle.start_timeout import get_start_deadline
+from warrener_services.scheduler.lifecycle.temporary_outputs import is_helper
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -144,7 +145,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         policy, spec = build_attempt_policy(tick, row), build_attempt_spec(tick, row, row.attempt)
     priority = tick.attempts.boosted_priorities.get(row.ref, row.priority)
     shared_fields = _serialize_shared_fields(
-        row.name,
+        row.name.removesuffix(RECREATE_SUFFIX) if is_helper(row) else row.name,  # A job can read its task's name.
         row.workflow,
         row.kind,
         priority,
@@ -173,6 +174,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         body = json.loads(spec)
         job = body[CACHE_ATTEMPT_FIELD]["job"] if CACHE_ATTEMPT_FIELD in body else body
         own_fields += _serialize_package_address(tick, row, job) + _serialize_cache_fields(tick, row, job)
+        own_fields += f',"recreates":{row.parent}' if is_helper(row) else ""
     return f'{{{own_fields},{shared_fields},"body":{spec}}}'
 
 
@@ -185,9 +187,16 @@ def _serialize_cache_fields(tick: Tick, row: TaskRow, job: Mapping[str, Json]) -
             inputs_stamp=state.inputs_stamp,
             is_fast=row.parse_spec()["data"]["cache"]["inputs"] == "fast",
             may_link=has_output_files(row.kind, job) and not tick.runs.has_jobs_in_run_dir(row.run),
+            takes_temporary="temporary" in job and _is_holder_finished(tick, row),
         )
         fields += f',"cache":{options.model_dump_json(exclude_defaults=True)}'
     return fields
+
+
+def _is_holder_finished(tick: Tick, row: TaskRow) -> bool:
+    hit = row.wait_state.cache_hit
+    runs = {} if hit is None else tick.runs.read_many({RunId(hit.holder["run"])})
+    return any(run.is_finished for run in runs.values())
 
 
 def _serialize_package_address(tick: Tick, row: TaskRow, body: dict[str, Json]) -> str:

@@ -69,7 +69,7 @@ class RunReopenPlanningJob:
         run = tick.runs.get_for_update(self.command.run)
         if run is None:
             return iter(())
-        run.paused_at = self.now
+        run.paused_at, tick.can_add_tasks = self.now, False
         execute_command(tick, run, self.command)
         is_open = run.state not in FINAL_RUN_STATES
         run.parent = None  # This scratch tick must not update the parent run.

@@ -22,6 +22,7 @@ from warrener.core.task_states import (
     IN_FLIGHT_STATES,
     DeferredWaitType,
     SkipReason,
+    TaskFlag,
     TaskState,
     TaskTransition,
 )
@@ -69,6 +70,7 @@ from warrener_services.scheduler.lifecycle.revision import (
 from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
 from warrener_services.scheduler.lifecycle.site_pinning import rekey_ready_tasks
 from warrener_services.scheduler.lifecycle.successors import approve_task, is_idle
+from warrener_services.scheduler.lifecycle.temporary_outputs import IRREPRODUCIBLE_FIELD
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -360,6 +362,8 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     if graph is None:
         raise InvalidStateError("the run is being archived or deleted")
     named = _resolve_task_numbers(graph, detail.get("tasks", []))
+    if detail.get(IRREPRODUCIBLE_FIELD):
+        return _rerun_irreproducible(tick, run, graph)
     if "digest" in detail:
         revise_run(tick, run, graph, detail, rerun=named or graph.retry_roots)
         return True
@@ -378,12 +382,7 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     busy = graph.list_active(rerun)
     if not detail.get("cancel"):
         reject_active_tasks(busy, "wait for it to finish, or stop it first with `--cancel`")
-    for row in busy:
-        has_started = row.parent is None or graph.rows[row.parent].state is TaskState.DEFERRED
-        if row.state is not TaskState.CANCELLING and not (row.policy.is_teardown and has_started):
-            cancel_task(tick, row, "it is being rerun")
-    if busy or graph.depends_on_cancelling(rerun):
-        tick.runs.set_rerun_pending(run, is_pending=True)
+    if not _stop_for_rerun(tick, run, graph, rerun, busy):
         return False  # Try again after the active tasks have stopped.
     respecified = apply_latest_specs(tick, run, graph, rerun, fresh)
     # A cancelled run continues as it would have, with cached results.
@@ -391,6 +390,32 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     reopen_tasks(
         tick, run, graph, rerun, respecified=respecified, partial_maps=partial_maps, named=named, force=not is_resumed
     )
+    return True
+
+
+def _stop_for_rerun(tick: Tick, run: RunRow, graph: RunGraph, rerun: set[int], busy: list[TaskRow]) -> bool:
+    """Cancel the active tasks among those to rerun, and return whether the rerun can begin now."""
+    for row in busy:
+        has_started = row.parent is None or graph.rows[row.parent].state is TaskState.DEFERRED
+        if row.state is not TaskState.CANCELLING and not (row.policy.is_teardown and has_started):
+            cancel_task(tick, row, "it is being rerun")
+    if busy or graph.depends_on_cancelling(rerun):
+        tick.runs.set_rerun_pending(run, is_pending=True)
+        return False
+    return True
+
+
+def _rerun_irreproducible(tick: Tick, run: RunRow, graph: RunGraph) -> bool:
+    """Rerun the tasks whose temporary outputs came out differently. The tasks downstream may still be cached."""
+    if not (named := graph.irreproducible):
+        return True  # Another command has already rerun them.
+    rerun, partial_maps = add_parent_maps(graph, graph.collect_downstream(named))
+    if not _stop_for_rerun(tick, run, graph, rerun, graph.list_active(rerun)):
+        return False
+    for n in named:
+        tick.tasks.set_flag(graph.rows[n], TaskFlag.FORCED)
+    respecified = apply_latest_specs(tick, run, graph, rerun, ())
+    reopen_tasks(tick, run, graph, rerun, respecified=respecified, partial_maps=partial_maps, named=named)
     return True
 
 

@@ -15,7 +15,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_queue_app
-from warrener.core.task_states import DeferredWaitType, TaskState, TaskTransition
+from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState, TaskTransition
 from warrener.core.timezones import SECOND
 from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
@@ -57,6 +57,7 @@ def handle_cache_attempt_end(tick: Tick, row: TaskRow, report: AttemptReport) ->
         repeat_attempt(tick, row, "its inputs were hashed for the cache key")
     elif is_done and state.cache_hit is not None:
         succeed_from_cache(tick, row, TaskTransition.SUCCEED, state.cache_hit)
+        tick.tasks.set_flag(row, TaskFlag.TEMPORARY_DELETED, value=report.output is False)
     else:
         tick.update_wait_state(row, cache_attempt=None)
         row.cache_miss = problem

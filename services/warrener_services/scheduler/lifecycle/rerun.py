@@ -53,6 +53,7 @@ from warrener_services.scheduler.lifecycle.successors import (
     is_joining,
     start_task,
 )
+from warrener_services.scheduler.lifecycle.temporary_outputs import is_helper, prepare_producers_for_rerun
 from warrener_services.scheduler.lifecycle.waits import clear_wait_state, is_unstarted, reset_wait_clock
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_reopen_alert
@@ -105,6 +106,11 @@ class RunGraph:
         return self.unsuccessful - ({n for n in seen if DependencyVerdict.BROKEN in seen[n]} - takes_any)
 
     @property
+    def irreproducible(self) -> set[int]:
+        """The tasks whose temporary outputs were created again with other contents."""
+        return {n for n, row in self.rows.items() if TaskFlag.IRREPRODUCIBLE in row.flags}
+
+    @property
     def result_setters(self) -> set[int]:
         """The tasks with `sets_result` or `abort_on`, which can set the run's result even if no task failed."""
         return {
@@ -125,7 +131,11 @@ class RunGraph:
         A cleanup task that is waiting for its dependencies again is excluded, because it was reopened together with the
         task that it cleans up after.
         """
-        executed = [row for row in self.rows.values() if row.has_executed and is_cleanup(row) and not is_reader(row)]
+        executed = [
+            row
+            for row in self.rows.values()
+            if row.has_executed and is_cleanup(row) and not is_reader(row) and not is_helper(row)
+        ]
         started = {row.n for row in executed} | {row.parent for row in executed if row.parent is not None}
         started = {n for n in started if not is_joining(self.rows[n])}
         return {n for n in started if (self.rows[n].state, self.rows[n].cause) != (TaskState.SKIPPED, SkipReason.NEED)}
@@ -201,8 +211,12 @@ class RunGraph:
         return [
             row
             for n, row in self.rows.items()
-            if (n in rerun and _is_active(row)) or (row.parent in rerun and row.state not in FINAL_TASK_STATES)
+            if (n in rerun and _is_active(row)) or (row.state not in FINAL_TASK_STATES and self._belongs_to(row, rerun))
         ]
+
+    def _belongs_to(self, row: TaskRow, tasks: Collection[int]) -> bool:
+        """Return whether a task is an item or a helper of one of these tasks, or a helper of such an item."""
+        return row.parent is not None and (row.parent in tasks or self.rows[row.parent].parent in tasks)
 
 
 def _is_active(row: TaskRow) -> bool:
@@ -232,6 +246,10 @@ def reject_removed_items(tick: Tick, graph: RunGraph, named: Iterable[int]) -> N
         if row.parent is None:
             continue
         map_task = graph.rows[row.parent]
+        if is_helper(row):
+            raise InvalidStateError(
+                f"{row.name} runs only on demand; rerun {map_task.name} or a task that reads its files"
+            )
         stored_map = get_map_row(tick, map_task.ref)
         if stored_map is None or row.n < stored_map.first:
             raise InvalidStateError(
@@ -259,6 +277,7 @@ def load_run_graph(tick: Tick, run: RunRow) -> RunGraph:
     rows = {row.n: row for row in tick.tasks.list_by_run(run.id)}
     if run.id in tick.runs.revised_edges:  # This tick has revised the run, and the added tasks are not committed yet.
         rows |= {row.n: row for row in tick.tasks.list_changed_in_run(run.id)}
+    rows |= {row.n: row for row in tick.tasks.new_helpers.get(run.id, ())}
     for row in rows.values():
         if (fault := find_row_fault(row)) is not None:
             raise ValueError(f"the database row of {row.name} is corrupt: {fault}")
@@ -366,6 +385,9 @@ def reopen_tasks(
     replaced = relisted & rerun
     not_done = graph.unsuccessful | {n for n, row in rows.items() if row.state not in FINAL_TASK_STATES}
     dropped_items = {n for n in not_done if rows[n].parent in replaced}
+    # A task that still needs the temporary files gets a new helper.
+    dropped_items |= {n for n, row in rows.items() if is_helper(row) and row.state in _UNSUCCESSFUL_STATES}
+    prepare_producers_for_rerun(tick, run, rows.values(), replaced)
     mark_replaced_items(run, (row for row in rows.values() if row.parent in replaced and row.parent not in overrides))
     # Items of a replaced list are not rerun, because the new list has its own items.
     rerun = {n for n in rerun if rows[n].parent not in relisted or rows[n].parent not in rerun} | dropped_items
@@ -393,9 +415,8 @@ def reopen_tasks(
     for override in overrides.values():
         override()
     for n in sorted(dropped_items):
-        tick.transition(
-            rows[n], TaskTransition.SKIP, cause=SkipReason.REQUESTED, message="its map's item list was recomputed"
-        )
+        message = "the run was rerun" if is_helper(rows[n]) else "its map's item list was recomputed"
+        tick.transition(rows[n], TaskTransition.SKIP, cause=SkipReason.REQUESTED, message=message)
     _apply_finished_dependencies(
         tick, run, graph, rerun, _mark_generated_tasks_outdated(tick, run, graph, rerun - overrides.keys())
     )
@@ -615,6 +636,9 @@ def _reset_task(tick: Tick, row: TaskRow, unmet: int) -> None:
         setattr(row, name, value)
     row.unmet_needs = unmet
     tick.tasks.set_flag(row, TaskFlag.APPROVED | TaskFlag.CACHE_HIT | TaskFlag.HAS_NOTE, value=False)
+    tick.tasks.set_flag(
+        row, TaskFlag.TEMPORARY_DELETED | TaskFlag.TEMPORARY_UNCHECKED | TaskFlag.IRREPRODUCIBLE, value=False
+    )
     clear_wait_state(tick, row)
     announce_expected_datasets(tick, row)
     if row.policy.repeats and not is_reader(row):

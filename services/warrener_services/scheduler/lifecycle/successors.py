@@ -42,6 +42,7 @@ from warrener_services.scheduler.lifecycle.maps import (
 )
 from warrener_services.scheduler.lifecycle.pausing import release_throttled_tasks
 from warrener_services.scheduler.lifecycle.stale_outputs import mark_ended_task
+from warrener_services.scheduler.lifecycle.temporary_outputs import check_temporary_inputs, update_temporary_outputs
 from warrener_services.scheduler.lifecycle.waits import assign_defer_token, check_awaits, check_cache, is_blocked
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_recovery_alert
@@ -64,6 +65,7 @@ def propagate_to_successors(tick: Tick) -> None:
             return
         for row in frontier:
             _record_task_end(tick, row)
+        update_temporary_outputs(tick, frontier)
         # The successors of a cancelled task are cancelled with the run, in this tick or a later one.
         finished = {
             row.ref: row for row in frontier if row.fanout and (not _is_cancelled(row) or _is_cancel_awaited(row))
@@ -288,7 +290,11 @@ def _evaluate_and_start(tick: Tick, row: TaskRow) -> None:
         except TaskFailedError as error:
             tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
             return
-    if check_delay_and_approval(tick, row) and (not row.templated or check_cache(tick, row)):
+    if (
+        check_delay_and_approval(tick, row)
+        and (not row.templated or check_cache(tick, row))
+        and check_temporary_inputs(tick, row)
+    ):
         _enqueue_task(tick, row)
 
 

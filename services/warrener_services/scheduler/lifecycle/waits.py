@@ -38,8 +38,8 @@ _COST_PER_UPSTREAM_ITEM = 50_000
 
 
 def is_blocked(row: TaskRow) -> bool:
-    """Return whether an unstarted task is waiting for its `awaits` conditions or for the cache."""
-    return row.wait_type in (DeferredWaitType.AWAITS, DeferredWaitType.CACHE)
+    """Return whether an unstarted task is waiting for its `awaits` conditions, the cache or temporary files."""
+    return row.wait_type in (DeferredWaitType.AWAITS, DeferredWaitType.CACHE, DeferredWaitType.TEMPORARY)
 
 
 def is_unstarted(row: TaskRow) -> bool:
@@ -47,7 +47,7 @@ def is_unstarted(row: TaskRow) -> bool:
 
     A ready task counts only if it uses features such as `awaits` or `cache`, whose results the rerun would invalidate.
     """
-    is_queued = row.state is TaskState.READY and row.policy.uses_events
+    is_queued = row.state is TaskState.READY and (row.policy.uses_events or row.policy.reads_temporary_files)
     return row.state is TaskState.WAITING or is_blocked(row) or is_queued
 
 
@@ -292,7 +292,7 @@ def _load_upstream_tickets(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
 def _get_result_ticket(row: TaskRow) -> str:
     """Return the ticket of a task's cache entry, or a value that no other run has if its result is not cached."""
     state = row.wait_state
-    ticket = state.cache_hit.ticket if state.cache_hit and TaskFlag.CACHE_HIT in row.flags else state.leader_ticket
+    ticket = state.cache_hit.ticket if state.cache_hit else state.leader_ticket
     return ticket if ticket and row.state is TaskState.SUCCEEDED else str(row.attempt_ref)
 
 

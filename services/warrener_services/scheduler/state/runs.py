@@ -9,7 +9,7 @@ only a hint: a final query over all tasks decides whether the operation is compl
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
@@ -86,6 +86,23 @@ class ChunkedRunExpansion:
     chunks: deque[ExpansionChunk] = field(default_factory=deque)
 
 
+@dataclass(frozen=True, slots=True)
+class TemporaryFileGraph:
+    """Which tasks of a run read the temporary outputs of which others, by task name.
+
+    Attributes:
+        source: The digest of the definition and the parameters from which this was derived.
+        writers: The `TaskPlan.temporary_needs` of each task that has any.
+        readers: The same edges from the other side, for each task with temporary outputs.
+        numbers: The numbers of these tasks.
+    """
+
+    source: tuple[str, str]
+    writers: Mapping[str, Mapping[str, bool]]
+    readers: Mapping[str, Mapping[str, bool]]
+    numbers: Mapping[str, int]
+
+
 class LargeRunOperationCursors:
     """Remembers, for each large run, at which task a cancel, pause or resume continues in the next tick."""
 
@@ -136,6 +153,7 @@ class UnfinishedRuns:
     """The results so far of submissions that span several ticks, keyed by message body."""
     has_jobs_in_run_dir: dict[str, bool] = field(default_factory=dict)
     """The recent results of `may_work_in_run_dir`, by the digest of the definition."""
+    temporary_graphs: dict[RunId, TemporaryFileGraph] = field(default_factory=dict)
     _stored_digests: set[str] = field(default_factory=set)
     _digests_cached_at: datetime | None = None
     _recheck_after: str | None = ""
@@ -161,6 +179,7 @@ class UnfinishedRuns:
         self.sites.pop(run, None)
         self.throttles.pop(run, None)
         self.affinity_anchors.pop(run, None)
+        self.temporary_graphs.pop(run, None)
         self.cursors.clear(run)
 
     def mark_stored(self, digest: str, now: datetime) -> bool:

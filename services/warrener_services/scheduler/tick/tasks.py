@@ -35,6 +35,8 @@ class TickTasks:
         self.finished_by_ref: dict[TaskRef, TaskRow] = {}
         self.overdue: dict[TaskRef, tuple[TaskRow, str | None]] = {}
         """The tasks that became ready after their start deadline, each with the name of its last dependency."""
+        self.new_helpers: dict[RunId, list[TaskRow]] = {}
+        """The tasks that this tick has added to delete, check or recreate temporary outputs, in ascending order."""
         self._propagated = self._counted = 0  # Positions in `finished`.
         self._runs_with_new_tasks: set[RunId] = set()  # The runs that already had tasks and got more in this tick.
 

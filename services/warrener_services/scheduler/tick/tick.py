@@ -107,6 +107,8 @@ class Tick:
         """The changed failure records of hosts. None deletes a record."""
         self.current_row: Hashable | None = None
         """The key of the row being processed, which is quarantined if the tick raises."""
+        self.can_add_tasks = True
+        """False while a large run is reopened in the background, where only existing tasks can be changed."""
         self._fenced_shards: set[int] = set()
 
     def prepare_plan(self, plan: RunPlan, *, late: bool = False) -> RunPlan:
@@ -327,6 +329,7 @@ class Tick:
         numbers = [row.first + (row.size or row.created) - 1 for row in self.maps.new.values() if row.run == run]
         if run in self.runs.revised_edges or run in self.runs.expanded:
             numbers += [ref.n for ref in self.tasks.new if ref.run == run]
+        numbers += [row.n for row in self.tasks.new_helpers.get(run, ())[-1:]]
         return max([self.tx.maps.get_last_task_number(run), *numbers])
 
     @property

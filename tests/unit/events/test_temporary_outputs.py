@@ -1,0 +1,358 @@
+"""Temporary outputs: when they are deleted, when they are created again, and that results stay those of a fresh run."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+from collections import Counter
+from collections.abc import Callable, Iterator
+from itertools import count
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from tests.support.cache_harness import CacheHarness
+from tests.support.scheduler_harness import FakeWorker, force_chunking
+from warrener.client.run_summary import summarize_run
+from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import TaskState
+from warrener.db.changes import ChangeSet, RunChanges
+from warrener.messages.dispatches import Dispatch
+from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflow.planning.plan import RunAttributes
+from warrener.workflow.planning.run_admission import build_definition_row
+
+ITEMS = ["A", "B"]
+
+
+class Pipelines(CacheHarness):
+    """A job writes its name, its command and its inputs, so that a result shows everything that it derives from.
+
+    The tasks in `random` also write a number that differs each time, and those in `failing` fail.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self.random, self.failing, self.executed = set[str](), set[str](), list[str]()
+        self._serials = count(1)
+        self.worker = FakeWorker("s", TaskKind.STAGE, slots=50)
+        self.add_workers(self.worker)
+        for item in ITEMS:
+            self.write(f"data/{item}", json.dumps(item))
+
+    def compute_content(self, dispatch: Dispatch, inputs: list[tuple[str, bytes]]) -> str:
+        name = dispatch.task_name
+        self.executed.append(name)
+        if name in self.failing:
+            raise TaskFailedError(FailureCause.EXIT, "it was told to fail")
+        number = next(self._serials) if name.partition("[")[0] in self.random else 0
+        seen = {path: json.loads(content.rstrip(b"\0")) for path, content in inputs}
+        return json.dumps({"task": name, "command": dispatch.body["argv"], "inputs": seen, "number": number})
+
+    def complete(self, rng: Random | None = None, until: Callable[[], bool] = lambda: False) -> list[str]:
+        """Continue the last run, and return the jobs that ran. `rng` chooses their order, and crashes the scheduler."""
+        self.executed, idle = [], 0
+        while idle < 20 and len(self.executed) < 100:
+            if until() or self.get_run(self.last_run).is_finished:
+                return sorted(self.executed)
+            attempts = [
+                attempt
+                for attempt in self.list_in_flight(self.last_run)
+                if self.get_task(attempt.run, attempt.n).state is TaskState.DISPATCHED
+            ]
+            if not attempts:
+                idle += 1
+                self.advance_and_settle(seconds=1)
+                continue
+            self.execute([rng.choice(attempts) if rng else attempts[0]])
+            if rng and rng.random() < 0.05:
+                self.crash()
+                self.settle()
+        raise AssertionError(f"the run does not end: {self.get_states(self.last_run)}")
+
+    def begin(self, tasks: Any) -> Pipelines:
+        self.last_run = self.start(tasks)
+        return self
+
+    def rerun(self, *tasks: str) -> Pipelines:
+        self.send_command(self.last_run, "rerun", tasks=[*tasks])
+        return self
+
+    def list_files(self, run: Any = None) -> list[str]:
+        directory = self.get_output_path("", run)
+        return sorted(str(path.relative_to(directory)) for path in directory.rglob("*") if path.is_file())
+
+    @property
+    def state(self) -> str:
+        return self.get_run(self.last_run).state
+
+
+@pytest.fixture
+def harness(tmp_path: Path) -> Pipelines:
+    return Pipelines(tmp_path)
+
+
+def step(inputs: list[str], output: str, version: int = 1, **fields: Any) -> dict[str, Any]:
+    return {"argv": ["step", str(version)], "inputs": inputs, "outputs": [output], **fields}
+
+
+def chain(**changes: dict[str, Any]) -> dict[str, Any]:
+    """Return maps with two temporary steps, the second of which has two readers."""
+    tasks = {
+        "trim": step(["data/{{ item }}"], "trimmed/{{ item }}", for_each=ITEMS, temporary=True),
+        "align": step(["trimmed/{{ item }}"], "mapped/{{ item }}", temporary=True),
+        "sort": step(["mapped/{{ item }}"], "sorted/{{ item }}"),
+        "stats": step(["mapped/{{ item }}"], "stats/{{ item }}"),
+    }
+    return {name: {**tasks.get(name, {}), **changes.get(name, {})} for name in {**tasks, **changes}}
+
+
+RESULTS = ["sorted/A", "sorted/B", "stats/A", "stats/B"]
+EDITED = {"argv": ["step", "2"]}
+
+
+def test_an_item_is_deleted_after_its_own_readers_and_nothing_runs_again(harness: Pipelines) -> None:
+    harness.begin(chain())
+    while attempts := [attempt for attempt in harness.list_in_flight() if attempt.task_name != "stats[B]"]:
+        harness.execute(attempts)
+    assert harness.list_files() == ["mapped/B", "sorted/A", "sorted/B", "stats/A"]
+    harness.complete()
+    assert harness.list_files() == RESULTS
+    assert {task.action for task in harness.dry_run(chain()).values()} == {"cached"}
+    assert harness.begin(chain()).complete() == []
+    assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
+
+
+def test_a_chain_is_recreated_once_for_two_readers_and_is_reported(harness: Pipelines) -> None:
+    harness.begin(chain()).complete()
+    edited = chain(sort=EDITED, stats=EDITED)
+    predicted = harness.dry_run(edited)
+    assert (predicted["align[B]"].action, predicted["align[B]"].reason) == ("run", "sort[B] needs its temporary output")
+    assert predicted["trim[B]"].reason == "align[B] needs its temporary output"
+    harness.begin(edited).complete(
+        until=lambda: harness.get_states(harness.last_run).get("trim[A][recreate]") == "dispatched"
+    )
+    assert "temporary output of trim[A]" in harness.explain(harness.last_run, "align[A][recreate]")
+    assert harness.complete() == sorted(predicted)
+    assert harness.list_files() == RESULTS
+    counts = summarize_run(harness.client, harness.last_run).counts
+    assert {label: number for label, number in counts.items() if number} == {"ran": 8}
+    assert {view.tries for view in harness.list_views(harness.last_run).values()} == {0}
+    assert harness.begin(edited).complete() == []
+
+
+def test_only_the_item_that_a_new_task_reads_is_recreated(harness: Pipelines) -> None:
+    harness.begin(chain()).complete()
+    tasks = chain(peek=step(["mapped/B"], "peek"))
+    expected = ["align[B]", "peek", "trim[B]"]
+    assert sorted(name for name, task in harness.dry_run(tasks).items() if task.action == "run") == expected
+    assert harness.begin(tasks).complete() == expected
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+def test_rerunning_a_reader_recreates_its_input(
+    harness: Pipelines, monkeypatch: pytest.MonkeyPatch, is_large: bool
+) -> None:
+    harness.begin(chain()).complete()
+    with force_chunking(monkeypatch, 0 if is_large else 1_000):
+        harness.rerun("sort[B]")
+        assert harness.complete() == ["align[B]", "sort[B]", "trim[B]"]
+    assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
+
+
+def test_a_reader_that_a_revision_adds_gets_the_file(harness: Pipelines) -> None:
+    harness.begin(chain()).complete()
+    revised = {"workflow": "w", "directory": str(harness.project), "tasks": chain(peek=step(["mapped/B"], "peek"))}
+    definition = WorkflowDefinition.parse(revised)
+    harness.transact(
+        lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(definition, harness.now)])))
+    )
+    harness.send_command(harness.last_run, "rerun", digest=definition.digest, params={})
+    assert harness.complete() == ["align[B]", "peek", "trim[B]"]
+    assert (harness.state, harness.list_files()) == ("succeeded", ["peek", *RESULTS])
+
+
+def test_a_failed_reader_keeps_its_input_for_a_rerun(harness: Pipelines) -> None:
+    harness.failing = {"sort[B]"}
+    harness.begin(chain()).complete()
+    assert "mapped/B" in harness.list_files()
+    harness.failing = set()
+    assert harness.rerun().complete() == ["sort[B]"]
+    assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
+
+
+def test_the_next_run_takes_a_kept_file_and_frees_its_space(harness: Pipelines) -> None:
+    tasks = chain(align={"env": {"SIZE": str(2 * 1024**2)}})
+    harness.failing = {"sort[B]"}
+    harness.begin(tasks).complete()
+    failed, harness.failing = harness.last_run, set()
+    with harness.get_output_path("mapped/B").open() as kept:
+        assert harness.begin(tasks).complete() == ["sort[B]"]
+        assert Path(f"/proc/self/fd/{kept.fileno()}").stat().st_nlink == 0
+    harness.last_run = failed
+    assert harness.rerun().complete() == ["align[B]", "sort[B]", "trim[B]"]
+    assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
+
+
+def test_a_failure_to_recreate_fails_the_reader_until_the_run_is_retried(harness: Pipelines) -> None:
+    harness.begin(chain()).complete()
+    harness.failing = {"align[A]"}
+    harness.begin(chain(sort=EDITED)).complete()
+    assert harness.state == "failed"
+    assert "align[A][recreate] failed" in harness.list_views(harness.last_run)["sort[A]"].message
+    harness.failing = set()
+    assert harness.rerun().complete() == ["align[A]", "sort[A]"]
+    assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
+
+
+def test_a_run_that_is_cancelled_while_it_recreates_a_file_can_be_resumed(harness: Pipelines) -> None:
+    harness.begin(chain()).complete()
+    harness.begin(chain(sort=EDITED)).complete(
+        until=lambda: "trim[A][recreate]" in harness.get_states(harness.last_run)
+    )
+    harness.send_command(harness.last_run, "cancel")
+    harness.complete()
+    assert harness.state == "cancelled"
+    harness.rerun().complete()
+    assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
+
+
+def test_cache_hits_run_again_if_the_producer_is_not_deterministic(harness: Pipelines) -> None:
+    harness.random = {"align"}
+    harness.begin(chain()).complete()
+    assert {"stats[A]", "stats[B]"} <= {*harness.begin(chain(sort=EDITED)).complete()}
+    sort, stats = (json.loads(harness.get_output_path(f"{name}/A").read_text()) for name in ("sorted", "stats"))
+    assert sort["inputs"] == stats["inputs"]
+    assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
+    assert harness.begin(chain(sort=EDITED)).complete() == []
+
+
+def test_a_file_without_readers_is_deleted_and_other_outputs_stay(harness: Pipelines) -> None:
+    tasks = {"a": {"argv": ["step"], "outputs": {"log": "a.log", "result": "a.txt"}, "temporary": ["log"]}}
+    for expected in (["a"], []):
+        assert (harness.begin(tasks).complete(), harness.list_files()) == (expected, ["a.txt"])
+    del tasks["a"]["temporary"]
+    assert (harness.begin(tasks).complete(), harness.list_files()) == (["a"], ["a.log", "a.txt"])
+
+
+@pytest.mark.parametrize(
+    ("temporary", "expected"),
+    [(True, ["x.bam", "logs/1"]), ("bam", ["x.bam"]), (["./logs/{{params.n}}"], ["logs/1"]), (False, None)],
+)
+def test_temporary_takes_names_paths_or_true(temporary: Any, expected: list[str] | None) -> None:
+    task = {
+        "shell": "true",
+        "outputs": {"bam": "x.bam", "logs": ["logs/{{ params.n }}"]},
+        "temporary": temporary,
+        "cache": False,
+    }
+    definition = WorkflowDefinition.parse({"workflow": "w", "params": {"n": 1}, "tasks": {"a": task}})
+    assert definition.plan({}, run=RunAttributes("r", "me")).tasks[0].spec.get("temporary") == expected
+
+
+@pytest.mark.parametrize(
+    ("fields", "other", "top", "message"),
+    [
+        ({"temporary": ["out/y"]}, None, {}, "neither the name nor the path .* did you mean 'out/x'"),
+        ({"temporary": 3}, None, {}, "expected true, or a list"),
+        ({"outputs": []}, None, {}, "has no outputs"),
+        ({}, None, {"publish": ["out/"]}, "tasks.a.temporary: out/x is published"),
+        ({"inputs": ["out/x"]}, None, {}, "'a' overwrites out/x"),
+        ({}, step(["out/x"], "out/x"), {}, "'b' overwrites out/x"),
+        ({}, step([], "in", needs=["a"]), {}, "'b' overwrites in"),
+        ({"repeat": {"until": "output", "max": 2}}, None, {}, "with repeat cannot"),
+        ({}, {"argv": ["x"], "for_each": {"lines": "out/x", "made_by": "a"}}, {}, "items of 'b' cannot be temporary"),
+    ],
+)
+def test_invalid_uses_are_rejected(fields: Any, other: Any, top: Any, message: str) -> None:
+    tasks = {"a": {**step(["in"], "out/x", temporary=True), **fields}, **({"b": other} if other else {})}
+    with pytest.raises(InvalidWorkflowError, match=message):
+        WorkflowDefinition.parse({"workflow": "w", "directory": "/project", "tasks": tasks, **top})
+
+
+# ── Random pipelines ────────────────────────────────────────────────────────────────────────────────────────
+
+
+def generate_task(rng: Random, name: str, earlier: dict[str, Any]) -> dict[str, Any]:
+    is_map, inputs = rng.random() < 0.5, []
+    for need in rng.sample(sorted(earlier), min(len(earlier), rng.randint(1, 2))):
+        items = ["*", "A", *["{{ item }}"] * 4 * is_map] if "for_each" in earlier[need] else ["all"]
+        inputs.append(f"{need}/{rng.choice(items)}")
+    inputs += ["data/{{ item }}" if is_map else "data/A"] if not inputs or rng.random() < 0.3 else []
+    task = step(inputs, f"{name}/{'{{ item }}' if is_map else 'all'}", temporary=rng.random() < 0.6)
+    return task | ({"for_each": ITEMS} if is_map else {})
+
+
+def compute_fresh_results(tasks: dict[str, Any], project: Path) -> dict[str, Any]:
+    """Return the files that a fresh run leaves, without their random numbers."""
+    files = {f"data/{item}": json.loads((project / "data" / item).read_text()) for item in ITEMS}
+    kept = {}
+    for name, task in tasks.items():
+        for item in task.get("for_each", ["all"]):
+            paths = [path.replace("{{ item }}", item) for path in task["inputs"]]
+            inputs = {path: files[path] for pattern in paths for path in {pattern.replace("*", i) for i in ITEMS}}
+            label = f"{name}[{item}]" if "for_each" in task else name
+            files[f"{name}/{item}"] = {"task": label, "command": task["argv"], "inputs": inputs}
+            kept |= {} if task["temporary"] else {f"{name}/{item}": files[f"{name}/{item}"]}
+    return kept
+
+
+def pop_numbers(content: Any) -> Iterator[tuple[str, int]]:
+    if isinstance(content, dict):
+        yield content["task"], content.pop("number")
+        for nested in content["inputs"].values():
+            yield from pop_numbers(nested)
+
+
+def assert_fresh(harness: Pipelines, tasks: dict[str, Any]) -> None:
+    assert harness.state == "succeeded", {
+        name: view.message for name, view in harness.list_views(harness.last_run).items()
+    }
+    results = {name: json.loads(harness.get_output_path(name).read_text()) for name in harness.list_files()}
+    versions = Counter(task for task, _ in {pair for content in results.values() for pair in pop_numbers(content)})
+    assert max(versions.values(), default=1) == 1, "results derive from different executions of one task"
+    assert results == compute_fresh_results(tasks, harness.project)
+
+
+def check_random_pipeline(seed: int, directory: Path) -> None:
+    rng, harness, tasks = Random(seed), Pipelines(directory), dict[str, Any]()
+    for name in "abcde"[: rng.randint(3, 5)]:
+        tasks[name] = generate_task(rng, name, tasks)
+    harness.random = {name for name in tasks if rng.random() < 0.3} if rng.random() < 0.5 else set()
+    harness.begin(tasks).complete(rng)
+    assert_fresh(harness, tasks)
+    for version in (2, 3):
+        name, edit = rng.choice(sorted(tasks)), rng.choice(["command", "command", "source", "add", "rerun", "fail"])
+        if edit in ("command", "fail"):
+            tasks[name] = {**tasks[name], "argv": ["step", str(version)]}
+        elif edit == "source":
+            harness.write(f"data/{rng.choice(ITEMS)}", str(version))
+        elif edit == "add":
+            tasks[f"new{version}"] = generate_task(rng, f"new{version}", tasks)
+        predicted = harness.dry_run(tasks)
+        if edit == "fail":
+            harness.failing = {name, f"{name}[A]"}
+            harness.begin(tasks).complete(rng)
+            harness.failing = set()
+            (harness.rerun() if rng.random() < 0.5 else harness.begin(tasks)).complete(rng)
+        else:
+            executed = (harness.rerun(name) if edit == "rerun" else harness.begin(tasks)).complete(rng)
+            if not harness.random:
+                assert len(executed) == len({*executed})
+                assert edit == "rerun" or executed == sorted(n for n, task in predicted.items() if task.action == "run")
+        assert_fresh(harness, tasks)
+    assert harness.begin(tasks).complete(rng) == []
+    assert_fresh(harness, tasks)
+
+
+@pytest.mark.slow
+@settings(max_examples=25, deadline=None)
+@given(seed=st.integers(0, 2**32))
+def test_random_pipelines_and_edits_give_the_results_of_a_fresh_run(seed: int) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        check_random_pipeline(seed, Path(directory))
