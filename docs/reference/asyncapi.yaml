@@ -1442,7 +1442,9 @@ components:
         temporary:
           default: []
           items:
+            maxLength: 67108864
             type: string
+          maxItems: 1000
           title: Temporary
           type: array
         is_fast:

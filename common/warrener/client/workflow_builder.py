@@ -201,6 +201,7 @@ class BuilderTask:
     resources: Mapping[str, Any] | None = None
     inputs: Mapping[str, Any] | Iterable[Any] | TemplateReference | str | None = None
     outputs: Mapping[str, Any] | Iterable[Any] | TemplateReference | str | None = None
+    temporary: Iterable[str] | str | bool | None = None
     target: str | None = None
     options: Mapping[str, str] | None = None
     call: Mapping[str, Any] | None = None

@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field, StringConstraints
 
-from warrener.core.field_types import MessageText, SanitizeForStorage, ShortString
+from warrener.core.field_types import LongString, MessageText, SanitizeForStorage, ShortString
 from warrener.core.json_utils import Json
 from warrener.messages.base import AttemptScopedModel, MessageBody, MessageModel, NameText
 from warrener.messages.dispatches import CodePackageDownloadLink
@@ -72,7 +72,7 @@ class CacheProbeRequest(MessageBody):
     job: dict[str, Json] | None = None
     glob: dict[str, Json] | None = None
     """A `GlobListingSpec`."""
-    temporary: list[str] = Field(default=[])
+    temporary: list[LongString] = Field(default=[], max_length=1_000)
     """The outputs of `holders` that may be missing."""
     is_fast: bool = False
     code_address: CodePackageDownloadLink | None = None
