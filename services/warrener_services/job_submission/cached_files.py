@@ -206,8 +206,7 @@ def create_placeholder(directory: Path, file: JobFile) -> None:
         create_entry(directory, file)
         return
     with open_parent(directory, file.name, create=True) as parent_fd:
-        flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
-        os.close(os.open(PurePosixPath(file.name).name, flags, 0o600, dir_fd=parent_fd))
+        write_atomically(parent_fd, PurePosixPath(file.name).name, b"")
 
 
 def _combine_digests(digests: dict[str, str]) -> dict[str, str]:

@@ -28,7 +28,7 @@ from typing import IO, Any
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.fs.job_files import WaitReporter, collect_files, open_parent
-from warrener.fs.safe_io import open_regular_file
+from warrener.fs.safe_io import open_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
@@ -287,8 +287,9 @@ def _install_sdk(directory: Path) -> list[str]:
     (name, modules), store = _read_sdk(), ValueStore(directory)
     if not store.contains(name):
         with store.create_staging_dir() as staging:
-            Path(staging, "warrener", "sdk").mkdir(parents=True)
             for module, source in modules.items():
-                Path(staging, "warrener", module).write_bytes(source)
+                path = Path(Path(staging).name, "warrener", module)
+                with open_parent(directory, str(path), create=True) as parent_fd:
+                    write_atomically(parent_fd, path.name, source, mode=0o666)
             store.commit(staging, name)
     return [f"{CODE_DIR}/{name}/warrener/{module}" for module in modules]
