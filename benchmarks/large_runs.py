@@ -20,8 +20,8 @@ from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.submissions import RunSubmission
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row, build_run_row
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row, build_run_row
 
 _TIMEOUT_S = 300
 _POLL_INTERVAL_S = 0.3

@@ -14,7 +14,7 @@ from warrener.scheduling.placement.costs import AttributeValue, PlacementCandida
 from warrener.scheduling.placement.greedy_placement import PlacementCostTable
 from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.placement.strategies import IdenticalTaskGroup, place_greedily
-from warrener.workflow.templates.requirement_expressions import parse_requirement
+from warrener.workflows.templates.requirement_expressions import parse_requirement
 from warrener_plugins.mincost.strategy import improve_placement
 
 _WORKERS, _ATTRIBUTE_SETS, _CACHED_SETS, _CLASSES, _KEYS = 10_000, 200, 1_000, 500, 2_000

@@ -16,9 +16,9 @@ from warrener.core.field_types import MAX_DATETIME
 from warrener.db import tables
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.schedules import WorkflowDeploymentRow, build_schedule_name, get_schedule_shard
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row
-from warrener.workflow.spec.schedule import load_schedule, serialize_schedule
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row
+from warrener.workflows.spec.schedule import load_schedule, serialize_schedule
 
 _MINUTE = timedelta(minutes=1)
 _DUE_PER_S, _BUSY_S = 850, 20

@@ -12,9 +12,7 @@ The public exceptions, such as `InvalidWorkflowError`, are exported too. Each na
 
 from __future__ import annotations
 
-import sys
 from importlib import import_module
-from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -89,17 +87,6 @@ _EXPORT_MODULES = {
         "warrener.core.errors",
     ),
 }  # fmt: skip
-
-
-class _Package(ModuleType):
-    """Keeps the attribute `workflow` for the decorator. Python would assign the subpackage of that name to it."""
-
-    def __setattr__(self, name: str, value: object) -> None:
-        if name != "workflow" or not isinstance(value, ModuleType):
-            super().__setattr__(name, value)
-
-
-sys.modules[__name__].__class__ = _Package
 
 
 def __getattr__(name: str) -> Any:

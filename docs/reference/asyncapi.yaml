@@ -1807,7 +1807,7 @@ components:
       description: 'An instruction to a worker to run one attempt of a task.
 
 
-        `body` is the rendered task spec for the task''s kind (see `warrener.workflow.planning.definition`).
+        `body` is the rendered task spec for the task''s kind (see `warrener.workflows.planning.definition`).
 
 
         `token` is set only for direct calls, and is derived from the attempt and the app. A claimed attempt receives its

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 
 from docs_site.markdown import Schema, describe_type, escape, join_blocks, render_fields
-from warrener.workflow.spec.json_schema import build_json_schema
+from warrener.workflows.spec.json_schema import build_json_schema
 
 _TITLES = {
     "TaskFieldsSpec": "Task",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from generators.base import replace_section
-from warrener.workflow.spec.base import UNSUPPORTED_FIELDS
+from warrener.workflows.spec.base import UNSUPPORTED_FIELDS
 
 FILE = "reference/workflows.md"
 _PLACES = {"workflow": "at the top", "task": "in a task or in `defaults`"}

@@ -22,8 +22,8 @@ from warrener.environments.base import (
 from warrener.messages.dispatches import Dispatch
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.startup import get_site
-from warrener.workflow.loader import load_workflow
-from warrener.workflow.spec.task_kinds import JobSpec
+from warrener.workflows.loader import load_workflow
+from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_plugins.testing.environment_builders import EnvironmentBuilderTestCase, EnvironmentBuilderTestSuite
 from warrener_services.env_setup.executor import EnvironmentTaskExecutor
 

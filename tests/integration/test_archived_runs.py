@@ -17,8 +17,8 @@ from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.store import open_store
 from warrener.maintenance.archive import ArchiveWriter
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row
 from warrener_services.cli.__main__ import app
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)

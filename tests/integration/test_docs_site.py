@@ -15,7 +15,7 @@ import typer
 import warrener
 from generators.man_page import iter_commands
 from tests.support.doc_examples import DOCS
-from warrener.workflow.spec.json_schema import build_json_schema
+from warrener.workflows.spec.json_schema import build_json_schema
 from warrener_services.cli.__main__ import app
 from warrener_services.gateway.app import build_openapi_document
 

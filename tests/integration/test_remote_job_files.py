@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import WorkerName
 from warrener.fs.site_layout import SiteLayout
-from warrener.workflow.spec.task_kinds import JobSpec
+from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_plugins.hpc.remote.rpc_channel import RemoteHelperRpcChannel
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.file_stager import JobFileStager

@@ -15,7 +15,7 @@ import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.environments.base import EnvironmentRequest
-from warrener.workflow.spec.task_kinds import EnvironmentTaskSpec
+from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
 from warrener_services.env_setup.builders.venv import InstallerChoice, VenvBuilder
 from warrener_services.env_setup.store import BuiltEnvironment, EnvironmentStore
 

@@ -19,9 +19,9 @@ from warrener.messages.events import AlertMessage
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage
 from warrener.scheduling.alerts import AlertKind
-from warrener.workflow.planning import run_admission as submission_rules
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import SubmissionPlanner, build_run_row
+from warrener.workflows.planning import run_admission as submission_rules
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import SubmissionPlanner, build_run_row
 from warrener_services.scheduler import engine
 from warrener_services.scheduler.handlers import database_polling
 from warrener_services.scheduler.state.attempts import MAX_STALE_REPORTS

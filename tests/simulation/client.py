@@ -37,8 +37,8 @@ from warrener.messages.base import MessageBody, decode, encode
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.signing import SIGNATURE_HEADER, SubmissionSigningKey
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage, SubmitReply
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import SubmissionPlanner, build_definition_row
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import SubmissionPlanner, build_definition_row
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import run_revisions
 from warrener_services.gateway.submission_admission import validate_submission

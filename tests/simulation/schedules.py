@@ -12,9 +12,9 @@ from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
 from warrener.db.rows.schedules import BackfillRow, WorkflowDeploymentRow, get_schedule_shard
 from warrener.scheduling.timetables.schedule import EPSILON
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row
-from warrener.workflow.spec.schedule import serialize_schedule
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row
+from warrener.workflows.spec.schedule import serialize_schedule
 
 _START = START_TIME + timedelta(seconds=START_S - 1)  # This is a multiple of the schedule's interval.
 _NAME, _STEP, _OCCURRENCES = "default/timed", timedelta(seconds=9), 5

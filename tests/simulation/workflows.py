@@ -8,7 +8,7 @@ from typing import Any
 
 from tests.simulation.executors import CONTINUE_EXIT, FAILING_EXIT
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 _PLACED = (
     {"class": "quick"}, {"requires": "slots >= 2"}, {"prefer": "slots > 2"}, {"spread": {"by": "worker", "max": 1}},

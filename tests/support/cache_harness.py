@@ -20,7 +20,7 @@ from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.temporary_outputs import run_temporary_request
-from warrener.workflow.spec.task_kinds import JobSpec
+from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.job_submission.cache_attempts import CacheProber, ResultCacheFileHandler
 from warrener_services.job_submission.file_stager import JobFileStager

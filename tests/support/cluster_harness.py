@@ -26,7 +26,7 @@ from warrener.messages.heartbeats import HostAttributes
 from warrener.messages.reports import AttemptOutcome, ReportBatch
 from warrener.messages.submissions import RunSubmission, SubmissionResult, SubmitMessage
 from warrener.scheduling.limits import StartRateLimit
-from warrener.workflow.scheduling_policy import parse_scheduling_policy
+from warrener.workflows.scheduling_policy import parse_scheduling_policy
 from warrener_services.scheduler.loop.limit_allocator import inherit_allocations
 
 

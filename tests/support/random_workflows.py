@@ -7,7 +7,7 @@ from typing import Any
 
 from tests.support.scheduler_harness import call
 from warrener.messages.dispatches import Dispatch
-from warrener.workflow.planning.map_items import ItemFileCursor, ItemFilePage, ReadItemFileSpec
+from warrener.workflows.planning.map_items import ItemFileCursor, ItemFilePage, ReadItemFileSpec
 
 ITEMS: list[list[int]] = [[1, 2, 3], [], [1]]
 ABORTING_EXIT = 3

@@ -57,8 +57,8 @@ from warrener.messages.signing import (
 )
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage, SubmitReply
 from warrener.scheduling.alerts import Alert
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row, build_run_row
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row, build_run_row
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import PostCommitActions, SchedulerEngine
 from warrener_services.scheduler.handlers import chunked_writes, run_commands

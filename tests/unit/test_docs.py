@@ -18,12 +18,12 @@ from tests.support.examples import list_example_files
 from warrener import WorkflowBuilder
 from warrener.core.task_states import TaskState
 from warrener.scheduling.alerts import ALERT_KIND_INFO
-from warrener.workflow.loader import load_config_file, load_workflow
-from warrener.workflow.scheduling_policy import parse_scheduling_policy
-from warrener.workflow.spec.json_schema import build_json_schema
-from warrener.workflow.spec.triggers import parse_sources
-from warrener.workflow.targets_config import parse_targets_config
-from warrener.workflow.templates import filters
+from warrener.workflows.loader import load_config_file, load_workflow
+from warrener.workflows.scheduling_policy import parse_scheduling_policy
+from warrener.workflows.spec.json_schema import build_json_schema
+from warrener.workflows.spec.triggers import parse_sources
+from warrener.workflows.targets_config import parse_targets_config
+from warrener.workflows.templates import filters
 from warrener_plugins.autoscaler.config import read_autoscaler_config
 from warrener_plugins.external.executor import ExternalJobSettings, load_external_executors
 from warrener_services.cli.settings_reference import ALL_SETTINGS, get_descriptions

@@ -33,7 +33,7 @@ def test_worker_does_not_import_modules_of_other_services(worker: str) -> None:
     assert printed_by(script) == "[]"
 
 
-@pytest.mark.parametrize("package", ["warrener_services.cli.commands", "warrener.workflow", "warrener.db.rows"])
+@pytest.mark.parametrize("package", ["warrener_services.cli.commands", "warrener.workflows", "warrener.db.rows"])
 def test_modules_that_commands_load_do_not_import_sqlalchemy(package: str) -> None:
     script = (
         f"import importlib, pkgutil, sys; path = importlib.import_module('{package}').__path__\n"
@@ -51,7 +51,7 @@ def test_gc_threshold_is_raised_before_heavy_imports() -> None:
 def test_validating_workflow_does_not_change_gc_threshold_of_users_program() -> None:
     workflow = "workflow: w\ntasks: {t: {stage: [{from: 'file:a', to: a}]}}"
     script = (
-        "import gc, sys; from warrener.workflow import loader; gc.set_threshold(123); "
+        "import gc, sys; from warrener.workflows import loader; gc.set_threshold(123); "
         f"loader.load_workflow({workflow!r}); "
         "print(gc.get_threshold()[0], 'warrener_services' in sys.modules)"
     )

@@ -14,7 +14,7 @@ from warrener.client.tracing.errors import convert_user_error, is_user_file
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.validation_messages import suggest_name
 from warrener.sdk.decorators import WorkflowFunction
-from warrener.workflow.loader import read_source_file
+from warrener.workflows.loader import read_source_file
 
 
 class _UncachedLoader(SourceFileLoader):

@@ -112,7 +112,7 @@ def load_definition(workflow: WorkflowSource) -> dict[str, Json]:
     if is_python_workflow(workflow):
         raise InvalidWorkflowError(["a Python workflow needs its code on the gateway; pass client.prepare(workflow)"])
     if isinstance(workflow, (str, Path)):
-        from warrener.workflow.loader import load_workflow
+        from warrener.workflows.loader import load_workflow
 
         return load_workflow(Path(workflow)).definition
     build = getattr(workflow, "definition", None)

@@ -18,10 +18,10 @@ from warrener.fs.code_package import CodePackage, list_package_files
 from warrener.sdk.encoding import VALUES_DIR, SerializationError, get_digest, iter_references, wrap_templates
 from warrener.sdk.serialization import Decoder
 from warrener.sdk.storage import MissingValueError, ValueStore, hash_file, hash_tree, iter_all_references
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.templates.compiler import compile_template, iter_strings
-from warrener.workflow.templates.evaluator import evaluate
-from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.templates.compiler import compile_template, iter_strings
+from warrener.workflows.templates.evaluator import evaluate
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
 
 if TYPE_CHECKING:
     from warrener.client.sync_client import Client

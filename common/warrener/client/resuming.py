@@ -41,7 +41,7 @@ from warrener.core.errors import ConflictError, WarrenerError
 from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
 from warrener.fs.safe_io import close_on_fork
 from warrener.messages.base import MAX_PARALLEL
-from warrener.workflow.sources import list_source_files
+from warrener.workflows.sources import list_source_files
 
 _UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STATES]
 _SourceFiles = dict[str, tuple[int, int, int] | None]

@@ -22,7 +22,7 @@ from warrener.client.sync_client import Client
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.config.settings import Settings
 from warrener.core.ids import RunId
-from warrener.workflow.planning.plan import RunAttributes
+from warrener.workflows.planning.plan import RunAttributes
 
 _MIN_FREE_BYTES = 256 * 1024
 """With less free space than this, a disk counts as full."""

@@ -30,10 +30,10 @@ import yaml
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunResultBeforeFinally
-from warrener.workflow.loader import load_workflow, parse_plain_scalar
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.spec.directory import WORKFLOW_DIRECTORY_FIELDS
-from warrener.workflow.templates.compiler import RUN_FIELDS
+from warrener.workflows.loader import load_workflow, parse_plain_scalar
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
+from warrener.workflows.templates.compiler import RUN_FIELDS
 
 _ESCAPES = {"\\": "\\\\", "'": "\\'", "{": "\\x7b", "}": "\\x7d", "\n": "\\n", "\r": "\\r"}
 """Characters that must be escaped in a template's string literal. Unescaped line endings would be normalized."""

@@ -14,10 +14,10 @@ from warrener.core.json_utils import Json
 from warrener.core.validation_messages import ValidationProblem, format_problems
 from warrener.fs.code_package import CodePackage
 from warrener.sdk.decorators import WorkflowFunction
-from warrener.workflow.loader import load_workflow, set_directory
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.sources import find_missing_inputs
-from warrener.workflow.spec.params import ParamSpec
+from warrener.workflows.loader import load_workflow, set_directory
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.sources import find_missing_inputs
+from warrener.workflows.spec.params import ParamSpec
 
 PYTHON_SUFFIX = ".py"
 

@@ -17,10 +17,10 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import describe_value
 from warrener.db.rows.runs import RunRow
-from warrener.workflow.planning.unresolved_spec import TaskResults, build_context, resolve_spec
-from warrener.workflow.spec.task_kinds import DIRECTORY_FIELDS
-from warrener.workflow.templates.compiler import compile_template
-from warrener.workflow.templates.filters import TemplateCostBudget, TemplateOutputBudget, to_text
+from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, resolve_spec
+from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
+from warrener.workflows.templates.compiler import compile_template
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget, to_text
 
 _IGNORED_FIELDS = frozenset(
     {

@@ -27,8 +27,8 @@ from warrener.db.changes import ChangeSet
 from warrener.db.rows.events import EventConsumerRow, EventDeliveryOutcome, EventJournalEntryRow, ResultCacheStatsRow
 from warrener.events.topics import format_topic, get_display_name
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener.workflow.spec.data_fields import EVENT_RETENTION
-from warrener.workflow.templates.filters import TemplateCostBudget
+from warrener.workflows.spec.data_fields import EVENT_RETENTION
+from warrener.workflows.templates.filters import TemplateCostBudget
 
 EXPRESSION_BUDGET = 2_000_000
 """The budget for the expressions that are evaluated for one event, in `TemplateCostBudget` units."""

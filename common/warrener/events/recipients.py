@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from warrener.core.errors import TaskFailedError
 from warrener.core.redaction import is_secret_reference
 from warrener.fs.secrets import read_secret
-from warrener.workflow.spec.notify import OWNER, is_webhook, validate_workflow_webhook
+from warrener.workflows.spec.notify import OWNER, is_webhook, validate_workflow_webhook
 
 if TYPE_CHECKING:
     from warrener.db.base import Transaction

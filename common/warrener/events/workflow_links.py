@@ -25,10 +25,10 @@ from warrener.events.topics import format_source_topic, format_topic, get_displa
 from warrener.scheduling.retries import parse_duration
 from warrener.scheduling.timetables.relative_windows import parse_window
 from warrener.scheduling.timetables.schedule import EPSILON
-from warrener.workflow.planning.graph import format_cycle
-from warrener.workflow.spec.data_fields import SELF_WORKFLOW
-from warrener.workflow.spec.schedule import load_schedule
-from warrener.workflow.spec.triggers import AwaitsOrProducesEntry, find_data_references, parse_trigger
+from warrener.workflows.planning.graph import format_cycle
+from warrener.workflows.spec.data_fields import SELF_WORKFLOW
+from warrener.workflows.spec.schedule import load_schedule
+from warrener.workflows.spec.triggers import AwaitsOrProducesEntry, find_data_references, parse_trigger
 
 TopicLinks = Collection[tuple[str, str]]
 """The topics that a workflow or event source uses, as (role, topic) pairs. A role is, for example, `produces`."""

@@ -38,9 +38,9 @@ from warrener.db.rows.retention import ArchiveRow
 from warrener.fs.safe_io import MAX_INPUT_BYTES, get_filesystem_time_s, read_lines_limited
 from warrener.scheduling.task_policy import parse_policy
 from warrener.scheduling.wait_state import parse_wait_state
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row
-from warrener.workflow.spec.placement import validate_stored_policy
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row
+from warrener.workflows.spec.placement import validate_stored_policy
 
 _GZIP_HEADER = b"\x1f\x8b\x08"
 _GZIP_WBITS = 16 + zlib.MAX_WBITS

@@ -24,7 +24,7 @@ from warrener.core.validation_messages import (
     format_problems,
 )
 from warrener.scheduling.retries import Duration, PositiveDuration
-from warrener.workflow.loader import parse_yaml
+from warrener.workflows.loader import parse_yaml
 from warrener_plugins.autoscaler.policy import ScalingPolicy
 
 _APP_QUEUE_PATTERN = re.compile(r"call\.([a-z0-9-]+)")

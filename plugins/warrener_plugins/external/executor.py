@@ -30,11 +30,11 @@ from warrener.external.registry import get_adapter, wrap_plugin_errors
 from warrener.messages.base import NameText
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.worker.executor import AssignedAttempt, ExecutorProvider
-from warrener.workflow.loader import load_config_file
-from warrener.workflow.spec.base import SpecModel
-from warrener.workflow.spec.data_fields import validate_to_dict
-from warrener.workflow.spec.external_jobs import LAUNCH_FUNCTION, TOKEN_ARGUMENT
-from warrener.workflow.spec.task_kinds import FunctionCallSpec
+from warrener.workflows.loader import load_config_file
+from warrener.workflows.spec.base import SpecModel
+from warrener.workflows.spec.data_fields import validate_to_dict
+from warrener.workflows.spec.external_jobs import LAUNCH_FUNCTION, TOKEN_ARGUMENT
+from warrener.workflows.spec.task_kinds import FunctionCallSpec
 
 LAUNCH_TIMEOUT_S = 120.0
 

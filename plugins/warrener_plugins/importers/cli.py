@@ -18,7 +18,7 @@ from warrener_services.cli.formatting.terminal import print_json, print_line, pr
 from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
-    from warrener.workflow.planning.definition import WorkflowDefinition
+    from warrener.workflows.planning.definition import WorkflowDefinition
     from warrener_plugins.importers.base import ImportResult, LineImportResult
 
 _EPILOG = """
@@ -164,7 +164,7 @@ def _parse_properties(pairs: list[str]) -> dict[str, str]:
 def _validate(result: ImportResult, file: str) -> WorkflowDefinition:
     """Validate an imported workflow like a submission. Raise `InvalidWorkflowError` if it is invalid."""
     from warrener.core.validation_messages import format_path
-    from warrener.workflow.planning.definition import WorkflowDefinition
+    from warrener.workflows.planning.definition import WorkflowDefinition
 
     return WorkflowDefinition.parse(
         result.definition, locate=lambda path: "--name" if path == ("workflow",) else f"{file}: {format_path(path)}"

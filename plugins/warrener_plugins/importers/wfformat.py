@@ -29,8 +29,8 @@ from warrener.core.validation_messages import (
     format_problems,
     suggest_name,
 )
-from warrener.workflow.loader import read_source_file
-from warrener.workflow.planning.graph import find_cycle, format_cycle
+from warrener.workflows.loader import read_source_file
+from warrener.workflows.planning.graph import find_cycle, format_cycle
 from warrener_plugins.importers.base import (
     Importer,
     ImportReport,

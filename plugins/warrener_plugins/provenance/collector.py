@@ -24,8 +24,8 @@ from warrener.db.rows.events import DatasetVersionRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskFilter, TaskRow, list_cache_attempts, to_visible_attempt
 from warrener.scheduling.alerts import redact_secrets
-from warrener.workflow.spec.notify import hide_webhook_paths
-from warrener.workflow.templates.compiler import compile_template
+from warrener.workflows.spec.notify import hide_webhook_paths
+from warrener.workflows.templates.compiler import compile_template
 from warrener_services.gateway.events.deferred_task_callbacks import DEFER_TOKEN
 
 _REDACTED = "***"

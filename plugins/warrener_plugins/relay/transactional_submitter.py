@@ -17,8 +17,8 @@ from warrener.core.json_utils import Json
 from warrener.core.validation_messages import convert_validation_error, format_problems
 from warrener.messages.signing import read_submit_key
 from warrener.messages.submissions import RunSubmission, SubmitMessage
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes
 
 if TYPE_CHECKING:
     from warrener.client.requests import WorkflowSource

@@ -8,7 +8,7 @@ import pytest
 
 from warrener.core.json_utils import Json
 from warrener.external.base import CONVERTERS, FormatConverter
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 _OUTPUT = "tasks['writer'].output"
 

@@ -8,7 +8,7 @@ import pytest
 
 from warrener.client.workflow_builder import dump_yaml
 from warrener.core.errors import InvalidRequestError
-from warrener.workflow.loader import load_workflow
+from warrener.workflows.loader import load_workflow
 from warrener_plugins.importers.base import IMPORTERS, Importer, ImportRequest, LineImportStatus
 
 

@@ -23,7 +23,7 @@ from warrener.scheduling.placement.strategies import (
     PlacementStrategy,
     place_greedily,
 )
-from warrener.workflow.templates.requirement_expressions import parse_requirement
+from warrener.workflows.templates.requirement_expressions import parse_requirement
 
 
 def generate_problem(

@@ -14,7 +14,7 @@ from typing import Any
 from warrener.client.tracing.task_fields import map_leaves
 from warrener.core.json_utils import dump_json
 from warrener.core.yaml_shorthands import ensure_list
-from warrener.workflow.spec.job_forms import to_long_form
+from warrener.workflows.spec.job_forms import to_long_form
 
 STUB_APP = "test-stubs"
 _INSTALLATION_FIELDS = frozenset({"site", "class", "limits", "requires", "prefer", "spread", "together"})

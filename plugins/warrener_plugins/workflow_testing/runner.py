@@ -35,8 +35,8 @@ from warrener.sdk.serialization import Decoder
 from warrener.sdk.storage import ValueStore
 from warrener.sdk.values import to_parameter
 from warrener.worker.startup import get_site
-from warrener.workflow.loader import set_directory
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.loader import set_directory
+from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_plugins.workflow_testing.definitions import adapt_definition
 from warrener_plugins.workflow_testing.engine import run_engine
 from warrener_plugins.workflow_testing.models import RunResult, TaskResult

@@ -33,9 +33,9 @@ from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Encoder
 from warrener.sdk.storage import ValueStore
 from warrener.sdk.values import to_parameter
 from warrener.worker.executor import AssignedAttempt
-from warrener.workflow.job_inputs import resolve_inputs
-from warrener.workflow.spec.job_forms import to_long_form
-from warrener.workflow.spec.task_kinds import JobSpec, StageTaskSpec
+from warrener.workflows.job_inputs import resolve_inputs
+from warrener.workflows.spec.job_forms import to_long_form
+from warrener.workflows.spec.task_kinds import JobSpec, StageTaskSpec
 from warrener_plugins.workflow_testing.definitions import iter_workflows
 from warrener_plugins.workflow_testing.models import Command, Files
 from warrener_services.data_staging.executor import StageExecutor

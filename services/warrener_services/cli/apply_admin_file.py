@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 
 from warrener.api.admin import ConfigFileVersionView
 from warrener.core.json_utils import Json
-from warrener.workflow.targets_config import diff_configs
+from warrener.workflows.targets_config import diff_configs
 from warrener_services.cli.formatting.terminal import print_json, print_line
 
 

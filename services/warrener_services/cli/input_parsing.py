@@ -18,14 +18,14 @@ from warrener.core.field_types import to_utc
 from warrener.core.json_utils import Json
 from warrener.fs.safe_io import read_text_limited
 from warrener.scheduling.retries import parse_duration
-from warrener.workflow.loader import load_workflow, parse_yaml
-from warrener.workflow.sources import find_missing_inputs
-from warrener.workflow.spec.params import STRING_PARAM_TYPES, ParamSpec
+from warrener.workflows.loader import load_workflow, parse_yaml
+from warrener.workflows.sources import find_missing_inputs
+from warrener.workflows.spec.params import STRING_PARAM_TYPES, ParamSpec
 from warrener_services.cli.options import open_client
 
 if TYPE_CHECKING:
     from warrener.core.validation_messages import ValidationProblem
-    from warrener.workflow.planning.definition import WorkflowDefinition
+    from warrener.workflows.planning.definition import WorkflowDefinition
 
 
 def read_definition(

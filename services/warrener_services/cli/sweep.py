@@ -26,11 +26,11 @@ from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, Warr
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.validation_messages import describe_value, format_name, suggest_name
 from warrener.messages.base import split_into_batches
-from warrener.workflow.loader import parse_plain_scalar, parse_yaml
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes
-from warrener.workflow.spec.params import STRING_PARAM_TYPES, ParamSpec
-from warrener.workflow.templates.filters import TemplateCostBudget
+from warrener.workflows.loader import parse_plain_scalar, parse_yaml
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.spec.params import STRING_PARAM_TYPES, ParamSpec
+from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.cli.formatting.terminal import OverloadRetryPrinter, format_json, print_line, print_stderr
 
 MAX_LINE_CHARS = 1024 * 1024

@@ -10,9 +10,9 @@ from warrener.core.errors import UnavailableError, WarrenerError
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import ValidationProblem
 from warrener.scheduling.limits import check_limit_uses
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.spec.task import get_limit_family
-from warrener.workflow.targets_config import parse_targets_config, validate_jobs
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.spec.task import get_limit_family
+from warrener.workflows.targets_config import parse_targets_config, validate_jobs
 from warrener_services.cli.formatting.terminal import print_stderr
 
 _TARGET_FIELDS = ("target", "application", "options")

@@ -43,10 +43,10 @@ from warrener.transfers.http import RestrictedHttpClient
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.temporary_outputs import run_temporary_request
-from warrener.workflow.glob_items import list_glob_items
-from warrener.workflow.planning.map_items import ReadItemFileSpec, get_glob_page, read_item_page
-from warrener.workflow.planning.stored_items import read_stored_page
-from warrener.workflow.spec.task_kinds import StageItemSpec, StageTaskSpec
+from warrener.workflows.glob_items import list_glob_items
+from warrener.workflows.planning.map_items import ReadItemFileSpec, get_glob_page, read_item_page
+from warrener.workflows.planning.stored_items import read_stored_page
+from warrener.workflows.spec.task_kinds import StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.input_cache import InputCache
 from warrener_services.data_staging.publishing import Publisher

@@ -21,8 +21,8 @@ from warrener.fs.job_files import copy_file, open_file
 from warrener.fs.safe_io import open_directory, open_regular_file, sync_filesystem
 from warrener.fs.source_copies import MARKERS_DIR, is_source_copy
 from warrener.transfers.local_access import LocalAccess
-from warrener.workflow.job_inputs import match_source_paths
-from warrener.workflow.spec.task_kinds import StageTaskSpec
+from warrener.workflows.job_inputs import match_source_paths
+from warrener.workflows.spec.task_kinds import StageTaskSpec
 
 _COMPARE_CHUNK_BYTES = 4 * 1024 * 1024
 

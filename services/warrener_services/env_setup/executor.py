@@ -14,7 +14,7 @@ from warrener.scheduling.placement.resources import get_cache_keys
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.host.site_inventory import register_environment
 from warrener.worker.startup import get_site
-from warrener.workflow.spec.task_kinds import EnvironmentTaskSpec
+from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
 from warrener_services.env_setup.store import EnvironmentStore
 
 

@@ -17,7 +17,7 @@ from warrener.core.validation_messages import format_name
 from warrener.db.base import Transaction
 from warrener.db.rows.schedules import BACKFILL_CLASS, BackfillDesiredState, BackfillRow
 from warrener.scheduling.timetables.schedule import EPSILON, Schedule
-from warrener.workflow.spec.schedule import find_self_dependency, load_schedule
+from warrener.workflows.spec.schedule import find_self_dependency, load_schedule
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import (
     build_backfill_view,

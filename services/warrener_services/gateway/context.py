@@ -32,9 +32,9 @@ from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import FullLogPage
 from warrener.runtime.db_startup import migrate_when_available
 from warrener.runtime.readiness import notify_ready
-from warrener.workflow.planning.run_admission import RunQuotaTracker
-from warrener.workflow.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
-from warrener.workflow.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
+from warrener.workflows.planning.run_admission import RunQuotaTracker
+from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
+from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
 from warrener_services.gateway.cluster_status import (
     AutoscalerPoolRegistry,
     GossipMemberRegistry,

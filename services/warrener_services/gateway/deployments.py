@@ -51,12 +51,12 @@ from warrener.events.journal import EventJournal
 from warrener.events.workflow_links import find_loops, find_misspelled_datasets, get_workflow_links, link_workflow
 from warrener.scheduling.timetables.cron import SearchDirection
 from warrener.scheduling.timetables.schedule import EPSILON
-from warrener.workflow.loader import load_workflow, parse_yaml
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row
-from warrener.workflow.sources import find_uses_without_directory
-from warrener.workflow.spec.notify import get_notify_spec, hide_webhook_paths
-from warrener.workflow.spec.schedule import (
+from warrener.workflows.loader import load_workflow, parse_yaml
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row
+from warrener.workflows.sources import find_uses_without_directory
+from warrener.workflows.spec.notify import get_notify_spec, hide_webhook_paths
+from warrener.workflows.spec.schedule import (
     has_same_times,
     iter_schedule_warnings,
     load_schedule,
@@ -64,9 +64,9 @@ from warrener.workflow.spec.schedule import (
     serialize_schedule,
     try_load_schedule,
 )
-from warrener.workflow.targets_config import diff_configs
-from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
-from warrener.workflow.templates.filters import TemplateCostBudget
+from warrener.workflows.targets_config import diff_configs
+from warrener.workflows.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
+from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.directory_checks import find_unreachable_directory, list_directory_needs
 from warrener_services.gateway.notify_checks import check_recipients

@@ -12,11 +12,11 @@ from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.core.validation_messages import format_location
-from warrener.workflow.sources import list_directory_uses
+from warrener.workflows.sources import list_directory_uses
 
 if TYPE_CHECKING:
     from warrener.db.base import Transaction
-    from warrener.workflow.planning.definition import WorkflowDefinition
+    from warrener.workflows.planning.definition import WorkflowDefinition
 
 
 class DirectoryNeed(NamedTuple):

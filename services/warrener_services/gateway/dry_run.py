@@ -48,8 +48,8 @@ from warrener.scheduling.joins import (
     evaluate_edge,
     evaluate_join,
 )
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.map_items import (
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.map_items import (
     MAX_ITEMS_CHARS,
     get_item_key,
     has_natural_keys,
@@ -57,20 +57,20 @@ from warrener.workflow.planning.map_items import (
     parse_item_chunk,
     resolve_items,
 )
-from warrener.workflow.planning.plan import RunPlan, TaskPlan
-from warrener.workflow.planning.unresolved_spec import (
+from warrener.workflows.planning.plan import RunPlan, TaskPlan
+from warrener.workflows.planning.unresolved_spec import (
     TaskResults,
     build_context,
     build_item_spec,
     evaluate_switch,
     evaluate_when,
 )
-from warrener.workflow.scheduling_policy import apply_task_classes
-from warrener.workflow.spec.globs import to_star_pattern
-from warrener.workflow.targets_config import apply_targets
-from warrener.workflow.templates import TEMPLATE_OPEN
-from warrener.workflow.templates.compiler import compile_expression, compile_template
-from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
+from warrener.workflows.scheduling_policy import apply_task_classes
+from warrener.workflows.spec.globs import to_star_pattern
+from warrener.workflows.targets_config import apply_targets
+from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.templates.compiler import compile_expression, compile_template
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
 from warrener_services.gateway.cache_probes import CacheProbeClient, NoWorkerError
 from warrener_services.gateway.context import GatewayContext
 

@@ -16,7 +16,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.redaction import is_secret_reference
 from warrener.events.recipients import PRIVATE_HOST_MESSAGE, find_addresses, resolve_webhook
 from warrener.transfers.http import RestrictedHttpClient
-from warrener.workflow.spec.notify import OWNER, describe_webhook, is_webhook
+from warrener.workflows.spec.notify import OWNER, describe_webhook, is_webhook
 
 if TYPE_CHECKING:
     from warrener_services.gateway.context import GatewayContext

@@ -20,10 +20,10 @@ from warrener.core.task_states import TaskState
 from warrener.core.validation_messages import format_name, has_scheme
 from warrener.scheduling.critical_paths import build_successor_lists, find_downstream
 from warrener.scheduling.joins import ON_EACH, ON_STARTED
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunPlan, TaskPlan
-from warrener.workflow.planning.revision import add_all_generated_tasks
-from warrener.workflow.planning.unresolved_spec import list_switch_cases
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunPlan, TaskPlan
+from warrener.workflows.planning.revision import add_all_generated_tasks
+from warrener.workflows.planning.unresolved_spec import list_switch_cases
 
 
 class RescuePlan(NamedTuple):

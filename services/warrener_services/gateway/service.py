@@ -28,7 +28,7 @@ from warrener.messages.events import StateChangeEventBatch
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.messaging import consume_forever, decode_deliveries
-from warrener.workflow.spec.triggers import MAX_SOURCES
+from warrener.workflows.spec.triggers import MAX_SOURCES
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events.ingestion import consume_source

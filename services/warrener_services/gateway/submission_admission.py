@@ -17,9 +17,9 @@ from warrener.db.base import Transaction
 from warrener.db.rows.runs import WorkflowDefinitionRow
 from warrener.events.workflow_links import validate_run_windows
 from warrener.scheduling.limits import check_limit_uses
-from warrener.workflow.planning.run_admission import get_concurrency_rejection
-from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
-from warrener.workflow.worker_matching import WorkerMatchingBudget, build_planned_candidate, explain_no_match
+from warrener.workflows.planning.run_admission import get_concurrency_rejection
+from warrener.workflows.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
+from warrener.workflows.worker_matching import WorkerMatchingBudget, build_planned_candidate, explain_no_match
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.directory_checks import find_unreachable_directory
 from warrener_services.gateway.notify_checks import check_recipients

@@ -38,10 +38,10 @@ from warrener.messages.dispatches import CachedJobOptions, CodePackageDownloadLi
 from warrener.sdk.encoding import iter_references
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.temporary_outputs import TemporaryOutputs
-from warrener.workflow.glob_items import list_glob_items
-from warrener.workflow.planning.map_items import GlobListingSpec
-from warrener.workflow.spec.globs import to_star_pattern
-from warrener.workflow.spec.task_kinds import JobSpec
+from warrener.workflows.glob_items import list_glob_items
+from warrener.workflows.planning.map_items import GlobListingSpec
+from warrener.workflows.spec.globs import to_star_pattern
+from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.cached_files import (
     CachedFileStore,
     OutputRecord,

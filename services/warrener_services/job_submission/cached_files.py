@@ -30,8 +30,8 @@ from warrener.fs.temporary_files import select_temporary
 from warrener.messages.cache import MAX_KEY_FILE_NAME_CHARS, MAX_KEY_FILES, InputDigests
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.transfers.local_access import LocalAccess
-from warrener.workflow.job_inputs import JobInput, resolve_inputs
-from warrener.workflow.spec.task_kinds import JobSpec
+from warrener.workflows.job_inputs import JobInput, resolve_inputs
+from warrener.workflows.spec.task_kinds import JobSpec
 
 _VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
 _MAX_RECORD_BYTES = 64 * 1024 * 1024

@@ -42,7 +42,7 @@ from warrener.targets.base import (
 from warrener.targets.host_checks import get_base_env
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
-from warrener.workflow.spec.task_kinds import JobSpec
+from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.cache_attempts import CacheProber, ResultCacheFileHandler
 from warrener_services.job_submission.file_stager import JobFileStager
 from warrener_services.job_submission.functions import FunctionJobs, get_staging_spec

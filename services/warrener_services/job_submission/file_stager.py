@@ -50,8 +50,8 @@ from warrener.transfers.confined_paths import confine_to_run_dir
 from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.receiver import receive_file
 from warrener.worker.temporary_outputs import TemporaryOutputs
-from warrener.workflow.job_inputs import JobInput, build_source_query, explain_missing_files, resolve_inputs
-from warrener.workflow.spec.task_kinds import JobSpec
+from warrener.workflows.job_inputs import JobInput, build_source_query, explain_missing_files, resolve_inputs
+from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher, list_installed_code
 from warrener_services.job_submission.input_links import (
     check_originals,

@@ -36,8 +36,8 @@ from warrener.messages.dispatches import Dispatch
 from warrener.sdk.encoding import CONTENT_FILE, VALUES_DIR, SerializationError, get_digest, iter_references
 from warrener.sdk.job import BOOTSTRAP, CALL_ENV_PREFIX
 from warrener.sdk.storage import ValueStore, copy_tree, find_nested_references, iter_all_references
-from warrener.workflow.job_inputs import JobInput
-from warrener.workflow.spec.task_kinds import JobSpec
+from warrener.workflows.job_inputs import JobInput
+from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.file_stager import JobFileStager
 
 CODE_DIR = ".code"

@@ -41,8 +41,8 @@ from warrener.fs.job_files import (
 )
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.source_copies import get_source_version, has_markers, install_source_copy, is_source_copy, mark_damaged
-from warrener.workflow.job_inputs import JobInput, list_job_words, list_written_paths
-from warrener.workflow.spec.task_kinds import JobSpec
+from warrener.workflows.job_inputs import JobInput, list_job_words, list_written_paths
+from warrener.workflows.spec.task_kinds import JobSpec
 
 MIN_LINKED_BYTES = 16 * 1024 * 1024
 """The size from which an input is not copied."""

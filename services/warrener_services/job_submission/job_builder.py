@@ -18,7 +18,7 @@ from warrener.fs.secrets import read_secret
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
 from warrener.targets.base import AfterCommand, BeforeCommand, CheckpointConfig, Job, JobFinished
-from warrener.workflow.spec.task_kinds import JobSpec, TargetSetupSpec
+from warrener.workflows.spec.task_kinds import JobSpec, TargetSetupSpec
 
 CHECKPOINTS_DIR = ".checkpoints"
 """The subdirectory of the run directory in which jobs save their state, under `<task number>/<first attempt>`."""

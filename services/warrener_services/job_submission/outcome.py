@@ -22,7 +22,7 @@ from warrener.core.sizes import format_binary_size
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.scheduling.retries import to_shell_exit_code
 from warrener.targets.base import DEFAULT_RESOURCES, JobFinished, JobLost, JobOutputReader, JobResources, JobStepResult
-from warrener.workflow.spec.task_kinds import JobSpec
+from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.redaction import SecretRedactor
 
 _LOST_MESSAGES: Final = {

@@ -21,8 +21,8 @@ from warrener.core.errors import ConflictError, GatewayUnavailableError, Invalid
 from warrener.db.base import Store
 from warrener.db.changes import BrokerMessageChanges, ChangeSet
 from warrener.db.rows.logs_and_messages import DeadLetterRow
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes
 from warrener_services.cli.__main__ import app
 from warrener_services.gateway.rescue_files import compute_task_digests
 

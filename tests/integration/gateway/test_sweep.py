@@ -13,7 +13,7 @@ from warrener.api.runs import RunRequest
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_services.cli import sweep
 from warrener_services.cli.sweep import ParameterSweep
 

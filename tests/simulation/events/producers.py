@@ -29,9 +29,9 @@ from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.schedules import WorkflowDeploymentRow, get_schedule_shard
 from warrener.events.journal import open_journal
 from warrener.events.workflow_links import link_workflow
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row
-from warrener.workflow.spec.triggers import parse_sources
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row
+from warrener.workflows.spec.triggers import parse_sources
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events import consumers, deferred_task_callbacks, ingestion, subscriptions
 from warrener_services.gateway.routes import cache, datasets, events

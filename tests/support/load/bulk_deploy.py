@@ -11,9 +11,9 @@ from typing import Any
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
 from warrener.db.rows.schedules import WorkflowDeploymentRow, build_schedule_name, get_schedule_shard
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row
-from warrener.workflow.spec.schedule import serialize_schedule
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row
+from warrener.workflows.spec.schedule import serialize_schedule
 
 
 async def deploy_workflows(store: Store, workflows: Iterable[Mapping[str, Any]], since: datetime) -> list[str]:

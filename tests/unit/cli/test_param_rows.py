@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_services.cli.sweep import MAX_LINE_CHARS, SweepFileEntry, read_param_rows
 
 PARAMS = WorkflowDefinition.parse(

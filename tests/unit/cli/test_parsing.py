@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_services.cli.input_parsing import parse_datetime, read_definition, read_mapping, read_params
 from warrener_services.cli.options import split_run_and_task
 

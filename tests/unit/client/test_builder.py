@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 import warrener
 from warrener.client.workflow_builder import BuilderTask, WorkflowBuilder
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflow.loader import load_workflow
-from warrener.workflow.planning.plan import RunAttributes
-from warrener.workflow.planning.unresolved_spec import resolve_spec
-from warrener.workflow.spec.task import TaskFieldsSpec
-from warrener.workflow.spec.workflow import WorkflowFieldsSpec
-from warrener.workflow.templates.filters import TemplateCostBudget
+from warrener.workflows.loader import load_workflow
+from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.planning.unresolved_spec import resolve_spec
+from warrener.workflows.spec.task import TaskFieldsSpec
+from warrener.workflows.spec.workflow import WorkflowFieldsSpec
+from warrener.workflows.templates.filters import TemplateCostBudget
 
 YAML = """\
 workflow: weather

@@ -20,7 +20,7 @@ from warrener.core.errors import (
     NotFoundError,
     TaskFailedError,
 )
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 ADD = RemoteFunction.create("sums.add")
 

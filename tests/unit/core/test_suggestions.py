@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from warrener.workflow.templates.evaluator import format_unknown_name
+from warrener.workflows.templates.evaluator import format_unknown_name
 
 ROOT = Path(__file__).parents[3]
 CLAUSE_AFTER_SUGGESTION = re.compile(r"\{(suggestion|suggest_name\([^{}]*\))\}[;,.]")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from warrener.environments.base import EnvironmentRequest
-from warrener.workflow.spec.task_kinds import EnvironmentTaskSpec
+from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
 from warrener_services.env_setup.store import compute_digest
 
 PLATFORM, NEWER = '{"libc": "glibc 2.36"}', '{"libc": "glibc 2.37"}'

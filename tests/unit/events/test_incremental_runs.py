@@ -18,7 +18,7 @@ from tests.support.cache_harness import CacheHarness
 from tests.support.scheduler_harness import call
 from warrener.core.errors import InvalidWorkflowError
 from warrener.db.rows.tasks import from_visible_attempt, to_visible_attempt
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 NEW = "no earlier result"
 FORCED = "it is forced to run"

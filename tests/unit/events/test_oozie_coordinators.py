@@ -11,8 +11,8 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import make_job_worker
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.fs.confined_reader import ConfinedFileReader
-from warrener.workflow.templates.compiler import compile_expression
-from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
+from warrener.workflows.templates.compiler import compile_expression
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
 from warrener_plugins.importers.base import ImportResult
 from warrener_plugins.importers.oozie.coordinator import import_application
 

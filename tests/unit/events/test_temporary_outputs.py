@@ -23,9 +23,9 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.messages.dispatches import Dispatch
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes
-from warrener.workflow.planning.run_admission import build_definition_row
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.planning.run_admission import build_definition_row
 
 ITEMS = ["A", "B"]
 

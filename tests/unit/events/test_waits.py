@@ -12,7 +12,7 @@ from tests.support.scheduler_harness import call, job, make_job_worker
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.messages.heartbeats import HeartbeatAttempt
 from warrener.messages.usage_and_progress import ProgressReport
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 GOT = {"got": "{{ awaited }}"}
 

@@ -23,7 +23,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.external import registry
 from warrener.external.registry import get_adapter
 from warrener.plugins import list_entry_points
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_plugins.testing.converters import FormatConverterTestSuite
 
 SPOOL = {"external": {"name": "spool"}}

@@ -12,7 +12,7 @@ import pytest
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.fs.safe_io import MAX_INPUT_BYTES, read_text_limited
-from warrener.workflow.loader import load_workflow
+from warrener.workflows.loader import load_workflow
 from warrener_services.cli.commands import events
 from warrener_services.cli.commands.archive import import_
 from warrener_services.cli.input_parsing import read_definition, read_mapping

@@ -9,9 +9,9 @@ import pytest
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes, RunPlan
-from warrener.workflow.planning.revision import add_all_generated_tasks
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes, RunPlan
+from warrener.workflows.planning.revision import add_all_generated_tasks
 from warrener_services.gateway.rescue_files import (
     compute_task_digests,
     get_reusable_outputs,

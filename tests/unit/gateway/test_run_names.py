@@ -8,7 +8,7 @@ from tests.support.events_harness import EventsHarness
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import new_run_id
-from warrener.workflow.planning import run_admission
+from warrener.workflows.planning import run_admission
 
 TASKS = {"a": {"job": {"argv": ["true"]}}}
 

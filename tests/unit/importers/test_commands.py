@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from warrener.workflow.loader import load_workflow
+from warrener.workflows.loader import load_workflow
 from warrener_services.cli.__main__ import app
 
 

@@ -9,7 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from tests.support.plugins import register_documented_plugin, register_plugin
-from warrener.workflow.loader import load_workflow
+from warrener.workflows.loader import load_workflow
 from warrener_plugins.importers.base import IMPORTERS
 from warrener_plugins.testing.importers import ImporterTestSuite
 from warrener_services.cli.__main__ import app

@@ -14,7 +14,7 @@ from tests.support.complexity import is_superlinear
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.shell_and_paths import build_script_command
 from warrener.fs.confined_reader import ConfinedFileReader
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_plugins.importers.dagman.translator import DagImportResult, import_dag
 
 SUB = "executable = /bin/echo\narguments = $(word)\nqueue\n"

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from warrener.fs.confined_reader import ConfinedFileReader
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_plugins.importers.base import LineImportStatus
 from warrener_plugins.importers.dagman.translator import DagImportResult, import_dag
 

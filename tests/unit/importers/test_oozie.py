@@ -17,7 +17,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.fs.confined_reader import ConfinedFileReader
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_plugins.importers.base import ImportResult
 from warrener_plugins.importers.oozie.workflow import import_oozie
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from warrener.workflow.templates.compiler import evaluate_condition
-from warrener.workflow.templates.filters import TemplateCostBudget, TemplateOutputBudget
+from warrener.workflows.templates.compiler import evaluate_condition
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget
 from warrener_plugins.importers.oozie.expressions import (
     OozieExpressionNameResolver,
     UntranslatableError,

@@ -8,9 +8,9 @@ import pytest
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.fs.confined_reader import ConfinedFileReader
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.templates.compiler import compile_expression
-from warrener.workflow.templates.filters import TemplateCostBudget, TemplateOutputBudget
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.templates.compiler import compile_expression
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget
 from warrener_plugins.importers.base import ImportResult
 from warrener_plugins.importers.oozie.coordinator import import_application
 

@@ -13,7 +13,7 @@ from tests.support.oozie_reference import OozieTokenWalk, has_succeeded, list_at
 from tests.support.scheduler_harness import SchedulerHarness
 from warrener.core.errors import InvalidWorkflowError
 from warrener.fs.confined_reader import ConfinedFileReader
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_plugins.importers.base import ImportResult, LineImportStatus
 from warrener_plugins.importers.oozie.workflow import import_oozie
 

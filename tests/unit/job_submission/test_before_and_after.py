@@ -6,7 +6,7 @@ import pytest
 
 from warrener.core.errors import FailureCause
 from warrener.targets.base import JobFinished, JobStepResult
-from warrener.workflow.spec.task_kinds import JobSpec
+from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.outcome import DecidingJobStep, select_deciding_step
 
 LATE = "`after` ran longer than its timeout of 300 s and was stopped"

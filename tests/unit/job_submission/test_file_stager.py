@@ -14,7 +14,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.fs.job_files import JobFile
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.workflow.spec.task_kinds import JobSpec
+from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.file_stager import JobFileStager
 
 DATA = b"data"

@@ -14,7 +14,7 @@ from warrener.messages.dispatches import Dispatch
 from warrener.targets.host_checks import get_base_env
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
-from warrener.workflow.spec.task_kinds import JobSpec
+from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_builder import build_job
 
 BASE = {"PATH": "/usr/bin", "LANG": "C.UTF-8"}

@@ -26,9 +26,9 @@ from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.submissions import RunSubmission, SubmitMessage
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.templates.compiler import compile_expression
-from warrener.workflow.templates.filters import FILTERS, TemplateCostBudget, TemplateError, TemplateOutputBudget
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.templates.compiler import compile_expression
+from warrener.workflows.templates.filters import FILTERS, TemplateCostBudget, TemplateError, TemplateOutputBudget
 from warrener_services.gateway import submission_admission
 from warrener_services.scheduler.handlers import database_polling, event_processor_bridge
 from warrener_services.scheduler.schedules import polling as schedules

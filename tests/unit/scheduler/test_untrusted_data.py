@@ -15,7 +15,7 @@ from warrener.core.ids import RunId, get_run_shard
 from warrener.core.run_states import RunState
 from warrener.maintenance.archive import validate_archived_rows
 from warrener.messages.dispatches import Dispatch
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 DB = "secret://db"
 TEXT, SECRET = {"p": {"type": "string"}}, {"p": {"type": "secret"}}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from warrener.scheduling.task_policy import CorruptTaskPolicy, TaskPolicy, parse_policy
-from warrener.workflow.spec.placement import validate_stored_policy
+from warrener.workflows.spec.placement import validate_stored_policy
 
 
 def test_tasks_with_the_same_policy_share_one_object() -> None:

@@ -17,7 +17,7 @@ from warrener.core.json_utils import dump_json
 from warrener.core.timezones import DAY, format_timestamp, get_timezone, list_timezone_names
 from warrener.scheduling.timetables.cron import DaySet, SearchDirection
 from warrener.scheduling.timetables.schedule import Schedule
-from warrener.workflow.spec.schedule import load_schedule
+from warrener.workflows.spec.schedule import load_schedule
 
 MINUTE = timedelta(minutes=1)
 CHANGES = [

@@ -27,7 +27,7 @@ from warrener.sdk.serialization import INLINE_BYTES, Decoder, Encoder
 from warrener.sdk.storage import ValueStore, iter_all_references
 from warrener.sdk.values import ConstantStore, build_argument, to_parameter
 from warrener.worker.results import build_success
-from warrener.workflow.templates.compiler import iter_strings
+from warrener.workflows.templates.compiler import iter_strings
 
 
 class Colour(enum.Enum):

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflow.loader import load_workflow
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes
+from warrener.workflows.loader import load_workflow
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes
 
 MAP = """\
 workflow: days

@@ -12,9 +12,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflow import loader as loader_module
-from warrener.workflow.loader import _LOADER, MAX_NODES, load_workflow, parse_plain_scalar, parse_yaml
-from warrener.workflow.planning.plan import RunAttributes
+from warrener.workflows import loader as loader_module
+from warrener.workflows.loader import _LOADER, MAX_NODES, load_workflow, parse_plain_scalar, parse_yaml
+from warrener.workflows.planning.plan import RunAttributes
 
 GOOD = """\
 workflow: hello

@@ -11,9 +11,9 @@ from tests.support.scheduler_harness import job
 from warrener.core.errors import InvalidWorkflowError
 from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes, TaskPlan
-from warrener.workflow.scheduling_policy import apply_task_classes, parse_scheduling_policy
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes, TaskPlan
+from warrener.workflows.scheduling_policy import apply_task_classes, parse_scheduling_policy
 
 FILE = parse_scheduling_policy(
     {

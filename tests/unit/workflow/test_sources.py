@@ -16,15 +16,15 @@ from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedE
 from warrener.core.shell_and_paths import CACHED_ENV_VAR
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.transfers.local_access import LocalAccess
-from warrener.workflow.command_words import CommandWord, list_script_words
-from warrener.workflow.glob_items import list_glob_items
-from warrener.workflow.job_inputs import resolve_inputs
-from warrener.workflow.loader import load_workflow
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.map_items import GlobListingSpec
-from warrener.workflow.planning.plan import RunAttributes
-from warrener.workflow.sources import list_source_files
-from warrener.workflow.spec.task_kinds import JobSpec
+from warrener.workflows.command_words import CommandWord, list_script_words
+from warrener.workflows.glob_items import list_glob_items
+from warrener.workflows.job_inputs import resolve_inputs
+from warrener.workflows.loader import load_workflow
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.map_items import GlobListingSpec
+from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.sources import list_source_files
+from warrener.workflows.spec.task_kinds import JobSpec
 
 FILES = {
     "plot.py": "import style, os\nfrom lib import axes", "style.py": "", "lib/axes.py": "", "lib/unused.py": "",

@@ -9,9 +9,9 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.task_queues import get_queue_target
 from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes
-from warrener.workflow.targets_config import EMPTY_TARGETS_CONFIG, apply_targets, parse_targets_config
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, apply_targets, parse_targets_config
 from warrener_services.cli.doctor.targets import evaluate_accounts
 
 HPC = {"account": "per owner", "trust_owners": True, "accounts": {"ada": "ada42", "bob@example.org": "chem"}}

@@ -9,18 +9,18 @@ import pytest
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.json_utils import dump_json
 from warrener.scheduling.task_policy import parse_policy
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes
-from warrener.workflow.planning.unresolved_spec import resolve_spec
-from warrener.workflow.spec.task_kinds import JobSpec
-from warrener.workflow.targets_config import (
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.planning.unresolved_spec import resolve_spec
+from warrener.workflows.spec.task_kinds import JobSpec
+from warrener.workflows.targets_config import (
     EMPTY_TARGETS_CONFIG,
     apply_targets,
     parse_targets_config,
     validate_jobs,
     validate_sub_workflow_jobs,
 )
-from warrener.workflow.templates.filters import TemplateCostBudget
+from warrener.workflows.templates.filters import TemplateCostBudget
 
 GIB = 1024**3
 TARGETS_CONFIG = parse_targets_config(

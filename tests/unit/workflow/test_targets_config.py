@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflow.targets_config import EMPTY_TARGETS_CONFIG, diff_configs, parse_targets_config
+from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, diff_configs, parse_targets_config
 
 HPC = {
     "defaults": {"memory": "2GiB", "time": "1h"},

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from warrener.scheduling.placement.costs import PlacementCandidate, PlacementNode
 from warrener.scheduling.placement.resources import ONE_SLOT
-from warrener.workflow.templates.requirement_expressions import parse_requirement
-from warrener.workflow.worker_matching import WorkerMatchingBudget
+from warrener.workflows.templates.requirement_expressions import parse_requirement
+from warrener.workflows.worker_matching import WorkerMatchingBudget
 
 
 def test_budget_is_charged_only_for_evaluated_workers() -> None:

@@ -139,7 +139,7 @@ def _load_python(
 def _prepare_definition(
     workflow: WorkflowSource, code: Path | str | None, env: str | None
 ) -> tuple[dict[str, Json], CodePackage | None]:
-    from warrener.workflow.loader import load_workflow
+    from warrener.workflows.loader import load_workflow
 
     with prepare_attachments(code, env) as attachments:
         if is_python_workflow(workflow):

@@ -23,7 +23,7 @@ from warrener.core.json_utils import Json
 from warrener.core.validation_messages import JsonPath, ValidationProblem, format_path, format_problems, suggest_name
 from warrener.fs.code_package import CodePackage
 from warrener.sdk.decorators import ACTIVE_TRACER, WorkflowFunction
-from warrener.workflow.spec.params import ParamSpec, parse_params, resolve_params
+from warrener.workflows.spec.params import ParamSpec, parse_params, resolve_params
 
 _WORKFLOW_OPTION_NAMES = {"on": "on_dataset", "notify": "on_failure", "workflow": "name"}
 

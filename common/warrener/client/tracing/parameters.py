@@ -25,7 +25,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.sdk.conversion import convert, describe_type, get_field_types
 from warrener.sdk.values import SerializationError, to_parameter
-from warrener.workflow.spec.params import ParamType
+from warrener.workflows.spec.params import ParamType
 
 _PARAM_TYPES: tuple[tuple[tuple[type, ...], ParamType], ...] = (
     ((bool,), "boolean"),

@@ -37,7 +37,7 @@ from warrener.sdk.conversion import get_field_types, get_item_type, get_part_typ
 from warrener.sdk.decorators import TaskFunction, WorkflowFunction, choose
 from warrener.sdk.options import TaskOptions
 from warrener.sdk.values import ConstantStore, SerializationError, Source, build_argument, build_for_each
-from warrener.workflow.templates import TEMPLATE_OPEN
+from warrener.workflows.templates import TEMPLATE_OPEN
 
 _MAX_NAME_LENGTH = 120
 _INVALID_NAME_PATTERN = re.compile(r"[^A-Za-z0-9._-]+")

@@ -37,9 +37,9 @@ _SHIPPED_MODULES = {
         "transfers/__init__.py",
         "transfers/confined_paths.py",
         "transfers/local_access.py",
-        "workflow/__init__.py",
-        "workflow/command_words.py",
-        "workflow/job_inputs.py",
+        "workflows/__init__.py",
+        "workflows/command_words.py",
+        "workflows/job_inputs.py",
     ),
     "warrener_plugins": (
         "__init__.py",

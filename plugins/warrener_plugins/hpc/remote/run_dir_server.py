@@ -43,7 +43,7 @@ from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.fs.source_copies import is_source_copy
 from warrener.fs.work_directory import AttemptWorkDirectory, build_superseded_error
 from warrener.targets.base import DiskFullError
-from warrener.workflow.job_inputs import answer_source_query
+from warrener.workflows.job_inputs import answer_source_query
 from warrener_plugins.hpc.remote import codec
 from warrener_plugins.hpc.remote.file_cache import read_file_chunk
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field, replace
 
 from warrener.core.validation_messages import format_name
 from warrener.fs.confined_reader import SourceLocation
-from warrener.workflow.planning.graph import find_cycle, format_cycle
-from warrener.workflow.spec.workflow import MAX_TASKS
+from warrener.workflows.planning.graph import find_cycle, format_cycle
+from warrener.workflows.spec.workflow import MAX_TASKS
 from warrener_plugins.importers.base import ImportReport, LineImportStatus
 from warrener_plugins.importers.dagman.models import (
     ALL_NODES,

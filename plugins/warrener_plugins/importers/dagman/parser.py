@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 from warrener.core.validation_messages import format_name
 from warrener.fs.confined_reader import ConfinedFileReader, MissingFileError, SourceLocation, UnreadableFileError
-from warrener.workflow.planning.graph import format_cycle
+from warrener.workflows.planning.graph import format_cycle
 from warrener_plugins.importers.base import ImportReport, LineImportStatus
 from warrener_plugins.importers.dagman.models import (
     ALL_NODES,

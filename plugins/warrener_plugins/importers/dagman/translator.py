@@ -15,7 +15,7 @@ from warrener.core.json_utils import Json
 from warrener.core.validation_messages import format_name
 from warrener.fs.confined_reader import ConfinedFileReader, MissingFileError, SourceLocation, UnreadableFileError
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
-from warrener.workflow.spec.workflow import MAX_SUB_WORKFLOWS, MAX_WORKFLOW_BYTES
+from warrener.workflows.spec.workflow import MAX_SUB_WORKFLOWS, MAX_WORKFLOW_BYTES
 from warrener_plugins.importers.base import (
     MAX_IMPORT_LINES,
     NOOP_JOB,

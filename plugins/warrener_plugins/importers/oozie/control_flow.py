@@ -21,7 +21,7 @@ from operator import and_
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.validation_messages import format_name
 from warrener.fs.confined_reader import SourceLocation
-from warrener.workflow.planning.graph import find_cycle, format_cycle
+from warrener.workflows.planning.graph import find_cycle, format_cycle
 from warrener_plugins.importers.base import ImportReport
 from warrener_plugins.importers.oozie.xml_parser import XmlElement
 

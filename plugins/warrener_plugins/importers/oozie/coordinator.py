@@ -17,7 +17,7 @@ from warrener.core.json_utils import Json
 from warrener.core.timezones import get_timezone
 from warrener.core.validation_messages import format_name, format_path
 from warrener.fs.confined_reader import ConfinedFileReader, MissingFileError, UnreadableFileError
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_plugins.importers.base import (
     ImportReport,
     ImportResult,

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import format_name
-from warrener.workflow.templates.filters import validate_date_format
+from warrener.workflows.templates.filters import validate_date_format
 from warrener_plugins.importers.base import NOOP_JOB, make_unique_name
 from warrener_plugins.importers.oozie.coordinator_expressions import (
     NOMINAL_TIME,

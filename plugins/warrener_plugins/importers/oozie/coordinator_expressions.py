@@ -12,8 +12,8 @@ from dataclasses import dataclass
 
 from warrener.core.timezones import DAY, format_timestamp, get_timezone, parse_datetime
 from warrener.core.validation_messages import format_name
-from warrener.workflow.templates.compiler import compile_expression
-from warrener.workflow.templates.filters import TemplateCostBudget, TemplateOutputBudget, to_text
+from warrener.workflows.templates.compiler import compile_expression
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget, to_text
 from warrener_plugins.importers.base import ImportReport, LineImportStatus
 from warrener_plugins.importers.oozie.expressions import (
     OozieExpressionNameResolver,

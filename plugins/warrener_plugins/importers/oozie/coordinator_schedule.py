@@ -12,8 +12,8 @@ from warrener.core.validation_messages import format_name
 from warrener.scheduling.retries import MAX_DURATION
 from warrener.scheduling.timetables.cron import parse_cron
 from warrener.scheduling.timetables.schedule import MAX_WAITING_OCCURRENCES
-from warrener.workflow.spec.schedule import MAX_OVERLAPPING_RUNS
-from warrener.workflow.templates.time_filters import step
+from warrener.workflows.spec.schedule import MAX_OVERLAPPING_RUNS
+from warrener.workflows.templates.time_filters import step
 from warrener_plugins.importers.base import LineImportStatus
 from warrener_plugins.importers.oozie.coordinator_expressions import (
     NOMINAL_TIME,

@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from warrener.core.validation_messages import format_name
-from warrener.workflow.templates.compiler import compile_expression, compile_template
-from warrener.workflow.templates.filters import TemplateError
+from warrener.workflows.templates.compiler import compile_expression, compile_template
+from warrener.workflows.templates.filters import TemplateError
 
 MAX_EXPRESSION_LENGTH = 8_000
 """The maximum number of characters in an expression."""

@@ -11,8 +11,8 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import format_name
 from warrener.fs.confined_reader import ConfinedFileReader, MissingFileError, SourceLocation, UnreadableFileError
-from warrener.workflow.planning.sub_workflow_validation import MAX_NESTING_DEPTH
-from warrener.workflow.spec.workflow import MAX_SUB_WORKFLOWS
+from warrener.workflows.planning.sub_workflow_validation import MAX_NESTING_DEPTH
+from warrener.workflows.spec.workflow import MAX_SUB_WORKFLOWS
 from warrener_plugins.importers.base import (
     ImportReport,
     ImportResult,

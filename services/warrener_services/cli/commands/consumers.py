@@ -216,8 +216,8 @@ def apply(
 
     Example: warrener events sources apply sources.yaml
     """
-    from warrener.workflow.loader import load_config_file
-    from warrener.workflow.spec.triggers import parse_sources
+    from warrener.workflows.loader import load_config_file
+    from warrener.workflows.spec.triggers import parse_sources
 
     with open_client() as client:
         applied = client.apply_sources(load_config_file(file, parse_sources), dry_run=dry_run)

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from warrener.api.schedules import DeployResponse
     from warrener.client.endpoints.code_packages import SubmissionCodeAndValues
     from warrener.fs.code_package import CodePackage
-    from warrener.workflow.planning.definition import WorkflowDefinition
+    from warrener.workflows.planning.definition import WorkflowDefinition
 
 _EPILOG = r"""
 [bold]A workflow with a schedule, nightly.yaml[/bold]
@@ -137,7 +137,7 @@ def _read_definitions(
     """Return the definitions by their file, or by `FILE:FUNCTION` for Python, and the packages that they need."""
     from warrener.client.requests import is_python_workflow
     from warrener.client.workflow_files import find_python_workflows, load_python_workflow, split_workflow_name
-    from warrener.workflow.planning.definition import WorkflowDefinition
+    from warrener.workflows.planning.definition import WorkflowDefinition
     from warrener_services.cli.input_parsing import read_definition
 
     definitions, problems, first = {}, list[str](), dict[str, str]()

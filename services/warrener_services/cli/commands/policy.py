@@ -21,7 +21,7 @@ from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE, JsonOption, Pre
 
 if TYPE_CHECKING:
     from warrener.api.admin import SchedulingPolicyView
-    from warrener.workflow.scheduling_policy import SchedulingPolicy, TaskClassSpec
+    from warrener.workflows.scheduling_policy import SchedulingPolicy, TaskClassSpec
 
 _EPILOG = r"""
 [bold]A policy file, policy.yaml[/bold]
@@ -63,8 +63,8 @@ def apply(
 
     Example: warrener admin policy apply policy.yaml --dry-run
     """
-    from warrener.workflow.loader import load_config_file
-    from warrener.workflow.scheduling_policy import parse_scheduling_policy
+    from warrener.workflows.loader import load_config_file
+    from warrener.workflows.scheduling_policy import parse_scheduling_policy
     from warrener_services.cli.apply_admin_file import apply_admin_file
 
     desired = load_config_file(file, parse_scheduling_policy)
@@ -91,7 +91,7 @@ def show(*, as_json: JsonOption = False) -> None:
 
 
 def _print_policy(found: SchedulingPolicyView) -> None:
-    from warrener.workflow.scheduling_policy import parse_scheduling_policy
+    from warrener.workflows.scheduling_policy import parse_scheduling_policy
     from warrener_services.cli.commands.workers import format_drain_period
 
     policy = parse_scheduling_policy(found.file)

@@ -40,8 +40,8 @@ if TYPE_CHECKING:
     from warrener.core.json_utils import Json
     from warrener.core.validation_messages import ValidationProblem
     from warrener.sdk.decorators import WorkflowFunction
-    from warrener.workflow.planning.definition import WorkflowDefinition
-    from warrener.workflow.spec.params import ParamSpec
+    from warrener.workflows.planning.definition import WorkflowDefinition
+    from warrener.workflows.spec.params import ParamSpec
 
 
 _EPILOG = """
@@ -298,14 +298,14 @@ def validate(
     Every problem is reported with its line. If the gateway is reachable, targets and limits are checked too.
     """
     if schema:
-        from warrener.workflow.spec.json_schema import build_json_schema
+        from warrener.workflows.spec.json_schema import build_json_schema
 
         print_line(json.dumps(build_json_schema(), indent=2))
         return
     if file is None:
         raise typer.BadParameter("specify a workflow FILE, or --schema")
 
-    from warrener.workflow.spec.schedule import iter_schedule_warnings, load_schedule, serialize_schedule
+    from warrener.workflows.spec.schedule import iter_schedule_warnings, load_schedule, serialize_schedule
 
     gc.disable()  # The process exits soon, and garbage collection is slow for very large workflows.
     try:
@@ -364,7 +364,7 @@ def _read_for_validation(file: str, env: str | None, pairs: list[str]) -> list[W
 
 
 def _find_problems(definition: WorkflowDefinition, pairs: list[str]) -> list[ValidationProblem]:
-    from warrener.workflow.sources import find_missing_inputs
+    from warrener.workflows.sources import find_missing_inputs
     from warrener_services.cli.input_parsing import read_params
     from warrener_services.cli.target_and_limit_checks import find_unknown_references
 

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
     from warrener.config.settings import Settings
     from warrener.core.json_utils import Json
-    from warrener.workflow.targets_config import TargetsConfig
+    from warrener.workflows.targets_config import TargetsConfig
 
 _EPILOG = """
 [bold]Examples[/bold]
@@ -72,7 +72,7 @@ def list_targets(*, as_json: JsonOption = False) -> None:
 
     Example: warrener admin targets list
     """
-    from warrener.workflow.targets_config import parse_targets_config
+    from warrener.workflows.targets_config import parse_targets_config
 
     with open_client() as client:
         found = client.get_targets()
@@ -113,8 +113,8 @@ def apply(
 
     Example: warrener admin targets apply targets.yaml --dry-run
     """
-    from warrener.workflow.loader import load_config_file
-    from warrener.workflow.targets_config import parse_targets_config
+    from warrener.workflows.loader import load_config_file
+    from warrener.workflows.targets_config import parse_targets_config
     from warrener_services.cli.apply_admin_file import apply_admin_file
 
     desired = load_config_file(file, parse_targets_config)
@@ -131,7 +131,7 @@ def show(name: TargetArgument, *, as_json: JsonOption = False) -> None:
     import yaml
 
     from warrener.core.validation_messages import format_name, suggest_name
-    from warrener.workflow.targets_config import parse_targets_config
+    from warrener.workflows.targets_config import parse_targets_config
 
     with open_client() as client:
         file = client.get_targets().file

@@ -198,7 +198,7 @@ def trigger(
     Example: warrener workflows trigger nightly --watch
     """
     from warrener.core.json_utils import dump_json
-    from warrener.workflow.planning.definition import WorkflowDefinition
+    from warrener.workflows.planning.definition import WorkflowDefinition
     from warrener_services.cli.formatting.live_view import watch_run
     from warrener_services.cli.input_parsing import read_params
 
@@ -286,7 +286,7 @@ def preview(
 
 
 def _read_schedule_file(file: str) -> Schedule:
-    from warrener.workflow.spec.schedule import load_schedule, serialize_schedule
+    from warrener.workflows.spec.schedule import load_schedule, serialize_schedule
     from warrener_services.cli.input_parsing import read_definition
 
     if (rule := serialize_schedule(read_definition(file).definition)) is None:
@@ -298,7 +298,7 @@ def _read_schedule_file(file: str) -> Schedule:
 
 def _parse_schedule_options(fields: Mapping[str, Any]) -> Schedule:
     from warrener.core.validation_messages import ValidationProblem, format_path, format_problems
-    from warrener.workflow.spec.schedule import parse_schedule
+    from warrener.workflows.spec.schedule import parse_schedule
 
     problems: list[ValidationProblem] = []
     if (schedule := parse_schedule({"schedule": fields}, problems)) is None:

@@ -17,7 +17,7 @@ from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
 from warrener.core.errors import InvalidSettingsError, WarrenerError
 from warrener.scheduling.alerts import redact_secrets
-from warrener.workflow.scheduling_policy import parse_scheduling_policy
+from warrener.workflows.scheduling_policy import parse_scheduling_policy
 from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE
 
 if TYPE_CHECKING:

@@ -26,8 +26,8 @@ from warrener.plugins import PluginError
 from warrener.scheduling.alerts import to_single_line
 from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobPostponed, Target
 from warrener.targets.provider import HOST_SUBJECT, LOCAL_TYPE, TargetProvider, format_command_error, get_target_type
-from warrener.workflow.spec.task_kinds import TargetSetupSpec
-from warrener.workflow.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig, TargetSpec, parse_targets_config
+from warrener.workflows.spec.task_kinds import TargetSetupSpec
+from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig, TargetSpec, parse_targets_config
 from warrener_services.cli.formatting.terminal import print_stderr
 from warrener_services.job_submission.factory import create_provider, open_cross_site_stager
 from warrener_services.job_submission.job_builder import wrap_with_setup

@@ -26,10 +26,10 @@ from warrener.db.rows.schedules import build_schedule_name
 from warrener.events.journal import PENDING_OUTCOMES, EventJournal, build_dead_letter_alert
 from warrener.events.topics import format_source_topic, format_topic, get_display_name
 from warrener.events.workflow_links import link_source
-from warrener.workflow.spec.params import parse_params
-from warrener.workflow.spec.schedule import validate_templated_params
-from warrener.workflow.spec.triggers import MAX_SOURCES
-from warrener.workflow.targets_config import diff_configs
+from warrener.workflows.spec.params import parse_params
+from warrener.workflows.spec.schedule import validate_templated_params
+from warrener.workflows.spec.triggers import MAX_SOURCES
+from warrener.workflows.targets_config import diff_configs
 from warrener_services.gateway.deployments import load_deployed_definition
 
 _MAX_DEAD_LETTERS = 10_000

@@ -28,7 +28,7 @@ from warrener.core.errors import (
 from warrener.events.journal import EventJournal
 from warrener.events.topics import compute_short_digest, format_source_topic, get_display_name
 from warrener.runtime.messaging import consume_forever
-from warrener.workflow.spec.triggers import MAX_EVENT_BYTES
+from warrener.workflows.spec.triggers import MAX_EVENT_BYTES
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events.consumers import get_consumer
 from warrener_services.gateway.events.webhook_signatures import SIGNATURE_HEADERS, load_webhook_signer

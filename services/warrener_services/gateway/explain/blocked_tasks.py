@@ -27,8 +27,8 @@ from warrener.events.wait_conditions import (
 from warrener.scheduling.circuits import Circuit, get_circuit_name
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.run_throttle import RunThrottle
-from warrener.workflow.planning.map_items import list_followed_maps
-from warrener.workflow.planning.unresolved_spec import get_approval_fields
+from warrener.workflows.planning.map_items import list_followed_maps
+from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener_services.gateway.explanation_formatting import (
     format_duration,
     format_list,

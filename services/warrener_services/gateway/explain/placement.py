@@ -33,8 +33,8 @@ from warrener.scheduling.placement.greedy_placement import (
 )
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.workflow.scheduling_policy import SchedulingPolicy
-from warrener.workflow.worker_matching import (
+from warrener.workflows.scheduling_policy import SchedulingPolicy
+from warrener.workflows.worker_matching import (
     build_candidate,
     build_dedication_selectors,
     count_mismatches,

@@ -21,10 +21,10 @@ from warrener.scheduling.critical_paths import build_successor_lists, compute_up
 from warrener.scheduling.joins import ON_EACH
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry
 from warrener.scheduling.placement.resources import get_cache_keys
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunPlan, TaskPlan
-from warrener.workflow.planning.run_admission import format_concurrency_full
-from warrener.workflow.worker_matching import build_planned_candidate
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunPlan, TaskPlan
+from warrener.workflows.planning.run_admission import format_concurrency_full
+from warrener.workflows.worker_matching import build_planned_candidate
 from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.explanation_formatting import format_duration, format_list
 from warrener_services.gateway.queries.limits import list_limit_views

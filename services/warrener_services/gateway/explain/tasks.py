@@ -22,9 +22,9 @@ from warrener.db.rows.tasks import EndedAttemptRow, TaskRow, list_failed_tries
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.messages.usage_and_progress import ProgressSnapshot
 from warrener.scheduling.ordering import NEVER
-from warrener.workflow.planning.run_admission import format_concurrency_full
-from warrener.workflow.spec.external_jobs import LAUNCH_FUNCTION
-from warrener.workflow.worker_matching import list_pause_selectors
+from warrener.workflows.planning.run_admission import format_concurrency_full
+from warrener.workflows.spec.external_jobs import LAUNCH_FUNCTION
+from warrener.workflows.worker_matching import list_pause_selectors
 from warrener_services.gateway.explain.blocked_tasks import (
     RunExplanationContext,
     explain_deferred,

@@ -20,7 +20,7 @@ from starlette.routing import BaseRoute, Match
 
 from warrener.api.base import API_PREFIX
 from warrener.core.errors import OverloadedError
-from warrener.workflow.spec.triggers import MAX_EVENT_BYTES
+from warrener.workflows.spec.triggers import MAX_EVENT_BYTES
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.request_limits import ConcurrentRequestLimiter, RejectedRequestLogger
 

@@ -25,9 +25,9 @@ from warrener.db.rows.tasks import (
     list_failed_tries,
     to_visible_attempt,
 )
-from warrener.workflow.planning.task_results import format_output_page, load_task_results
-from warrener.workflow.planning.unresolved_spec import apply_memory_growth, parse_unresolved_spec, resolve_spec
-from warrener.workflow.templates.filters import TemplateCostBudget
+from warrener.workflows.planning.task_results import format_output_page, load_task_results
+from warrener.workflows.planning.unresolved_spec import apply_memory_growth, parse_unresolved_spec, resolve_spec
+from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.queries.runs import build_map_views, build_task_views, build_views
 
 _CHANGE_CURSOR = re.compile(r"([0-9]{1,18})-([0-9a-f]{8})")

@@ -14,7 +14,7 @@ from warrener.db.rows.workers import WORKER_TABLE_SHARD, WorkerRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, get_worker_resources
 from warrener.scheduling.fleet.quarantine import QUARANTINE_THRESHOLD, HostQuarantine, get_allowed_slots
 from warrener.scheduling.placement.costs import PlacementNode, get_host_cost_ms
-from warrener.workflow.worker_matching import get_worker_attributes
+from warrener.workflows.worker_matching import get_worker_attributes
 from warrener_services.gateway.explanation_formatting import format_time
 
 

@@ -29,12 +29,12 @@ from warrener.db.rows.configuration import ConfigFileRow
 from warrener.db.rows.limits import LimitRow
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.limits import QUOTA_PREFIX, check_limit_uses
-from warrener.workflow import targets_config
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunPlan
-from warrener.workflow.planning.run_admission import get_run_context
-from warrener.workflow.scheduling_policy import apply_task_classes, parse_scheduling_policy
-from warrener.workflow.templates.compiler import estimate_parse_time_s
+from warrener.workflows import targets_config
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunPlan
+from warrener.workflows.planning.run_admission import get_run_context
+from warrener.workflows.scheduling_policy import apply_task_classes, parse_scheduling_policy
+from warrener.workflows.templates.compiler import estimate_parse_time_s
 from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext
 from warrener_services.gateway.dry_run import predict_tasks
 from warrener_services.gateway.explain.placement import list_fair_share_views

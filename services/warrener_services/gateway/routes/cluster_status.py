@@ -12,7 +12,7 @@ from warrener.api.admin import GatewayHealthView, GossipMemberView, WorkerPoolVi
 from warrener.core.errors import UnavailableError
 from warrener.core.json_utils import Json
 from warrener.messages.heartbeats import HeartbeatRequest
-from warrener.workflow.spec.json_schema import build_json_schema
+from warrener.workflows.spec.json_schema import build_json_schema
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.workers import build_worker_views
 from warrener_services.gateway.routes.dependencies import GatewayDep

@@ -22,7 +22,7 @@ from warrener.db.base import Transaction
 from warrener.fs.code_package import MAX_PACKAGE_CHUNKS, list_package_files
 from warrener.messages.base import DigestText, RunIdText, Token
 from warrener.messages.signing import is_same_token
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_run, find_task
 from warrener_services.gateway.queries.tasks import build_output_page

@@ -26,7 +26,7 @@ from warrener.events import datasets as versions
 from warrener.events.journal import EventJournal
 from warrener.events.topics import format_topic, split_data_path
 from warrener.scheduling.dataset_partitions import DatasetVersionState
-from warrener.workflow.spec.data_fields import MAX_CHECKS
+from warrener.workflows.spec.data_fields import MAX_CHECKS
 from warrener_services.gateway.queries.datasets import (
     build_dataset_detail,
     build_dataset_view,

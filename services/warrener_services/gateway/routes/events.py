@@ -37,7 +37,7 @@ from warrener.db.base import Transaction
 from warrener.db.rows.events import EventDeliveryOutcome
 from warrener.events.journal import publish_event
 from warrener.messages.base import NameText
-from warrener.workflow.spec.triggers import MAX_SOURCES, parse_sources
+from warrener.workflows.spec.triggers import MAX_SOURCES, parse_sources
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events import consumers, deferred_task_callbacks, ingestion
 from warrener_services.gateway.events.webhook_signatures import load_webhook_signer

@@ -19,8 +19,8 @@ from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Transaction
 from warrener.db.rows.run_commands import CommandAction
 from warrener.db.rows.runs import RunRow
-from warrener.workflow.planning.unresolved_spec import get_approval_fields
-from warrener.workflow.spec.params import parse_params, resolve_params
+from warrener.workflows.planning.unresolved_spec import get_approval_fields
+from warrener.workflows.spec.params import parse_params, resolve_params
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import check_task_names, find_run, get_task
 from warrener_services.gateway.rescue_files import get_output_size_error

@@ -19,11 +19,11 @@ from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.run_commands import CommandAction
 from warrener.db.rows.runs import RunRow
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.revision import add_tasks, restore_generated_tasks, update_task_fields
-from warrener.workflow.planning.run_admission import get_run_context
-from warrener.workflow.spec.directory import WORKFLOW_DIRECTORY_FIELDS
-from warrener.workflow.spec.job_forms import get_job_section
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.revision import add_tasks, restore_generated_tasks, update_task_fields
+from warrener.workflows.planning.run_admission import get_run_context
+from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
+from warrener.workflows.spec.job_forms import get_job_section
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import check_output_size, find_run, get_task_output, list_item_outputs
 from warrener_services.gateway.rescue_files import compute_task_digests, list_completed_tasks

@@ -29,7 +29,7 @@ from warrener.core.field_types import MAX_DATETIME, SanitizeForStorage, UtcDatet
 from warrener.core.validation_messages import format_name
 from warrener.db.base import Transaction
 from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
-from warrener.workflow.spec.schedule import get_schedule_label
+from warrener.workflows.spec.schedule import get_schedule_label
 from warrener_services.gateway import backfills, deployments
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import build_occurrence_page, build_schedule_view, load_schedule_details

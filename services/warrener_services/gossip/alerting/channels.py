@@ -21,7 +21,7 @@ from warrener.events.recipients import PRIVATE_HOST_MESSAGE, resolve_webhook
 from warrener.scheduling.alerts import redact_secrets, to_single_line
 from warrener.transfers.address_checks import Resolver, resolve_host
 from warrener.transfers.http import parse_url, send_checked
-from warrener.workflow.spec.notify import describe_webhook
+from warrener.workflows.spec.notify import describe_webhook
 from warrener_services.gossip.alerting.rendering import NotificationWithAlerts, build_email, build_webhook_payload
 from warrener_services.gossip.alerting.smtp import (
     NotificationSendResult,

@@ -24,8 +24,8 @@ from warrener.core.field_types import validate_email_address
 from warrener.core.validation_messages import convert_validation_error, format_path
 from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind, Severity
 from warrener.scheduling.retries import PositiveDuration
-from warrener.workflow.loader import parse_yaml
-from warrener.workflow.spec.notify import describe_webhook, is_webhook, validate_webhook_url
+from warrener.workflows.loader import parse_yaml
+from warrener.workflows.spec.notify import describe_webhook, is_webhook, validate_webhook_url
 
 _TIME_PATTERN = re.compile(r"([01]?[0-9]|2[0-4]):([0-5][0-9])")
 Day = Literal["mon", "tue", "wed", "thu", "fri", "sat", "sun"]

@@ -26,7 +26,7 @@ from warrener.scheduling.alerts import (
     to_single_line,
     truncate_to_tail,
 )
-from warrener.workflow.spec.notify import is_webhook
+from warrener.workflows.spec.notify import is_webhook
 from warrener_services.gossip.alerting.grouping import IncidentChange, RunReport
 
 log = structlog.get_logger(__name__)

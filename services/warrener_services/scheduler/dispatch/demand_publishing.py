@@ -16,7 +16,7 @@ from warrener.core.ids import is_valid_name
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.control import QueueDemand, SchedulerDemand
-from warrener.workflow.worker_matching import list_pause_selectors
+from warrener.workflows.worker_matching import list_pause_selectors
 from warrener_services.scheduler.dispatch import reservations
 from warrener_services.scheduler.dispatch.slot_budget import (
     compute_queue_demand,

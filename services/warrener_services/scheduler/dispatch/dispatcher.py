@@ -25,7 +25,7 @@ from warrener.scheduling.placement.costs import ReservedWorkerBackfillWindow
 from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import CorruptTaskPolicy
-from warrener.workflow.worker_matching import list_pause_selectors
+from warrener.workflows.worker_matching import list_pause_selectors
 from warrener_services.scheduler.dispatch.batches import send_dispatches
 from warrener_services.scheduler.dispatch.circuits import get_circuit_allowance
 from warrener_services.scheduler.dispatch.placer import PlacementFailure, TaskPlacer

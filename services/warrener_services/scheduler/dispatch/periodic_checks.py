@@ -16,7 +16,7 @@ from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.placement.costs import PlacementNode, explain_mismatch
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.workflow.worker_matching import WorkerMatchingBudget, explain_no_match
+from warrener.workflows.worker_matching import WorkerMatchingBudget, explain_no_match
 from warrener_services.scheduler.dispatch.placement_inputs import build_base_candidate, build_empty_node
 from warrener_services.scheduler.dispatch.slot_budget import count_reserved_in_flight, has_strict_reserve
 from warrener_services.scheduler.lifecycle.site_pinning import get_required_location

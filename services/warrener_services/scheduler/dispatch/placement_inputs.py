@@ -24,7 +24,7 @@ from warrener.scheduling.placement.costs import (
 )
 from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.task_policy import PlacementAffinity
-from warrener.workflow.worker_matching import build_candidate, build_dedication_selectors
+from warrener.workflows.worker_matching import build_candidate, build_dedication_selectors
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick

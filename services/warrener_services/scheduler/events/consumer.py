@@ -27,7 +27,7 @@ from warrener.db.rows.events import (
 from warrener.events.journal import EventJournal, build_dead_letter_alert
 from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.dataset_partitions import rank_version_state
-from warrener.workflow.spec.triggers import get_quorum
+from warrener.workflows.spec.triggers import get_quorum
 from warrener_services.scheduler.events.consumer_actions import (
     EventConsumerActions,
     EventConsumerBlockReason,

@@ -33,12 +33,12 @@ from warrener.external.base import DatasetVersionAnnounced, ExternalJobAdapter, 
 from warrener.external.registry import call_with_timeout, get_adapter, wrap_plugin_errors
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.dataset_partitions import matches_partition, rank_version_state
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import RunQuotaTracker, SubmissionPlanner
-from warrener.workflow.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
-from warrener.workflow.spec.secrets import validate_secret_params
-from warrener.workflow.templates.compiler import compile_expression, compile_template, evaluate_condition, render_value
-from warrener.workflow.templates.filters import TemplateCostBudget, TemplateOutputBudget
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import RunQuotaTracker, SubmissionPlanner
+from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
+from warrener.workflows.spec.secrets import validate_secret_params
+from warrener.workflows.templates.compiler import compile_expression, compile_template, evaluate_condition, render_value
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget
 from warrener_services.scheduler.events.data_templates import render_announcement, render_line, wrap_template_errors
 
 

@@ -24,11 +24,11 @@ from warrener.events.wait_conditions import (
 )
 from warrener.scheduling.dataset_partitions import validate_partition_path
 from warrener.scheduling.timetables.relative_windows import MAX_WINDOW_MEMBERS, parse_window
-from warrener.workflow.spec.data_fields import CONDITION_TEMPLATE_FIELDS, SELF_WORKFLOW, get_condition_type
-from warrener.workflow.templates import TEMPLATE_OPEN
-from warrener.workflow.templates.compiler import Template, compile_expression, compile_template, evaluate_condition
-from warrener.workflow.templates.filters import TemplateCostBudget, TemplateOutputBudget, to_text
-from warrener.workflow.templates.time_filters import to_zoned_time
+from warrener.workflows.spec.data_fields import CONDITION_TEMPLATE_FIELDS, SELF_WORKFLOW, get_condition_type
+from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.templates.compiler import Template, compile_expression, compile_template, evaluate_condition
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget, to_text
+from warrener.workflows.templates.time_filters import to_zoned_time
 
 TemplateContext = Mapping[str, Json]
 _MAX_FIELD_LENGTHS = {"key": 200, "digest": 200}

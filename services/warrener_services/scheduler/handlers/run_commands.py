@@ -34,7 +34,7 @@ from warrener.db.rows.run_commands import (
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow, has_active_child_run
 from warrener.messages.submissions import CancelRunsMessage
-from warrener.workflow.planning.unresolved_spec import list_switch_cases
+from warrener.workflows.planning.unresolved_spec import list_switch_cases
 from warrener_services.scheduler.lifecycle import admission
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.child_runs import halt_child, resume_child

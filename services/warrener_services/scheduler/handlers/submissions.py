@@ -25,11 +25,11 @@ from warrener.core.run_states import RunState, RunTransition
 from warrener.core.timezones import format_timestamp
 from warrener.db.rows.runs import RunRow, build_annotations
 from warrener.messages.submissions import MAX_RUNS_PER_MESSAGE, RunSubmission, SubmissionResult, SubmitMessage
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunPlan
-from warrener.workflow.planning.run_admission import SubmissionPlanner, get_run_context
-from warrener.workflow.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
-from warrener.workflow.templates.filters import TemplateCostBudget
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunPlan
+from warrener.workflows.planning.run_admission import SubmissionPlanner, get_run_context
+from warrener.workflows.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
+from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.scheduler.lifecycle.admission import (
     cancel_waiting_run,
     check_admission,

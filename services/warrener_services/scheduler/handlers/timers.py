@@ -15,8 +15,8 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow, has_active_child_run
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
-from warrener.workflow.planning.unresolved_spec import get_approval_fields
-from warrener.workflow.spec.params import parse_params, resolve_params
+from warrener.workflows.planning.unresolved_spec import get_approval_fields
+from warrener.workflows.spec.params import parse_params, resolve_params
 from warrener_services.scheduler.dispatch.placement_inputs import build_placement_nodes
 from warrener_services.scheduler.handlers.claims import can_be_claimed
 from warrener_services.scheduler.handlers.reports import fail_attempt

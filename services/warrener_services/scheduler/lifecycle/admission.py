@@ -50,10 +50,10 @@ from warrener.events.wait_conditions import (
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.scheduling.limits import check_limit_uses
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import format_concurrency_full, get_concurrency_rejection
-from warrener.workflow.spec.schedule import try_load_schedule
-from warrener.workflow.spec.triggers import find_data_references
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import format_concurrency_full, get_concurrency_rejection
+from warrener.workflows.spec.schedule import try_load_schedule
+from warrener.workflows.spec.triggers import find_data_references
 from warrener_services.scheduler.events.conditions.run_windows import get_time_key
 from warrener_services.scheduler.lifecycle.waits import list_run_ancestry
 from warrener_services.scheduler.tick.tick import Tick

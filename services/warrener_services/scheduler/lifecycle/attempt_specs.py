@@ -25,8 +25,8 @@ from warrener.messages.heartbeats import get_worker_resources
 from warrener.scheduling.placement.resources import MIB
 from warrener.scheduling.retries import RESOURCE_BY_CAUSE, FailureNames, GrowableResource, get_failure_names
 from warrener.scheduling.task_policy import TaskPolicy
-from warrener.workflow.planning.plan import get_spec_size_error
-from warrener.workflow.planning.unresolved_spec import (
+from warrener.workflows.planning.plan import get_spec_size_error
+from warrener.workflows.planning.unresolved_spec import (
     apply_memory_growth,
     get_memory_bytes,
     parse_unresolved_spec,

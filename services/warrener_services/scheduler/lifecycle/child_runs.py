@@ -18,9 +18,9 @@ from warrener.messages.base import MAX_PARALLEL
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.scheduling.retries import compute_retry_delay
-from warrener.workflow.planning.definition import MAX_TOTAL_TASKS, WorkflowDefinition
-from warrener.workflow.planning.revision import is_extension_of
-from warrener.workflow.planning.run_admission import SubmissionPlanner, build_run_row, get_run_context
+from warrener.workflows.planning.definition import MAX_TOTAL_TASKS, WorkflowDefinition
+from warrener.workflows.planning.revision import is_extension_of
+from warrener.workflows.planning.run_admission import SubmissionPlanner, build_run_row, get_run_context
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_policy, render_next_spec
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
 from warrener_services.scheduler.lifecycle.expansion import expand_run, is_large_plan

@@ -19,9 +19,9 @@ from warrener.db.rows.events import ANY_KEY, EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import format_task_key, split_data_path
 from warrener.scheduling.wait_state import CacheHit
-from warrener.workflow.planning.unresolved_spec import build_context, parse_unresolved_spec
-from warrener.workflow.templates.compiler import compile_template
-from warrener.workflow.templates.filters import TemplateOutputBudget
+from warrener.workflows.planning.unresolved_spec import build_context, parse_unresolved_spec
+from warrener.workflows.templates.compiler import compile_template
+from warrener.workflows.templates.filters import TemplateOutputBudget
 from warrener_services.scheduler.events.data_templates import render_announcement, render_line
 from warrener_services.scheduler.lifecycle.waits import is_cache_key_unchanged, list_run_ancestry
 from warrener_services.scheduler.tick.tick import Tick

@@ -24,8 +24,8 @@ from warrener.events.wait_conditions import CallbackCondition, ExternalJob
 from warrener.messages.cache import InputDigests
 from warrener.messages.reports import AttemptOutcome, AttemptReport
 from warrener.scheduling.alerts import to_single_line
-from warrener.workflow.planning.unresolved_spec import parse_unresolved_spec
-from warrener.workflow.spec.external_jobs import TOKEN_ARGUMENT
+from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec
+from warrener.workflows.spec.external_jobs import TOKEN_ARGUMENT
 from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
 from warrener_services.scheduler.lifecycle.waits import repeat_attempt, start_wait
 from warrener_services.scheduler.tick.tick import Tick

@@ -23,17 +23,17 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.critical_paths import build_successor_lists, compute_upward_ranks, find_downstream
 from warrener.scheduling.ordering import NEVER, get_initial_level
 from warrener.scheduling.task_policy import parse_policy
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunPlan, TaskPlan
-from warrener.workflow.planning.run_admission import get_run_context
-from warrener.workflow.scheduling_policy import (
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunPlan, TaskPlan
+from warrener.workflows.planning.run_admission import get_run_context
+from warrener.workflows.scheduling_policy import (
     DEFAULT_POLICY,
     ActiveSchedulingPolicy,
     SchedulingPolicy,
     apply_task_classes,
     load_active_policy,
 )
-from warrener.workflow.targets_config import (
+from warrener.workflows.targets_config import (
     EMPTY_TARGETS_CONFIG,
     NO_ACTIVE_TARGETS,
     TargetsConfig,

@@ -10,8 +10,8 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflow.planning.unresolved_spec import evaluate_until, parse_unresolved_spec
-from warrener.workflow.spec.control_flow import FIRST_ITERATION_CONTEXT
+from warrener.workflows.planning.unresolved_spec import evaluate_until, parse_unresolved_spec
+from warrener.workflows.spec.control_flow import FIRST_ITERATION_CONTEXT
 from warrener_services.scheduler.lifecycle.map_item_readers import is_reader, save_page
 from warrener_services.scheduler.tick.tick import Tick
 

@@ -24,7 +24,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
-from warrener.workflow.planning.map_items import (
+from warrener.workflows.planning.map_items import (
     MAX_ITEM_FILE_BYTES,
     MAX_ITEM_FILE_LINES,
     GlobListingSpec,
@@ -33,11 +33,11 @@ from warrener.workflow.planning.map_items import (
     find_stored_list,
     parse_item_chunk,
 )
-from warrener.workflow.planning.stored_items import build_read_request
-from warrener.workflow.planning.unresolved_spec import build_context
-from warrener.workflow.spec.globs import get_glob_error, list_glob_variables, list_wildcards
-from warrener.workflow.templates.compiler import compile_template
-from warrener.workflow.templates.filters import TemplateError, TemplateOutputBudget
+from warrener.workflows.planning.stored_items import build_read_request
+from warrener.workflows.planning.unresolved_spec import build_context
+from warrener.workflows.spec.globs import get_glob_error, list_glob_variables, list_wildcards
+from warrener.workflows.templates.compiler import compile_template
+from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget
 from warrener_services.scheduler.state.maps import MapItemTemplate
 from warrener_services.scheduler.tick.tick import Tick
 

@@ -34,7 +34,7 @@ from warrener.scheduling.maps import (
     parse_map_policy,
 )
 from warrener.scheduling.task_policy import TaskPolicy
-from warrener.workflow.planning.map_items import (
+from warrener.workflows.planning.map_items import (
     MAX_ITEMS_CHARS,
     ItemChunk,
     bind_item,
@@ -47,7 +47,7 @@ from warrener.workflow.planning.map_items import (
     parse_item_chunk,
     resolve_items,
 )
-from warrener.workflow.planning.unresolved_spec import (
+from warrener.workflows.planning.unresolved_spec import (
     TaskResults,
     build_context,
     build_item_spec,
@@ -55,7 +55,7 @@ from warrener.workflow.planning.unresolved_spec import (
     parse_unresolved_spec,
     resolve_spec,
 )
-from warrener.workflow.templates.filters import TemplateError, TemplateOutputBudget
+from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget
 from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.child_runs import start_child_run

@@ -26,9 +26,9 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.scheduling.joins import ON_EACH, ON_STARTED, DependencyVerdict, EdgeCondition, JoinMode, evaluate_edge
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.revision import group_generated_tasks
-from warrener.workflow.planning.run_admission import get_run_context
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.revision import group_generated_tasks
+from warrener.workflows.planning.run_admission import get_run_context
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.loops import reset_iterations

@@ -26,9 +26,9 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.workflow_links import list_run_windows, validate_run_windows
 from warrener.scheduling.joins import EdgeCondition
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunPlan, TaskPlan
-from warrener.workflow.planning.revision import (
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunPlan, TaskPlan
+from warrener.workflows.planning.revision import (
     add_generated_tasks,
     group_generated_tasks,
     has_plan_changed,
@@ -36,7 +36,7 @@ from warrener.workflow.planning.revision import (
     has_tasks,
     has_work_changed,
 )
-from warrener.workflow.planning.run_admission import get_run_context
+from warrener.workflows.planning.run_admission import get_run_context
 from warrener_services.scheduler.lifecycle.admission import check_installation_support, get_queue_priority
 from warrener_services.scheduler.lifecycle.expansion import (
     LARGE_RUN_TASKS,

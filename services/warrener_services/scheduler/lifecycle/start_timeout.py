@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflow.worker_matching import list_pause_selectors
+from warrener.workflows.worker_matching import list_pause_selectors
 from warrener_services.scheduler.tick.tick import Tick
 
 _RECHECK_PAUSED = timedelta(seconds=5)

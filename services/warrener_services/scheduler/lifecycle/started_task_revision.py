@@ -17,9 +17,9 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.ordering import get_aged_level
-from warrener.workflow.planning.map_items import ItemChunk, list_followed_maps
-from warrener.workflow.planning.revision import get_item_source
-from warrener.workflow.planning.unresolved_spec import build_item_spec, parse_unresolved_spec
+from warrener.workflows.planning.map_items import ItemChunk, list_followed_maps
+from warrener.workflows.planning.revision import get_item_source
+from warrener.workflows.planning.unresolved_spec import build_item_spec, parse_unresolved_spec
 from warrener_services.scheduler.lifecycle.child_runs import propagate_urgency_to_child
 from warrener_services.scheduler.lifecycle.map_item_readers import is_reader
 from warrener_services.scheduler.lifecycle.maps import EMPTY_SPEC, get_item_policy, get_map_row

@@ -23,7 +23,7 @@ from warrener.scheduling.joins import (
     evaluate_edge,
     evaluate_join,
 )
-from warrener.workflow.planning.unresolved_spec import (
+from warrener.workflows.planning.unresolved_spec import (
     TaskResults,
     evaluate_switch,
     evaluate_when,

@@ -36,9 +36,9 @@ from warrener.messages.cache import TEMPORARY_FIELD, TemporaryOutputsRequest
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import get_run_context
-from warrener.workflow.planning.unresolved_spec import parse_unresolved_spec, resolve_spec
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import get_run_context
+from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec, resolve_spec
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.maps import get_map_row
 from warrener_services.scheduler.state.runs import TemporaryFileGraph

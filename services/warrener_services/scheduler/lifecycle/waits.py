@@ -28,7 +28,7 @@ from warrener.events.topics import compute_short_digest, format_task_key, format
 from warrener.events.wait_conditions import CacheCondition, Condition, dump_conditions
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
 from warrener.scheduling.wait_state import CHECKING_CACHE, INITIAL_WAIT_STATE, LastAwaitRecord
-from warrener.workflow.planning.unresolved_spec import TaskResults, build_context, parse_unresolved_spec
+from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, parse_unresolved_spec
 from warrener_services.scheduler.events.data_templates import describe_conditions, render_conditions
 from warrener_services.scheduler.tick.tick import Tick
 

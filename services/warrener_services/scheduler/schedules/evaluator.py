@@ -23,7 +23,7 @@ from warrener.db.rows.schedules import (
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.timetables.cron import SearchDirection
 from warrener.scheduling.timetables.schedule import EPSILON, MAX_WAITING_OCCURRENCES, OccurrenceSkipReason, Schedule
-from warrener.workflow.spec.schedule import load_schedule, try_load_schedule
+from warrener.workflows.spec.schedule import load_schedule, try_load_schedule
 from warrener_services.scheduler.lifecycle.admission import cancel_superseded_runs, check_quota
 from warrener_services.scheduler.schedules.occurrences import (
     MAX_PER_SCHEDULE,

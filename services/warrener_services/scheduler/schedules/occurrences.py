@@ -25,10 +25,10 @@ from warrener.db.rows.schedules import (
 )
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.timetables.schedule import OccurrenceSkipReason, Schedule
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import SubmissionPlanner
-from warrener.workflow.spec.schedule import render_schedule_params
-from warrener.workflow.templates.filters import TemplateCostBudget
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import SubmissionPlanner
+from warrener.workflows.spec.schedule import render_schedule_params
+from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.scheduler.handlers.submissions import accept_generated_run
 from warrener_services.scheduler.lifecycle.admission import RunSlotsByOrigin
 from warrener_services.scheduler.tick.tick import MAX_PLANNING_COST, Tick

@@ -20,7 +20,7 @@ from warrener.core.run_states import RunState
 from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import BackfillRow, ScheduleRow, get_schedule_shard
-from warrener.workflow.spec.schedule import load_schedule
+from warrener.workflows.spec.schedule import load_schedule
 from warrener_services.scheduler.handlers.run_commands import handle_command
 from warrener_services.scheduler.handlers.submissions import format_expiry_reason
 from warrener_services.scheduler.schedules.evaluator import ScheduleEvaluator, advance_backfill, close_removed_schedule

@@ -21,7 +21,7 @@ from warrener.core.task_states import LEASED_STATES, TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.scheduling_key import CORRUPT_LIMITS
-from warrener.workflow.spec.placement import validate_stored_policy
+from warrener.workflows.spec.placement import validate_stored_policy
 
 log = structlog.get_logger(__name__)
 

@@ -13,7 +13,7 @@ from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.maps import MapPolicy
 from warrener.scheduling.task_policy import TaskPolicy
-from warrener.workflow.planning.unresolved_spec import TaskResults
+from warrener.workflows.planning.unresolved_spec import TaskResults
 
 
 @dataclass(frozen=True, slots=True)

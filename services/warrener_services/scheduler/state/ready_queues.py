@@ -24,7 +24,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.ordering import StarvationGuard, TaskSortKey, compute_decay
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.workflow.scheduling_policy import FairShareSpec
+from warrener.workflows.scheduling_policy import FairShareSpec
 from warrener_services.scheduler.state.peer_demand import PeerSchedulerDemand
 from warrener_services.scheduler.state.priority_bands import (
     WINDOW_CAPACITY,

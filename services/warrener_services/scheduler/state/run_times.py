@@ -23,7 +23,7 @@ from warrener.db.rows.tasks import TaskDurationRow, TaskRow
 from warrener.scheduling.critical_paths import compute_upward_ranks
 from warrener.scheduling.dispatch_credit import FREE_SOON_WINDOW
 from warrener.scheduling.placement.greedy_placement import DEFAULT_SPREAD, estimate_p95_duration_s
-from warrener.workflow.planning.plan import RunPlan, TaskPlan
+from warrener.workflows.planning.plan import RunPlan, TaskPlan
 
 MIN_RUN_TIME_S = 0.01
 """Shorter run times are rounded up to this value, because the difference does not matter for scheduling."""

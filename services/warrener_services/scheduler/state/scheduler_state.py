@@ -25,8 +25,8 @@ from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, TaskChanges
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import Alert
-from warrener.workflow.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
-from warrener.workflow.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig
+from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
+from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.attempts import InFlightAttempts
 from warrener_services.scheduler.state.corrupt_rows import CorruptRowQuarantine, find_row_fault

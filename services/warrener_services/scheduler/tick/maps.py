@@ -11,7 +11,7 @@ from warrener.db.changes import MapTaskChanges
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.joins import EdgeCondition
-from warrener.workflow.planning.map_items import parse_item_chunk
+from warrener.workflows.planning.map_items import parse_item_chunk
 
 
 class TickMaps:

@@ -8,10 +8,10 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import format_problems
 from warrener.db.base import Transaction
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunPlan
-from warrener.workflow.scheduling_policy import apply_task_classes
-from warrener.workflow.targets_config import (
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunPlan
+from warrener.workflows.scheduling_policy import apply_task_classes
+from warrener.workflows.targets_config import (
     TargetsConfig,
     apply_targets,
     load_active_targets,

@@ -24,9 +24,9 @@ from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.joins import EdgeCondition
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row
-from warrener.workflow.spec.job_forms import may_work_in_run_dir
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row
+from warrener.workflows.spec.job_forms import may_work_in_run_dir
 from warrener_services.scheduler.state.runs import MAX_CACHED_DIGESTS, ChunkedRunExpansion
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.alerts import build_run_end_alerts, build_task_end_alerts

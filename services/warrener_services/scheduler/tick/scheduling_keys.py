@@ -14,7 +14,7 @@ from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.placement.resources import ResourceVector, get_required_resources
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
-from warrener.workflow.worker_matching import list_enclosing_workflows
+from warrener.workflows.worker_matching import list_enclosing_workflows
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
 

@@ -29,10 +29,10 @@ from warrener.events.topics import format_task_key
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 from warrener.scheduling.ordering import get_aged_level, get_initial_level
-from warrener.workflow.planning.plan import RunPlan
-from warrener.workflow.planning.task_results import load_task_results
-from warrener.workflow.planning.unresolved_spec import TaskResults
-from warrener.workflow.templates.filters import TemplateCostBudget
+from warrener.workflows.planning.plan import RunPlan
+from warrener.workflows.planning.task_results import load_task_results
+from warrener.workflows.planning.unresolved_spec import TaskResults
+from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.state.maps import ActiveMap

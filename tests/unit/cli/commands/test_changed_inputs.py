@@ -8,7 +8,7 @@ import pytest
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.core.task_states import TaskState
-from warrener.workflow.loader import load_workflow
+from warrener.workflows.loader import load_workflow
 from warrener_services.cli.formatting.runs import suggest_next_commands
 from warrener_services.cli.input_parsing import read_params
 

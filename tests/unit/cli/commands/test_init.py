@@ -9,7 +9,7 @@ import pytest
 from typer.testing import CliRunner
 
 from warrener.core.errors import InvalidRequestError
-from warrener.workflow.loader import load_workflow
+from warrener.workflows.loader import load_workflow
 from warrener_services.cli.__main__ import app
 from warrener_services.cli.commands.init import _TEMPLATES_DIR, TEMPLATES, write_template
 from warrener_services.cli.sweep import read_param_rows

@@ -27,7 +27,7 @@ from warrener.client.tracing.compiler import WorkflowCompiler
 from warrener.client.workflow_files import load_python_workflow, load_workflow_file
 from warrener.sdk.job import decode_argument
 from warrener.sdk.storage import ValueStore
-from warrener.workflow.planning.plan import RunAttributes
+from warrener.workflows.planning.plan import RunAttributes
 
 RUN = RunAttributes("0123456789abcdef", "ana")
 
@@ -63,16 +63,13 @@ def test_outside_a_workflow_a_task_is_an_ordinary_function() -> None:
         shell("true")
 
 
-def test_decorators_load_only_the_standard_library_and_survive_the_subpackage() -> None:
+def test_decorators_load_only_the_standard_library() -> None:
     script = """
 import sys
 before = {*sys.modules}
 from warrener import Dataset, File, branch, shell, task, workflow
 loaded = {name.partition(".")[0] for name in {*sys.modules} - before}
 assert loaded <= {*sys.stdlib_module_names, "warrener"} - {"inspect", "asyncio"}, loaded
-import warrener.workflow
-from warrener import workflow as again
-assert again is workflow
 """
     subprocess.run([sys.executable, "-c", script], check=True)
 

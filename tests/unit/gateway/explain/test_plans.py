@@ -9,9 +9,9 @@ import pytest
 from tests.support.scheduler_harness import SchedulerHarness, job, make_job_worker
 from warrener.api.admin import RunPlanView
 from warrener.db.rows.workers import WorkerRow
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import get_run_context
-from warrener.workflow.scheduling_policy import parse_scheduling_policy
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import get_run_context
+from warrener.workflows.scheduling_policy import parse_scheduling_policy
 from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.explain.run_prediction import build_plan_view
 

@@ -19,7 +19,7 @@ from warrener.db.rows.limits import LimitRow
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.limits import SchedulerLimitShare
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_services.scheduler.loop import limit_allocator
 from warrener_services.scheduler.loop.limit_allocator import rebalance_allocations
 

@@ -15,7 +15,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.ids import RunId
 from warrener.messages.control import SchedulerDemand
 from warrener.scheduling.ordering import ARRIVAL_WINDOW
-from warrener.workflow.scheduling_policy import parse_scheduling_policy
+from warrener.workflows.scheduling_policy import parse_scheduling_policy
 from warrener_services.gateway.explain.placement import PlacementExplainer
 
 

@@ -9,7 +9,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 HPC_JOB = {"job": {"argv": ["true"], "target": "hpc"}}
 

@@ -14,7 +14,7 @@ from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 CHAIN: dict[str, Any] = {
     "get": call(for_each={"over": [5, 6, 7], "tolerate": 1}, args={"x": "{{ item }}"}),

@@ -17,8 +17,8 @@ from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
-from warrener.workflow.loader import load_workflow
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.loader import load_workflow
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 CLEAN = {"params": {"file": {"type": "string"}}, "tasks": {"wash": call(args={"it": "{{ params.file }}"})}}
 

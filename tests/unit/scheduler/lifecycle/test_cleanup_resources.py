@@ -10,7 +10,7 @@ from tests.support.run_driver import RunDriver
 from tests.support.scheduler_harness import call
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.run_states import RunState
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 NESTED = {
     "net": call(),

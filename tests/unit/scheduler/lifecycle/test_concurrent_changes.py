@@ -16,8 +16,8 @@ from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row
 from warrener_services.scheduler.lifecycle import pausing
 
 TOP: dict[str, Any] = {"params": {"x": "old"}, "workflows": {"inner": {"tasks": {"first": call()}}}}

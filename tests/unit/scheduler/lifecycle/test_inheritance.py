@@ -14,8 +14,8 @@ from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.db.rows.limits import LimitRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.limits import LimitUse
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.spec.task import TaskDefaultsSpec
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.spec.task import TaskDefaultsSpec
 
 SETTINGS: dict[str, Any] = {
     "priority": 7,

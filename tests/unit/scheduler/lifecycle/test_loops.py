@@ -13,7 +13,7 @@ from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 REFINE = call(
     args={"n": "{{ iteration }}", "last": "{{ previous_output | default(0) }}"},

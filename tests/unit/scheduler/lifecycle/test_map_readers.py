@@ -29,9 +29,9 @@ from warrener.sdk.storage import ValueStore
 from warrener.sdk.values import ConstantStore, Source, build_argument, build_for_each
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
-from warrener.workflow.loader import load_workflow
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.map_items import MAX_ITEM_FILE_BYTES
+from warrener.workflows.loader import load_workflow
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.map_items import MAX_ITEM_FILE_BYTES
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.gateway.queries.tasks import build_output_page
 from warrener_services.scheduler.lifecycle import map_item_readers

@@ -16,7 +16,7 @@ from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.maps import MAX_ITEMS_PER_TICK, MIN_ACTIVE_ITEMS
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 ITEM = {"args": {"x": "{{ item }}"}}
 

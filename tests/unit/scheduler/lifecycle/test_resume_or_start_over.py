@@ -12,8 +12,8 @@ from tests.support.scheduler_harness import call, job
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.db.changes import ChangeSet, RunChanges
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row
 
 INNER = {"params": {"p": 0}, "tasks": {"load": call(), "check": call(needs=["load"])}}
 PROGRESS = {"progress": {"fraction": 0.5, "message": "half"}}

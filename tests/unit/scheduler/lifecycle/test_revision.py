@@ -14,9 +14,9 @@ from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunFilter
-from warrener.workflow.planning import map_items
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row
+from warrener.workflows.planning import map_items
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 from warrener_services.scheduler.lifecycle import pausing
 

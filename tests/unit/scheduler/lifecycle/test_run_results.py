@@ -13,8 +13,8 @@ from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
 from warrener.db.rows.run_commands import NewRunCommand
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row
 
 RESULT_ARGS = {"went": "{{ [run.state, run.failed, run.cancelled, run.aborted, tasks.a.state] }}"}
 SUCCEEDED_RESULT, FAILED_RESULT = ["succeeded", 0, 0, False, "succeeded"], ["failed", 1, 0, False, "failed"]

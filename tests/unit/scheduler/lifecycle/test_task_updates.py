@@ -15,8 +15,8 @@ from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row
 
 PARAMS = {"x": "old"}
 ARGS = {"x": "{{ params.x }}", "item": "{{ item }}"}

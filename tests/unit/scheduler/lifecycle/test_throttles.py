@@ -15,8 +15,8 @@ from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.spec import task_parser
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.spec import task_parser
 
 
 def submit(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> RunId:

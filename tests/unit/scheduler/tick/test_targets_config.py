@@ -17,8 +17,8 @@ from warrener.db.rows.configuration import ConfigFileRow
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.run_admission import build_definition_row
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 
 GIB = 1024**3

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes, RunPlan
-from warrener.workflow.planning.unresolved_spec import evaluate_switch, evaluate_when
-from warrener.workflow.templates.filters import TemplateCostBudget
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes, RunPlan
+from warrener.workflows.planning.unresolved_spec import evaluate_switch, evaluate_when
+from warrener.workflows.templates.filters import TemplateCostBudget
 
 CALL = {"call": {"function": "x.y"}}
 SWITCH = {"switch": {"on": "params.n", "cases": {"1": "one", "2": "two"}, "default": "many"}}

@@ -8,8 +8,8 @@ import pytest
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.scheduling.joins import ON_SUCCEEDED
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes
 
 CALL = {"call": {"function": "demo.f"}}
 

@@ -18,15 +18,15 @@ from warrener.client import requests
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
 from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.task_policy import TaskPolicy
-from warrener.workflow.loader import parse_yaml
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes
-from warrener.workflow.planning.unresolved_spec import resolve_spec
-from warrener.workflow.spec import task_parser as fields
-from warrener.workflow.spec import workflow as workflow_spec
-from warrener.workflow.spec.task_kinds import EnvironmentTaskSpec, FunctionCallSpec, JobSpec, StageTaskSpec
-from warrener.workflow.spec.workflow import MAX_TASKS
-from warrener.workflow.templates.filters import TemplateCostBudget
+from warrener.workflows.loader import parse_yaml
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.planning.unresolved_spec import resolve_spec
+from warrener.workflows.spec import task_parser as fields
+from warrener.workflows.spec import workflow as workflow_spec
+from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec, FunctionCallSpec, JobSpec, StageTaskSpec
+from warrener.workflows.spec.workflow import MAX_TASKS
+from warrener.workflows.templates.filters import TemplateCostBudget
 
 RUN = RunAttributes("0123456789abcdef", "ana", datetime(2026, 11, 21, tzinfo=UTC))
 BUILT = {"path": "/e", "python": "/e/bin/python", "site_packages": "/e/lib", "digest": "d", "reused": True}

@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.complexity import is_superlinear
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflow.planning import file_conflicts
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning import file_conflicts
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 
 def job(inputs: list[str] | None = None, outputs: list[str] | None = None, **fields: Any) -> dict[str, Any]:

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from tests.support.complexity import is_superlinear
 from warrener.core.errors import InvalidWorkflowError
 from warrener.fs.job_files import has_overlap
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes, TaskPlan
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes, TaskPlan
 
 GLOB = "data/{s}.fastq"
 PARAMS = {"p": "x", "samples": ["A", "B"]}

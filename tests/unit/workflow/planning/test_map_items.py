@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from warrener.workflow.planning.map_items import resolve_items
-from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
+from warrener.workflows.planning.map_items import resolve_items
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
 
 DIGITS = list(range(10))
 

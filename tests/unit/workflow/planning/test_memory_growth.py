@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from warrener.scheduling.retries import RetryPolicy, get_failure_names
-from warrener.workflow.planning.unresolved_spec import apply_memory_growth
+from warrener.workflows.planning.unresolved_spec import apply_memory_growth
 
 GROWING = RetryPolicy.model_validate({"grow": {"memory": "2x"}})
 GIB = 1024**3

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.revision import add_all_generated_tasks, add_generated_tasks, restore_generated_tasks
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.revision import add_all_generated_tasks, add_generated_tasks, restore_generated_tasks
 
 CALL = {"call": {"function": "demo.f"}}
 ADDS = {**CALL, "generates_tasks": True}

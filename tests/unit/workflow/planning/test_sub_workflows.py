@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 JOB = {"job": {"argv": ["true"]}}
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.workflow.spec.globs import is_glob, match_glob
+from warrener.workflows.spec.globs import is_glob, match_glob
 
 
 @pytest.mark.parametrize("text", ["data/*.fastq", "*", "{sample}.fq", "run*", "a*b.csv", "{{ params.dir }}/*.fq"])

@@ -12,13 +12,13 @@ from jsonschema import Draft202012Validator
 
 from warrener import WorkflowBuilder
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
-from warrener.workflow.loader import load_workflow
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes, TaskPlan
-from warrener.workflow.planning.revision import update_task_fields
-from warrener.workflow.planning.unresolved_spec import build_item_spec, resolve_spec
-from warrener.workflow.spec.json_schema import build_json_schema
-from warrener.workflow.templates.filters import TemplateCostBudget
+from warrener.workflows.loader import load_workflow
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes, TaskPlan
+from warrener.workflows.planning.revision import update_task_fields
+from warrener.workflows.planning.unresolved_spec import build_item_spec, resolve_spec
+from warrener.workflows.spec.json_schema import build_json_schema
+from warrener.workflows.templates.filters import TemplateCostBudget
 
 
 def plan(task: dict[str, Any], **params: Any) -> TaskPlan:

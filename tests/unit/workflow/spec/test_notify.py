@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.spec.notify import get_notify_spec, hide_webhook_paths
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.spec.notify import get_notify_spec, hide_webhook_paths
 
 BASE = {"workflow": "w", "tasks": {"t": {"shell": "true"}}}
 ADA, HOOK = "ada@example.org", "https://hooks.example.org/canary?key=canary"

@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflow.loader import load_workflow
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes
-from warrener.workflow.spec.params import (
+from warrener.workflows.loader import load_workflow
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.spec.params import (
     MAX_MATCH_LENGTH,
     InvalidPatternError,
     ParamSpec,

@@ -6,9 +6,9 @@ import pytest
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.targets.base import JobResources
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes, TaskPlan
-from warrener.workflow.spec.task_kinds import ResourcesSpec
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes, TaskPlan
+from warrener.workflows.spec.task_kinds import ResourcesSpec
 
 
 def task(resources, **fields):

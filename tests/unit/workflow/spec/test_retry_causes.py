@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflow.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.definition import WorkflowDefinition
 
 WORKFLOW = {
     "workflow": "w",

@@ -9,8 +9,8 @@ import pytest
 from tests.support.scheduler_harness import job
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import dump_json
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.spec.schedule import load_schedule
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.spec.schedule import load_schedule
 
 DAILY = {"cron": "@daily"}
 

@@ -9,7 +9,7 @@ import pytest
 from warrener.core.validation_messages import ValidationProblem
 from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.workflow.spec.workflow import parse_workflow_spec
+from warrener.workflows.spec.workflow import parse_workflow_spec
 
 STAGE = {"stage": [{"from": "x", "to": "file:/y"}]}
 JOB = {"job": {"argv": ["x"]}}

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes
 
 CODE = {"digest": "0" * 64}
 TASKS = {"a": {"job": {"argv": ["true"]}}}

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.workflow.templates.requirement_expressions import parse_requirement
+from warrener.workflows.templates.requirement_expressions import parse_requirement
 
 ATTRIBUTES = {
     "memory": 64 * 1024**3,

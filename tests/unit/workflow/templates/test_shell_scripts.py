@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import build_script_command
-from warrener.workflow.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
-from warrener.workflow.templates.shell_scanner import PLACEHOLDER, UnsafeTemplateError, scan_script
-from warrener.workflow.templates.shell_scripts import compile_script
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
+from warrener.workflows.templates.shell_scanner import PLACEHOLDER, UnsafeTemplateError, scan_script
+from warrener.workflows.templates.shell_scripts import compile_script
 
 SHOW = "show() { for word; do printf '%s\\0' \"$word\"; done; }\n"
 FRAGMENTS = [*"'\"\\\n\r\t $`*?[]{}()<>|&;#!~=-\x01\x7fé𝄞2", "$(echo x)", "{{ x }}", "{%", "'\\''", "EOF", "-n"]

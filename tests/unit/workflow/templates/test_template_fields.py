@@ -14,13 +14,13 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call
 from warrener.core.errors import InvalidWorkflowError
 from warrener.fs.confined_reader import ConfinedFileReader
-from warrener.workflow.loader import inline_files
-from warrener.workflow.planning.definition import WorkflowDefinition
-from warrener.workflow.planning.plan import RunAttributes
-from warrener.workflow.spec.task import TaskFieldsSpec
-from warrener.workflow.spec.task_kinds import JobSpec
-from warrener.workflow.spec.workflow import WorkflowFieldsSpec
-from warrener.workflow.templates.filters import TemplateCostBudget
+from warrener.workflows.loader import inline_files
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.spec.task import TaskFieldsSpec
+from warrener.workflows.spec.task_kinds import JobSpec
+from warrener.workflows.spec.workflow import WorkflowFieldsSpec
+from warrener.workflows.templates.filters import TemplateCostBudget
 
 RUN = RunAttributes(id="run", owner="me")
 TEMPLATE = "{{ params.undeclared }}"

@@ -10,13 +10,13 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from warrener.workflow.templates.compiler import (
+from warrener.workflows.templates.compiler import (
     MAX_TEMPLATE_LENGTH,
     TemplateReferences,
     compile_template,
     get_statement_error,
 )
-from warrener.workflow.templates.filters import (
+from warrener.workflows.templates.filters import (
     MAX_RENDERED_CHARS,
     TemplateCostBudget,
     TemplateError,

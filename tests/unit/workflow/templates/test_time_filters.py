@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from warrener.core.timezones import get_start_of_day, get_timezone
-from warrener.workflow.spec.schedule import parse_schedule, render_schedule_params
-from warrener.workflow.templates.compiler import compile_expression
-from warrener.workflow.templates.filters import TemplateCostBudget, TemplateOutputBudget
+from warrener.workflows.spec.schedule import parse_schedule, render_schedule_params
+from warrener.workflows.templates.compiler import compile_expression
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget
 
 DAYS = "{'every': 1, 'unit': 'days', 'anchor': '2020-01-01'}"
 

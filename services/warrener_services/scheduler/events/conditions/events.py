@@ -27,8 +27,8 @@ from warrener.events.wait_conditions import (
     dump_conditions,
 )
 from warrener.scheduling.dataset_partitions import rank_version_state
-from warrener.workflow.templates.compiler import evaluate_condition
-from warrener.workflow.templates.filters import TemplateOutputBudget
+from warrener.workflows.templates.compiler import evaluate_condition
+from warrener.workflows.templates.filters import TemplateOutputBudget
 from warrener_services.scheduler.events.conditions.base import (
     MAX_INTEREST_KEYS,
     WaitCheckContext,

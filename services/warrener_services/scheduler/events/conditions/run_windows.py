@@ -43,8 +43,8 @@ from warrener.events.wait_conditions import (
 from warrener.events.workflow_links import find_shortest_cycle
 from warrener.scheduling.timetables.relative_windows import MAX_WINDOW_MEMBERS, RelativeTimeWindow, parse_window
 from warrener.scheduling.timetables.schedule import EPSILON, NEVER_DUE
-from warrener.workflow.planning.graph import format_cycle
-from warrener.workflow.spec.schedule import load_schedule
+from warrener.workflows.planning.graph import format_cycle
+from warrener.workflows.spec.schedule import load_schedule
 from warrener_services.scheduler.events.conditions.base import (
     MAX_INTEREST_KEYS,
     WaitCheckContext,

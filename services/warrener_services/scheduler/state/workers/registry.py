@@ -18,7 +18,7 @@ from warrener.db.rows.workers import WorkerRow
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, HEARTBEAT_TTL, Heartbeat
 from warrener.scheduling.alerts import AlertKind
-from warrener.workflow.worker_matching import get_worker_attributes
+from warrener.workflows.worker_matching import get_worker_attributes
 from warrener_services.scheduler.config import DEFAULT_MAX_WORKERS
 from warrener_services.scheduler.state.workers.hosts import HostFailureHistory, HostRestrictions, HostSpeedTracker
 from warrener_services.scheduler.state.workers.models import DuplicateWorkerDetector, WorkerRecord

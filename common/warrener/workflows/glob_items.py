@@ -1,0 +1,80 @@
+"""Lists the files that the glob of a `for_each` matches. A staging worker does this when the map starts."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import is_external_path, normalize_path
+from warrener.fs.job_files import expand_glob
+from warrener.transfers.local_access import LocalAccess
+from warrener.workflows.job_inputs import match_source_paths, suggest_path
+from warrener.workflows.planning.map_items import GlobListingSpec
+from warrener.workflows.spec.globs import match_glob, to_star_pattern
+
+
+def list_glob_items(
+    spec: GlobListingSpec, run_dir: Path | None, access: LocalAccess, placeholder_dir: Path | None = None
+) -> dict[str, Json]:
+    """Return the items of a glob by path, sorted by path. This blocks on disk I/O.
+
+    Args:
+        spec: The glob, with its templates rendered.
+        run_dir: The run directory, or None to list only the files that exist before the run.
+        access: The paths that this host may read.
+        placeholder_dir: The placeholders of the run's deleted temporary outputs, which match like the files.
+
+    Raises:
+        TaskFailedError: If nothing matches, if a matching name cannot be used as an item, or if this host may not read
+            the files.
+        OSError: If a directory cannot be examined.
+    """
+    pattern = normalize_path(to_star_pattern(spec.pattern))
+    paths, places = list[str](), list[str]()
+    if spec.in_run and run_dir is not None and not is_external_path(pattern):
+        paths += expand_glob(run_dir, pattern)
+        paths += expand_glob(placeholder_dir, pattern) if placeholder_dir else ()
+        ignored = {path for other in spec.ignored for path in match_glob(other, paths)}
+        paths = [path for path in paths if path not in ignored]
+        places.append(f"the run directory {run_dir}")
+    hint = ""
+    if (base := _get_source_directory(spec, access, is_optional=bool(places))) is not None:
+        fixed = pattern.partition("*")[0].rpartition("/")[0]
+        access.resolve(base / fixed)  # Do not reveal whether a forbidden file exists.
+        sources = match_source_paths(base, pattern)
+        for path in sources:
+            access.resolve(base / path)
+        paths += sources
+        places.append(fixed or "/" if pattern.startswith("/") else str(spec.directory))
+        hint = suggest_path(base, fixed) if fixed and not sources else ""
+    items = match_glob(spec.pattern, paths)
+    if not items:
+        raise TaskFailedError(FailureCause.ERROR, f"no file matches {spec.pattern} in {' or in '.join(places)}{hint}")
+    for path in items:
+        _validate_name(path)
+    return items
+
+
+def _get_source_directory(spec: GlobListingSpec, access: LocalAccess, *, is_optional: bool) -> Path | None:
+    if spec.pattern.startswith("/"):
+        return Path("/")
+    try:
+        return access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+    except TaskFailedError:
+        if spec.needs_directory or not is_optional:
+            raise
+        return None
+
+
+def _validate_name(path: str) -> None:
+    """Reject the names that cannot be declared as an input of a job."""
+    if "*" in path:
+        reason = "contains *, which inputs and outputs would treat as a wildcard"
+    elif "\n" in path:
+        reason = "contains a line break"
+    elif path.encode(errors="replace").decode() != path:
+        reason = "is not valid UTF-8"
+    else:
+        return
+    raise TaskFailedError(FailureCause.ERROR, f"the file name {path!a} {reason}; rename the file")

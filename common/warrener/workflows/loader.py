@@ -1,0 +1,576 @@
+"""Loads workflows and administrators' configuration files from YAML, and reports the line of every problem.
+
+A file may be untrusted, so the tree is built from YAML parser events, without recursion and within limits. Tags and
+duplicate keys are rejected, and both the nesting depth and the expansion of aliases are limited. Syntax errors are
+reworded, because the parser's own messages speak of scalars and tokens.
+
+Unquoted scalars follow YAML 1.2 and JSON. Only `true` and `false` are booleans, so `on` and `no` are strings. Dates are
+strings, and so is `007`, which is not a JSON number either. In command arguments, numbers keep their original spelling,
+so that `1.10` does not become `1.1`.
+
+A workflow can reference files in its directory. Their contents are embedded in the definition:
+
+    for_each: {lines: days.txt}           each line is an item, as a string
+    for_each: {json_lines: cities.jsonl}  each line is an item, as JSON
+    workflows: {clean: clean.yaml}        the file is a sub-workflow
+
+The client that submits the workflow reads these files, and only from within the workflow's directory, because the
+workflow may be untrusted. The gateway never reads them. A file with `made_by` does not exist yet at submission, and is
+handled by `warrener.workflows.planning.map_items`.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from io import StringIO
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.validation_messages import (
+    MAX_DEPTH,
+    JsonPath,
+    ValidationProblem,
+    format_path,
+    format_problems,
+    sort_problems,
+)
+from warrener.fs.confined_reader import ConfinedFileReader, UnreadableFileError
+from warrener.fs.safe_io import read_text_limited
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.sources import find_source_paths
+from warrener.workflows.spec.directory import MAX_SOURCE_PATHS
+from warrener.workflows.spec.workflow import get_size_error
+from warrener.workflows.templates import TEMPLATE_OPEN
+
+ITEM_FILE_FIELDS = ("lines", "json_lines")
+"""The `for_each` fields that refer to a file."""
+WorkflowLoader = Callable[[str], Json]
+
+
+def inline_files(
+    definition: dict[str, Json], directory: ConfinedFileReader, load: WorkflowLoader, problems: list[ValidationProblem]
+) -> dict[str, Json]:
+    """Return the definition with the files it references embedded.
+
+    All files must be inside `directory`. `load` parses the file of a sub-workflow.
+    """
+    workflows = definition.get("workflows")
+    if isinstance(workflows, dict) and any(isinstance(body, str) for body in workflows.values()):
+        definition = {
+            **definition,
+            "workflows": {
+                name: _load_sub_workflow(body, directory, load, ("workflows", name), problems)
+                if isinstance(body, str)
+                else body
+                for name, body in workflows.items()
+            },
+        }
+    lists = dict(_inline_item_files(definition.get("tasks"), directory, problems))
+    return definition if not lists else {**definition, "tasks": {**definition["tasks"], **lists}}
+
+
+def _load_sub_workflow(
+    name: str, directory: ConfinedFileReader, load: WorkflowLoader, path: JsonPath, problems: list[ValidationProblem]
+) -> Json:
+    try:
+        found = load(name)
+    except UnreadableFileError as error:
+        problems.append(ValidationProblem(path, str(error)))
+        return {}
+    if not isinstance(found, dict):
+        problems.append(ValidationProblem(path, f"{name}: a workflow must be a mapping with tasks:"))
+        return {}
+    return inline_files(found, directory, lambda inner: _reject_nested_file(inner, path, problems), problems)
+
+
+def _reject_nested_file(name: str, path: JsonPath, problems: list[ValidationProblem]) -> Json:
+    problems.append(
+        ValidationProblem(
+            path, f"a sub-workflow file cannot reference another workflow file; list {name} in the top-level workflows:"
+        )
+    )
+    return {}
+
+
+def _inline_item_files(
+    tasks: Any, directory: ConfinedFileReader, problems: list[ValidationProblem]
+) -> Iterator[tuple[str, Json]]:
+    """Yield each task whose `for_each` names a file, with the file's lines embedded as its list of items."""
+    for name, task in tasks.items() if isinstance(tasks, dict) else ():
+        for_each = task.get("for_each") if isinstance(task, dict) else None
+        if not isinstance(for_each, dict) or "over" in for_each or "made_by" in for_each:
+            continue
+        kind = next((kind for kind in ITEM_FILE_FIELDS if isinstance(for_each.get(kind), str)), None)
+        if kind is None:
+            continue
+        items = list(_read_items(directory, for_each[kind], kind, ("tasks", name, "for_each", kind), problems))
+        rest: Mapping[str, Json] = {field: value for field, value in for_each.items() if field != kind}
+        literal = {"literal": True} if TEMPLATE_OPEN in dump_json(items) else {}
+        yield name, {**task, "for_each": {**rest, "over": items, **literal}}
+
+
+def _read_items(
+    directory: ConfinedFileReader, file: str, kind: str, path: JsonPath, problems: list[ValidationProblem]
+) -> Iterator[Json]:
+    """Yield the items in a file. Blank lines are skipped."""
+    try:
+        lines = directory.read(file).split("\n")
+    except UnreadableFileError as error:
+        problems.append(ValidationProblem(path, str(error)))
+        return
+    for number, line in enumerate(lines, start=1):
+        if not line.strip():
+            continue
+        try:
+            yield line if kind == "lines" else json.loads(line)
+        except (ValueError, RecursionError) as error:
+            problems.append(ValidationProblem(path, f"{file}, line {number} is not JSON: {error}"))
+            return
+
+
+_UNQUOTED_TEMPLATE_PATTERN = re.compile(r"""(?:^|[\s,\[:])\{\{(?P<inside>[^{}]{1,200})\}\}""")
+_FORBIDDEN_CHAR_PATTERN = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
+"""Matches the characters that YAML accepts only as escape sequences."""
+
+
+def get_mark_line(mark: Any) -> int:
+    """Return the 1-based line number of a position (a mark) that the YAML parser reported."""
+    return int(mark.line) + 1 if mark else 1
+
+
+def explain_unquoted_template(text: str, line: int) -> str | None:
+    """Return advice to add quotes if a YAML line has an unquoted `{{ … }}` template, and otherwise None.
+
+    This is the most common mistake. YAML reads an unquoted `{{` as the start of a mapping.
+    """
+    source_line = next(islice(StringIO(text), line - 1, None), "")
+    found = _UNQUOTED_TEMPLATE_PATTERN.search(source_line)
+    if found is None:
+        return None
+    quote = "'" if '"' in found["inside"] else '"'
+    return f"put the template in quotes: {quote}{{{{ {found['inside'].strip()} }}}}{quote}"
+
+
+def find_control_character(text: str) -> tuple[int, str]:
+    """Return the line number of the first character that YAML forbids, and an error message."""
+    found = _FORBIDDEN_CHAR_PATTERN.search(text)
+    if found is None:
+        return 1, "invalid YAML"
+    code = ord(found[0])
+    return text.count("\n", 0, found.start()) + 1, f"the character U+{code:04X} is not allowed in YAML; remove it"
+
+
+_YAML_ERROR_MESSAGES = (
+    (r"expected ',' or '\]'", "a comma or the closing ] is missing in the list that begins on line {}"),
+    (r"expected ',' or '\}'", "a comma or the closing }} is missing in the mapping that begins on line {}"),
+    (r"unexpected .* quoted", "the quoted text that begins on line {} has no closing quote"),
+    (
+        r"expected ':'|mapping values",
+        "a colon or the space after it is missing here, or text with a colon needs quotes",
+    ),
+    (r"escape|hexdecimal", "in double quotes, \\ starts an escape sequence; use single quotes, or write \\\\"),
+    (r"an alias|an anchor", "text that begins with * or & needs quotes"),
+    (r"\btag\b", "text that begins with ! needs quotes"),
+    (
+        r"start any token",
+        "a tab or a reserved character is not allowed here; indent with spaces, and quote text with special characters",
+    ),
+    (r"sequence entries", "a list of - items must begin on a new line"),
+    (r"block scalar", "after | or >, the text must begin on the next line"),
+    (
+        r"expected key|expected '-'|<block end>",
+        "unexpected content in the block that begins on line {}; check the indentation, quotes and brackets",
+    ),
+)
+"""Patterns for the error messages of libyaml and of the Python parser, each with a clearer replacement."""
+_DEFAULT_YAML_ERROR = "expected a key or a value; quote text that contains special characters"
+
+
+def format_yaml_error(error: yaml.MarkedYAMLError) -> str:
+    """Return a user-friendly message for a YAML syntax error."""
+    parser_message = f"{error.problem} {error.context}"
+    message = next(
+        (message for pattern, message in _YAML_ERROR_MESSAGES if re.search(pattern, parser_message)),
+        _DEFAULT_YAML_ERROR,
+    )
+    return message.format(get_mark_line(error.context_mark))
+
+
+MAX_ALIAS_CHARS = 16 * 1024 * 1024
+"""The maximum number of characters that aliases may add to a file."""
+MAX_NODES = 2_000_000
+"""The maximum number of values in a file. An anchored value counts each time it is used."""
+
+_LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+_INTEGER_PATTERN = re.compile(r"[-+]?(?:0|[1-9][0-9]{0,3999})")
+_FLOAT_PATTERN = re.compile(r"[-+]?(?:(?:0|[1-9][0-9]*)(?:\.[0-9]*|(?=[eE]))|\.[0-9]+)(?:[eE][-+]?[0-9]{1,4})?")
+_AMBIGUOUS_NUMBER_PATTERN = re.compile(r"[0-9]+\.[0-9]+0|[0-9]+[eE][0-9]+")
+"""Matches numbers that may be versions or labels and would lose their spelling, such as `1.10` and `1e3`."""
+_SCALAR_KEYWORDS: dict[str, Json] = {"": None, "~": None, "null": None, "true": True, "false": False}
+_STRING_TAGS = {"!", "tag:yaml.org,2002:str"}
+
+
+def load_workflow(
+    path_or_text: Path | str,
+    source: str | None = None,
+    check: Callable[[WorkflowDefinition], Iterable[ValidationProblem]] = lambda _: (),
+    overrides: Mapping[str, Json] | None = None,
+) -> WorkflowDefinition:
+    """Load and validate a workflow.
+
+    Args:
+        path_or_text: The path of a YAML file as a `Path`, or the YAML text as a `str`.
+        source: The file name to use in error messages. Defaults to the path as given.
+        check: An additional check, which is applied only if the workflow is otherwise valid.
+        overrides: Values that replace top-level fields of the workflow.
+
+    Raises:
+        InvalidWorkflowError: If the workflow is invalid. The error lists all problems in the form `source:line: field:
+            message`.
+    """
+    if isinstance(path_or_text, Path):
+        name = source or str(path_or_text)
+        text = read_source_file(path_or_text, name)
+    else:
+        name, text = source or "workflow", path_or_text
+    value, lines = parse_yaml(text, name)
+    if value is None:
+        raise InvalidWorkflowError([f"{name}: the file is empty; a workflow needs workflow: and tasks:"])
+    if not isinstance(value, dict):
+        raise InvalidWorkflowError([f"{name}:1: a workflow must be a mapping with workflow: and tasks:"])
+    locate = build_locator(name, lines)
+    if isinstance(path_or_text, Path):
+        problems: list[ValidationProblem] = []
+        directory = ConfinedFileReader(path_or_text.parent)
+        value = inline_files(value, directory, lambda other: parse_yaml(directory.read(other), other)[0], problems)
+        if problems:
+            raise InvalidWorkflowError(format_problems(problems, locate))
+        if "directory" not in (overrides or {}):
+            value = set_directory({**value, **(overrides or {})}, path_or_text.parent)
+    definition = WorkflowDefinition.parse({**value, **(overrides or {})}, locate=locate)
+    if found := list(check(definition)):
+        raise InvalidWorkflowError(format_problems(sort_problems(found, value), locate))
+    return definition
+
+
+def set_directory(definition: Mapping[str, Json], directory: Path) -> dict[str, Json]:
+    """Return a definition with the fields that tell workers about the local directory that it was loaded from.
+
+    If the definition has a relative `directory`, that is resolved against `directory`. An absolute one is kept as it
+    is, because it names a path on the workers, which need not exist here.
+    """
+    written = definition.get("directory", ".")
+    if not isinstance(written, str) or written.startswith("/") or "\0" in written:
+        return dict(definition)
+    directory = (directory / written).resolve()
+    inode = {"directory_inode": directory.stat().st_ino} if directory.is_dir() else {}
+    # With a code package, a file of the same name may come from there instead.
+    sources = [] if definition.get("code") else find_source_paths(definition, directory)[:MAX_SOURCE_PATHS]
+    return {**definition, "directory": str(directory), **inode, **({"source_paths": sources} if sources else {})}
+
+
+def read_source_file(path: Path, name: str) -> str:
+    """Return the text of a file. Raise `InvalidWorkflowError` if it cannot be read."""
+    try:
+        return read_text_limited(path)
+    except OSError as error:
+        if "\n" in name:
+            reason = "expected a file name, got text with several lines"
+            raise InvalidWorkflowError([f"workflow: {reason}; write it to a file, or pass a mapping"]) from error
+        raise InvalidWorkflowError([f"{name}: cannot be read: {error.strerror or error}"]) from error
+    except UnicodeDecodeError as error:
+        raise InvalidWorkflowError([f"{name}: is not valid UTF-8 (byte {error.start})"]) from error
+
+
+def build_locator(name: str, lines: dict[JsonPath, int]) -> Callable[[JsonPath], str]:
+    """Return a function that formats a field path as `name:line: field`."""
+
+    def locate(path: JsonPath) -> str:
+        nearest = next((path[:end] for end in range(len(path), -1, -1) if path[:end] in lines), ())
+        location = f"{name}:{lines.get(nearest, 1)}"
+        return f"{location}: {format_path(path)}" if path else location
+
+    return locate
+
+
+def parse_yaml(text: str, name: str, *, is_params: bool = False) -> tuple[Json, dict[JsonPath, int]]:
+    """Parse a YAML document.
+
+    Args:
+        text: The document.
+        name: The name of the document in error messages.
+        is_params: Whether the document holds parameter values. List items have no declared type, so an item that may be
+            a label, such as `1.10`, is rejected.
+
+    Returns:
+        The parsed value, and the line number of every path in it.
+
+    Raises:
+        InvalidWorkflowError: If the text is not valid YAML, or uses a YAML feature that is not supported.
+    """
+    if message := get_size_error(text):
+        raise InvalidWorkflowError([f"{name}: {message}"])
+    builder = _YamlTreeBuilder(_is_list_item if is_params else _is_parameter_or_item)
+    try:
+        for event in _iter_yaml_events(text):
+            builder.handle_event(event)
+    except _UnsupportedYamlError as unsupported:
+        message = explain_unquoted_template(text, unsupported.line) or str(unsupported)
+        raise InvalidWorkflowError([f"{name}:{unsupported.line}: {message}"]) from unsupported
+    except yaml.MarkedYAMLError as error:
+        line = get_mark_line(error.problem_mark)
+        raise InvalidWorkflowError(
+            [f"{name}:{line}: {explain_unquoted_template(text, line) or format_yaml_error(error)}"]
+        ) from error
+    except (yaml.YAMLError, ValueError) as error:
+        line, message = find_control_character(text)
+        raise InvalidWorkflowError([f"{name}:{line}: {message}"]) from error
+    return builder.value, builder.lines
+
+
+def _iter_yaml_events(text: str) -> Iterator[yaml.Event]:
+    loader = _LOADER(text)
+    try:
+        yield from iter(loader.get_event, None)
+    finally:
+        loader.dispose()
+
+
+class _UnsupportedYamlError(Exception):
+    def __init__(self, event: yaml.Event, message: str) -> None:
+        super().__init__(message)
+        self.line = get_mark_line(event.start_mark)
+
+
+@dataclass(slots=True)
+class _OpenYamlContainer:
+    """A YAML mapping or list that is still being parsed. `key` is the mapping key whose value comes next."""
+
+    value: dict[str, Json] | list[Json]
+    path: JsonPath
+    anchor: str | None
+    first_node: int
+    first_character: int
+    key: str | None = None
+    merging: bool = False
+    merged: list[dict[str, Json]] = field(default_factory=list)
+
+
+_MERGE_KEY = "<<"
+
+
+class _YamlTreeBuilder:
+    """Builds the value of one YAML document from parser events."""
+
+    def __init__(self, may_be_label: Callable[[JsonPath], bool]) -> None:
+        self._may_be_label = may_be_label
+        self.value: Json = None
+        self.lines: dict[JsonPath, int] = {}
+        self._stack: list[_OpenYamlContainer] = []
+        self._anchors: dict[str, tuple[Json, int, int]] = {}
+        self._nodes = 0
+        self._characters = 0
+        self._alias_chars = 0
+        self._documents = 0
+
+    def handle_event(self, event: yaml.Event) -> None:
+        if isinstance(event, yaml.ScalarEvent):
+            self._handle_scalar(event)
+        elif isinstance(event, (yaml.MappingStartEvent, yaml.SequenceStartEvent)):
+            self._handle_start(event)
+        elif isinstance(event, (yaml.MappingEndEvent, yaml.SequenceEndEvent)):
+            self._handle_end(event)
+        elif isinstance(event, yaml.AliasEvent):
+            self._handle_alias(event)
+        elif isinstance(event, yaml.DocumentStartEvent):
+            self._documents += 1
+            if self._documents > 1:
+                raise _UnsupportedYamlError(event, "a second YAML document begins here; a file can contain only one")
+
+    def _expects_key(self) -> bool:
+        return bool(self._stack) and self._stack[-1].key is None and isinstance(self._stack[-1].value, dict)
+
+    def _handle_scalar(self, event: yaml.ScalarEvent) -> None:
+        self._count_nodes(event, 1)
+        self._characters += len(event.value)
+        if self._expects_key():
+            self._handle_key(event, self._stack[-1])
+            return
+        value = self._parse_scalar(event, self._record_path(event))
+        if event.anchor:
+            self._anchors[event.anchor] = (value, 1, len(event.value))
+        self._store_value(event, value)
+
+    def _handle_key(self, event: yaml.ScalarEvent, container: _OpenYamlContainer) -> None:
+        key: str = event.value
+        if event.anchor:
+            self._anchors[event.anchor] = (key, 1, len(key))
+        if key in container.value:
+            first = self.lines[(*container.path, key)]
+            raise _UnsupportedYamlError(event, f"duplicate key '{key[:60]}' (first on line {first}); remove one")
+        container.key = key
+        container.merging = key == _MERGE_KEY and event.implicit[0]
+        self.lines[(*container.path, key)] = get_mark_line(event.start_mark)
+
+    def _parse_scalar(self, event: yaml.ScalarEvent, path: JsonPath) -> Json:
+        if event.tag is not None and event.tag not in _STRING_TAGS:
+            raise _UnsupportedYamlError(event, f"the YAML tag {event.tag[:60]} is not supported; remove it")
+        if event.tag is not None or not event.implicit[0]:
+            return event.value
+        value = parse_plain_scalar(event.value)
+        if isinstance(value, (int, float)) and not isinstance(value, bool):
+            if _is_command_argument(path):
+                return event.value
+            if _AMBIGUOUS_NUMBER_PATTERN.fullmatch(event.value) and self._may_be_label(path):
+                message = f"{event.value[:40]} would become {value}; put it in quotes if it is text, or write {value}"
+                raise _UnsupportedYamlError(event, message)
+        return value
+
+    def _handle_start(self, event: yaml.MappingStartEvent | yaml.SequenceStartEvent) -> None:
+        if event.tag is not None and not event.implicit:
+            raise _UnsupportedYamlError(event, f"the YAML tag {event.tag[:60]} is not supported; remove it")
+        if self._expects_key():
+            raise _UnsupportedYamlError(event, "a list or mapping cannot be a key; quote keys that begin with { or [")
+        if len(self._stack) >= MAX_DEPTH:
+            raise _UnsupportedYamlError(event, f"nested more than {MAX_DEPTH} levels deep")
+        self._count_nodes(event, 1)
+        path = self._record_path(event)
+        value: dict[str, Json] | list[Json] = {} if isinstance(event, yaml.MappingStartEvent) else []
+        self._stack.append(_OpenYamlContainer(value, path, event.anchor, self._nodes, self._characters))
+
+    def _handle_end(self, event: yaml.Event) -> None:
+        container = self._stack.pop()
+        if isinstance(container.value, dict):
+            for merged in container.merged:
+                for name, value in merged.items():
+                    container.value.setdefault(name, value)
+        if container.anchor:
+            size = self._nodes - container.first_node + 1, self._characters - container.first_character
+            self._anchors[container.anchor] = (container.value, *size)
+        self._store_value(event, container.value)
+
+    def _handle_alias(self, event: yaml.AliasEvent) -> None:
+        name = event.anchor or ""
+        if name not in self._anchors:
+            raise _UnsupportedYamlError(
+                event, f"*{name[:60]}: there is no complete anchor &{name[:60]} before this line"
+            )
+        value, nodes, characters = self._anchors[name]
+        if self._expects_key():
+            raise _UnsupportedYamlError(event, "an alias cannot be a key; write the key itself")
+        self._count_nodes(event, nodes)
+        self._characters += characters
+        self._alias_chars += characters
+        if self._alias_chars > MAX_ALIAS_CHARS:
+            raise _UnsupportedYamlError(
+                event, f"aliases such as *{name[:60]} add more than {MAX_ALIAS_CHARS:,} characters to this file"
+            )
+        self._record_path(event)
+        self._store_value(event, value)
+
+    def _count_nodes(self, event: yaml.Event, nodes: int) -> None:
+        self._nodes += nodes
+        if self._nodes > MAX_NODES:
+            raise _UnsupportedYamlError(event, f"the file has more than {MAX_NODES} values after expanding aliases")
+
+    def _record_path(self, event: yaml.Event) -> JsonPath:
+        """Return the path of the value that starts at this event, and record its line number."""
+        if not self._stack:
+            path: JsonPath = ()
+        else:
+            container = self._stack[-1]
+            segment = container.key if isinstance(container.value, dict) else len(container.value)
+            assert segment is not None
+            path = (*container.path, segment)
+        self.lines.setdefault(path, get_mark_line(event.start_mark))
+        return path
+
+    def _store_value(self, event: yaml.Event, value: Json) -> None:
+        if not self._stack:
+            self.value = value
+            return
+        container = self._stack[-1]
+        if isinstance(container.value, list):
+            container.value.append(value)
+            return
+        assert container.key is not None
+        if container.merging:
+            container.merged.extend(_get_merge_sources(event, value))
+        else:
+            container.value[container.key] = value
+        container.key = None
+
+
+def _within_workflow(path: JsonPath) -> JsonPath:
+    """Remove the leading `workflows.NAME` parts from a field path, so that sub-workflows follow the same rules."""
+    while path[:1] == ("workflows",):
+        path = path[2:]
+    return path
+
+
+def _is_command_argument(path: JsonPath) -> bool:
+    """Return whether a path leads to an argument or an environment variable of a job, in either form."""
+    match _within_workflow(path):
+        case ("tasks", _, "env", "python"):  # This is the version in an env task.
+            return False
+        case ("tasks", _, "job", *inner) | ("tasks", _, *inner):
+            match inner:
+                case ["argv" | "args" | "env", _] | ["before" | "after", "argv", _]:
+                    return True
+    return False
+
+
+def _is_list_item(path: JsonPath) -> bool:
+    return bool(path) and isinstance(path[-1], int)
+
+
+def _is_parameter_or_item(path: JsonPath) -> bool:
+    """Return whether a path leads to a parameter value or an item of a parameter or `for_each` list.
+
+    A number such as `1.10` in these places may be meant as a string, and no declared type settles that.
+    """
+    match _within_workflow(path):
+        case ("params", _) | ("params", _, "default" | "choices", *_):
+            return True
+        case ("params" | "values", *_) | ("tasks", _, "for_each" | "params", *_) | ("schedule", "params", *_):
+            return _is_list_item(path)
+    return False
+
+
+def _get_merge_sources(event: yaml.Event, value: Json) -> list[dict[str, Json]]:
+    found = value if isinstance(value, list) else [value]
+    if not all(isinstance(item, dict) for item in found):
+        raise _UnsupportedYamlError(event, "<<: takes a mapping, or a list of mappings")
+    return found
+
+
+def parse_plain_scalar(text: str) -> Json:
+    """Return the value of an unquoted YAML scalar: None, a boolean, a number or a string."""
+    if text in _SCALAR_KEYWORDS:
+        return _SCALAR_KEYWORDS[text]
+    if _INTEGER_PATTERN.fullmatch(text):
+        return int(text)
+    if _FLOAT_PATTERN.fullmatch(text):
+        return float(text)
+    return text
+
+
+def load_config_file(path: Path, validate: Callable[[Json, Callable[[Any], str]], object]) -> dict[str, Json]:
+    """Load a YAML configuration file and check it with `validate`.
+
+    Raises:
+        InvalidWorkflowError: If the file is invalid. The error lists all problems in the form `file:line: field:
+            message`.
+    """
+    name = str(path)
+    value, lines = parse_yaml(read_source_file(path, name), name)
+    validate(value, build_locator(name, lines))
+    return dict(value or {})

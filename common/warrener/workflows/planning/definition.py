@@ -1,0 +1,775 @@
+"""The validated definition of a workflow, which is parsed once and then planned for each run.
+
+`WorkflowDefinition.parse` reports all problems of a definition together. `WorkflowDefinition.plan` fills in the
+parameters of a run, and renders the templates whose values are known at submission.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from datetime import UTC
+from functools import partial
+from graphlib import TopologicalSorter
+from typing import Any, TypeVar
+
+from warrener.core.caches import cache_by_text
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.json_utils import Json, dump_json, dump_json_unicode
+from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
+from warrener.core.validation_messages import (
+    JsonPath,
+    ValidationProblem,
+    describe_value,
+    find_non_json,
+    format_location,
+    format_name,
+    format_problems,
+    sort_problems,
+)
+from warrener.scheduling.joins import ON_EACH
+from warrener.scheduling.limits import LimitUse
+from warrener.scheduling.task_policy import TaskPolicy
+from warrener.workflows.planning.cleanup_tasks import add_cleanup_edges, find_cache_conflicts
+from warrener.workflows.planning.default_cache import apply_default_cache
+from warrener.workflows.planning.file_conflicts import find_file_conflicts
+from warrener.workflows.planning.file_dependencies import (
+    FileDependencies,
+    TaskFileDependencies,
+    infer_file_dependencies,
+)
+from warrener.workflows.planning.graph import (
+    TaskEdges,
+    TaskTemplateReferences,
+    build_edges,
+    collect_references,
+    compute_reachability,
+    find_cycle_problems,
+    list_spec_templates,
+    make_generator_edge_neutral,
+    validate_finally_tasks,
+)
+from warrener.workflows.planning.map_chains import inherit_items
+from warrener.workflows.planning.map_items import GlobListingSpec
+from warrener.workflows.planning.plan import (
+    ParsedForEach,
+    ParsedTask,
+    RunAttributes,
+    RunPlan,
+    TaskPlan,
+    add_to_run_group,
+    plan_tasks,
+    render_concurrency_key,
+    resolve_limit,
+    resolve_limits,
+    serialize_spec,
+    validate_constant_conditions,
+    validate_constant_templates,
+)
+from warrener.workflows.planning.sub_workflow_validation import (
+    build_sub_definition,
+    list_called_workflows,
+    propagate_shared_fields,
+    sort_sub_workflows,
+    validate_call_params,
+)
+from warrener.workflows.planning.temporary_outputs import find_temporary_problems, list_temporary_needs
+from warrener.workflows.planning.unresolved_spec import validate_spec
+from warrener.workflows.spec import workflow as fields
+from warrener.workflows.spec.data_fields import split_map_data
+from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS, get_glob_path
+from warrener.workflows.spec.external_jobs import has_external_jobs
+from warrener.workflows.spec.params import ParamSpec, resolve_params
+from warrener.workflows.spec.schedule import parse_schedule, validate_schedule_params, validate_templated_params
+from warrener.workflows.spec.secrets import extract_secrets, validate_secret_params
+from warrener.workflows.spec.task import TaskSpec, apply_inheritance, get_limit_family
+from warrener.workflows.spec.template_checks import find_constant_date_formats, find_unrendered_templates
+from warrener.workflows.spec.triggers import find_self_loops, parse_trigger
+from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.templates.compiler import RUN_FIELDS, TemplateReferences, compile_expression
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, check_cpu_limit
+
+T = TypeVar("T")
+
+
+_MAX_CACHED_LENGTH = 512 * 1024
+"""The maximum length, in JSON characters, of a definition that is cached in parsed form.
+
+The cache pays off because submissions usually repeat the same workflow. A definition with sub-workflows must not exceed
+this length, because the scheduler loads it again for every task that starts a sub-workflow.
+"""
+MAX_TOTAL_TASKS = 1_000_000
+"""The maximum number of tasks in a run and all its child runs, as far as the definition determines that number."""
+_FILE_MATCHING_COST = 100_000
+"""The cost per task of comparing inputs and outputs again for a run, in `TemplateCostBudget` units."""
+_FOLLOWER_FIELDS = ("as", "unpack", "max_parallel", "tolerate", "on_failure")
+"""The `for_each` fields that still apply to a map that takes its items from another map."""
+_NO_FILES = TaskFileDependencies()
+_CACHE_CAPACITY_CHARS = 4 * 1024 * 1024
+"""The capacity of each definition cache, in JSON characters. The parsed form takes 10 to 20 times as much memory."""
+
+
+@contextmanager
+def _wrap_template_errors() -> Iterator[None]:
+    """Convert a `TemplateError` to `InvalidWorkflowError`.
+
+    An exceeded CPU limit is raised as a `TemplateError`, and can interrupt parsing and planning anywhere.
+    """
+    try:
+        yield
+    except TemplateError as problem:
+        raise InvalidWorkflowError([f"workflow: {problem}"]) from problem
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class WorkflowDefinition:
+    """A validated workflow. Treat it as read-only, because parsing the same definition may return a cached object."""
+
+    name: str
+    version: str
+    digest: str
+    definition: dict[str, Json]
+    params: Mapping[str, ParamSpec]
+    finally_count: int | None
+    """The number of `finally` tasks, or None if there are none."""
+    on_failure: str | None
+    groups: Mapping[str, int]
+    """The maximum number of concurrently active tasks per group in one run. The group "" contains all tasks."""
+    children: Mapping[str, WorkflowDefinition]
+    """The definitions of the sub-workflows, by name."""
+    total_task_count: int
+    """The number of tasks including those of sub-workflows, as far as the definition determines it."""
+    limits: frozenset[LimitUse]
+    """The named concurrency limits that its tasks and sub-workflows use.
+
+    A name with a template is given as its fixed prefix followed by `*`, such as `writer:*`.
+    """
+    classes: frozenset[str]
+    """The task classes that its tasks and sub-workflows use."""
+    concurrency: fields.RunConcurrencySpec | None
+    uses_cache: bool
+    """Whether any of its tasks requests `cache`, including the tasks of sub-workflows."""
+    unbounded_groups: frozenset[str]
+    """The groups without a `max` that its tasks belong to, including the tasks of sub-workflows."""
+    _tasks: tuple[ParsedTask, ...] = field(repr=False)
+    _graph: _DeclaredGraph | None = field(repr=False)
+    """What is needed to infer the dependencies from files again, if they can depend on the parameters of a run."""
+    _uncached_tasks: frozenset[str] = field(repr=False)
+
+    @classmethod
+    def parse(
+        cls,
+        definition: Mapping[str, Json],
+        *,
+        locate: Callable[[JsonPath], str] = format_location,
+        add_converters: bool = True,
+    ) -> WorkflowDefinition:
+        """Validate a definition of at most `MAX_WORKFLOW_BYTES`.
+
+        Args:
+            definition: The workflow, with the same structure as the YAML file.
+            locate: Formats the location of a problem. The default format is `tasks.plot.job.argv[2]`.
+            add_converters: Whether to insert the converters that are installed on this host. It must be false for a
+                definition that was derived from a stored one.
+
+        Raises:
+            InvalidWorkflowError: If the definition is invalid. The error lists all problems.
+        """
+        if not isinstance(definition, Mapping):
+            raise InvalidWorkflowError(
+                [f"a workflow must be a mapping with workflow: and tasks:, not {describe_value(definition)}"]
+            )
+        problems = list(find_non_json(dict(definition)))
+        if problems:
+            raise InvalidWorkflowError(format_problems(problems, locate))
+        text = dump_json_unicode(dict(definition))
+        if add_converters and has_external_jobs(definition) and not fields.get_size_error(text):
+            from warrener.workflows.planning.converter_insertion import insert_converters
+
+            text = dump_json_unicode(definition := insert_converters(json.loads(text), problems))
+            if problems:
+                raise InvalidWorkflowError(format_problems(problems, locate))
+        if message := fields.get_size_error(text):
+            raise InvalidWorkflowError([f"{locate(())}: {message}"])
+        if definition.get("workflows") and (length := len(dump_json(dict(definition)))) > _MAX_CACHED_LENGTH:
+            message = (
+                f"a workflow with sub-workflows can have at most {_MAX_CACHED_LENGTH:,} characters, "
+                f"and this one has {length:,}"
+            )
+            raise InvalidWorkflowError([f"{locate(('workflows',))}: {message}"])
+        if locate is format_location and len(text) <= _MAX_CACHED_LENGTH:
+            return _parse_cached(text)
+        return _parse_definition(json.loads(text), locate, TemplateCostBudget())
+
+    @classmethod
+    def parse_json(cls, text: str) -> WorkflowDefinition:
+        """Validate a definition given as JSON text. Raise `InvalidWorkflowError` with all its problems."""
+        return _parse_json_cached(text) if len(text) <= _MAX_CACHED_LENGTH else cls.parse(json.loads(text))
+
+    @classmethod
+    def load_stored(cls, text: str) -> WorkflowDefinition:
+        """Load a stored definition, without repeating the expensive checks that it passed at submission."""
+        return _load_stored_cached(text) if len(text) <= _MAX_CACHED_LENGTH else _parse_text(text, accepted=True)
+
+    @property
+    def task_names(self) -> tuple[str, ...]:
+        return tuple(task.plan.name for task in self._tasks)
+
+    @property
+    def task_templates(self) -> Sequence[TaskPlan]:
+        """The task plans before the parameters of a run are applied."""
+        return [task.plan for task in self._tasks]
+
+    @property
+    def directory(self) -> str | None:
+        """The absolute path of the workflow's directory, if it has one."""
+        directory: str | None = self.definition.get("directory")
+        return directory
+
+    def resolve_params(self, params: Mapping[str, Json]) -> dict[str, Json]:
+        """Return the values of all parameters for a run. Raise `InvalidWorkflowError` if `params` is invalid."""
+        return resolve_params(self.params, params, directory=self.directory)
+
+    def plan(
+        self,
+        params: Mapping[str, Json],
+        *,
+        run: RunAttributes,
+        eval_budget: TemplateCostBudget | None = None,
+        problems: list[ValidationProblem] | None = None,
+    ) -> RunPlan:
+        """Build the plan of a run. The cost of planning is added to `eval_budget`.
+
+        The errors in tasks are also added to `problems`, an empty list, so that a caller can find their lines.
+
+        Raises:
+            InvalidWorkflowError: If the parameters are invalid or cause template errors. The error lists all problems.
+        """
+        filled = self.resolve_params(params)
+        context: dict[str, dict[str, Json]] = {"params": filled, "run": self._get_run_fields(run)}
+        eval_budget = eval_budget or TemplateCostBudget()
+        with _wrap_template_errors():
+            problems = [] if problems is None else problems
+            parsed = self._get_tasks(context, eval_budget, problems)
+            tasks, size = plan_tasks(parsed, context, run.priority, eval_budget, problems)
+        if any(use.name.endswith("*") for use in self.limits):
+            tasks = resolve_limits(tasks, context, eval_budget)
+        if run.is_throttled and "" not in self.groups:
+            tasks = add_to_run_group(tasks)
+        return RunPlan(self.name, self.version, self.digest, filled, tasks, size, run, self.classes)
+
+    def _get_tasks(
+        self, known: Mapping[str, Json], eval_budget: TemplateCostBudget, problems: list[ValidationProblem]
+    ) -> Sequence[ParsedTask]:
+        """Return the tasks with the dependencies that their files have for these values of `params` and `run`."""
+        if self._graph is None:
+            return self._tasks
+        eval_budget.cost += _FILE_MATCHING_COST * len(self._tasks)
+        files = self._graph.infer_files(known, problems)
+        is_same = problems or files.by_task == self._graph.files.by_task
+        tasks = self._tasks if is_same else _link_tasks(replace(self._graph, files=files), problems)
+        if problems:
+            raise InvalidWorkflowError(format_problems(problems))
+        return tasks
+
+    def build_sub_workflow(
+        self, task: str, workflow: str, params: Mapping[str, Json], run: RunAttributes, eval_budget: TemplateCostBudget
+    ) -> WorkflowDefinition:
+        """Return the definition for the child run of a task, including the settings that the child run inherits.
+
+        Args:
+            task: The name of the calling task, or of its map.
+            workflow: The name of the sub-workflow.
+            params: The parameters of the parent run.
+            run: The attributes of the parent run.
+            eval_budget: Accumulates the cost of evaluating templates.
+
+        Raises:
+            InvalidWorkflowError: If there is no such sub-workflow, or if it is invalid with the inherited settings.
+        """
+        if workflow not in self.children:
+            raise InvalidWorkflowError([f"the run was edited and no longer has the sub-workflow {workflow}"])
+
+        def resolve(use: LimitUse) -> LimitUse:
+            if TEMPLATE_OPEN not in use.name:
+                return use
+            context = {"params": self.resolve_params(params), "run": self._get_run_fields(run)}
+            return resolve_limit(use, context, eval_budget, ("tasks", task, "limits"))
+
+        raw_task = self.definition["tasks"].get(task, {})
+        inner = apply_inheritance(
+            self.definition,
+            raw_task,
+            self.children[workflow].definition,
+            resolve,
+            is_uncached=task in self._uncached_tasks,
+        )
+        return WorkflowDefinition.load_stored(dump_json(inner))
+
+    def get_concurrency_key(
+        self, params: Mapping[str, Json], run: RunAttributes, eval_budget: TemplateCostBudget
+    ) -> str:
+        """Render the `concurrency` key for a run that has no ID yet. Raise `InvalidWorkflowError` on failure."""
+        assert self.concurrency is not None
+        run_fields = {name: value for name, value in self._get_run_fields(run).items() if name != "id"}
+        return render_concurrency_key(
+            self.concurrency.key, {"params": self.resolve_params(params), "run": run_fields}, eval_budget
+        )
+
+    def find_static_problems(self) -> list[ValidationProblem]:
+        """Return the errors in `when` conditions and `for_each` lists that do not depend on a run's parameters."""
+        eval_budget = TemplateCostBudget()
+        problems = validate_constant_conditions(self._tasks, eval_budget)
+        for name, child in self.children.items():
+            child_problems = validate_constant_conditions(child._tasks, eval_budget)  # noqa: SLF001
+            problems += [replace(problem, path=("workflows", name, *problem.path)) for problem in child_problems]
+        return problems
+
+    def _get_run_fields(self, run: RunAttributes) -> dict[str, Json]:
+        timestamp = run.logical_time.astimezone(UTC).isoformat() if run.logical_time else None
+        return dict(zip(RUN_FIELDS, (run.id, timestamp, run.owner, self.name), strict=True))
+
+
+def _parse_text(text: str, *, accepted: bool = False) -> WorkflowDefinition:
+    return _parse_definition(json.loads(text), format_location, TemplateCostBudget(), accepted=accepted)
+
+
+_parse_cached = cache_by_text(_parse_text, capacity_chars=_CACHE_CAPACITY_CHARS)
+_load_stored_cached = cache_by_text(partial(_parse_text, accepted=True), capacity_chars=_CACHE_CAPACITY_CHARS)
+_parse_json_cached = cache_by_text(
+    lambda text: WorkflowDefinition.parse(json.loads(text)), capacity_chars=_CACHE_CAPACITY_CHARS
+)
+
+
+@_wrap_template_errors()
+def _parse_definition(
+    definition: dict[str, Any],
+    locate: Callable[[JsonPath], str],
+    eval_budget: TemplateCostBudget,
+    parsed_children: Mapping[str, WorkflowDefinition] | None = None,
+    *,
+    accepted: bool = False,
+) -> WorkflowDefinition:
+    """Validate a definition, and build the `WorkflowDefinition` without copying it.
+
+    Args:
+        definition: The workflow as JSON.
+        locate: Formats the location of a problem.
+        eval_budget: Is shared by the constant templates of the definition and of all its sub-workflows.
+        parsed_children: For a sub-workflow, the sub-workflows that have already been validated.
+        accepted: Whether to skip the checks that the definition has already passed at submission.
+    """
+    problems: list[ValidationProblem] = []
+    inner, child_errors = definition.get("workflows") or {}, list[str]()
+    if parsed_children is None:
+        bodies = propagate_shared_fields(inner, definition, problems)
+        children, child_errors = _parse_sub_workflows(bodies, problems, locate, eval_budget, accepted=accepted)
+    else:
+        children = {name: parsed_children[name] for name in inner if name in parsed_children}
+    workflow = fields.parse_workflow_spec(definition, problems)
+    graph = None
+    if workflow is not None:
+        workflow = replace(workflow, tasks=inherit_items(workflow.tasks, problems))
+        graph = _build_graph(workflow, definition, problems, children, inner if isinstance(inner, dict) else ())
+    tasks = () if graph is None else _link_tasks(graph, problems)
+    if not accepted:
+        problems.extend(find_constant_date_formats(definition))
+        if workflow is not None and not problems:
+            variables = {task.name: task.for_each.variables for task in workflow.tasks if task.for_each is not None}
+            problems.extend(find_unrendered_templates(definition, variables))
+        validate_constant_templates(tasks, eval_budget, problems)
+        _validate_schedule_and_trigger(
+            definition, None if child_errors else workflow, problems, is_inner=parsed_children is not None
+        )
+    # A child run with a concurrency key could end up waiting for its parent.
+    problems.extend(
+        ValidationProblem(
+            ("workflows", name, "concurrency"), "allowed only in the top-level workflow; use limits instead"
+        )
+        for name, child in children.items()
+        if child.concurrency is not None
+    )
+    total_tasks = _count_total_tasks(tasks, children)
+    if parsed_children is None and total_tasks > MAX_TOTAL_TASKS and not accepted:
+        message = f"the workflow has {total_tasks:,} tasks including its sub-workflows"
+        problems.append(ValidationProblem(("workflows",), f"{message}; the maximum is {MAX_TOTAL_TASKS:,}"))
+    if problems or child_errors or workflow is None:
+        raise InvalidWorkflowError([*format_problems(sort_problems(problems, definition), locate), *child_errors])
+    policies = [task.plan.policy for task in tasks]
+    classes = frozenset(policy.task_class for policy in policies if policy.task_class)
+    unbounded_groups = frozenset(policy.group for policy in policies if policy.group)
+    return WorkflowDefinition(
+        name=workflow.name,
+        version=workflow.version,
+        digest=_compute_digest(definition, children),
+        definition=definition,
+        params=workflow.params,
+        finally_count=sum(policy.is_finally for policy in policies) or None,
+        on_failure=workflow.on_failure,
+        groups=workflow.groups,
+        children=children,
+        total_task_count=total_tasks,
+        limits=_collect_limits(tasks, children),
+        classes=classes.union(*(child.classes for child in children.values())),
+        concurrency=workflow.concurrency,
+        uses_cache=_uses_cache(workflow.tasks, children),
+        unbounded_groups=unbounded_groups.union(*(child.unbounded_groups for child in children.values())),
+        _tasks=tasks,
+        _graph=graph if graph is not None and graph.files.needs_params else None,
+        _uncached_tasks=frozenset(task.plan.name for task in tasks if task.plan.uncached_reason),
+    )
+
+
+def _validate_schedule_and_trigger(
+    definition: Mapping[str, Json],
+    workflow: fields.WorkflowSpec | None,
+    problems: list[ValidationProblem],
+    *,
+    is_inner: bool,
+) -> None:
+    """Validate the schedule and the event trigger of a workflow."""
+    if is_inner:
+        outer = (name for name in ("schedule", "on", "datasets") if name in definition)
+        problems.extend(ValidationProblem((name,), "allowed only in the top-level workflow") for name in outer)
+        return
+    if (schedule := parse_schedule(definition, problems)) is not None and workflow is not None:
+        problems.extend(validate_schedule_params(schedule, workflow.params))
+    if (trigger := parse_trigger(definition, problems)) and workflow is not None:
+        problems.extend(validate_templated_params(trigger["params"], workflow.params, ("on", "params")))
+    if workflow is not None and not problems:
+        problems.extend(find_self_loops(definition, trigger))
+
+
+def _collect_limits(tasks: Sequence[ParsedTask], children: Mapping[str, WorkflowDefinition]) -> frozenset[LimitUse]:
+    own = {use for key in {task.plan.scheduling_key for task in tasks} for use in key.limits}
+    own.update(use._replace(name=get_limit_family(use.name)) for task in tasks for use in task.plan.templated_limits)
+    return frozenset(own).union(*(child.limits for child in children.values()))
+
+
+def _uses_cache(tasks: Sequence[TaskSpec], children: Mapping[str, WorkflowDefinition]) -> bool:
+    return any(
+        children[task.spec["name"]].uses_cache if task.kind is TaskKind.WORKFLOW else "cache" in task.data
+        for task in tasks
+    )
+
+
+def _compute_digest(definition: dict[str, Any], children: Mapping[str, WorkflowDefinition]) -> str:
+    """Return the digest that identifies a definition: a hash of its content and task order, ignoring formatting.
+
+    Sub-workflows are represented by their own digests.
+    """
+    inner = {"workflows": {name: child.digest for name, child in children.items()}} if children else {}
+    content: list[Any] = [{**definition, **inner}, list(definition["tasks"])]
+    if cases := _get_case_order(definition["tasks"]):
+        content.append(cases)
+    canonical = json.dumps(content, sort_keys=True, ensure_ascii=False, separators=(",", ":"))
+    return hashlib.sha256(canonical.encode()).hexdigest()
+
+
+def _get_case_order(tasks: Mapping[str, Any]) -> dict[str, list[str]]:
+    """Return the conditions of each switch task without `on`, in order, by task name.
+
+    The order matters for these switches, because they select the first condition that is true.
+    """
+    switches = {name: task["switch"] for name, task in tasks.items() if "switch" in task}
+    return {name: list(switch["cases"]) for name, switch in switches.items() if "on" not in switch}
+
+
+# ── Parsing: the work that is shared by all runs ────────────────────────────────────────────────────────────
+
+
+def _parse_sub_workflows(
+    bodies: Json,
+    problems: list[ValidationProblem],
+    locate: Callable[[JsonPath], str],
+    eval_budget: TemplateCostBudget,
+    *,
+    accepted: bool,
+) -> tuple[dict[str, WorkflowDefinition], list[str]]:
+    """Parse the sub-workflows of a definition. Return the valid ones, and the error messages of the others."""
+    if not isinstance(bodies, dict):
+        return {}, []  # This is reported when the top-level fields are validated.
+    found: dict[str, WorkflowDefinition] = {}
+    child_errors: list[str] = []
+    calls = {name: list_called_workflows(body) for name, body in bodies.items() if isinstance(body, dict)}
+    for name in sort_sub_workflows(bodies, calls, problems):
+        locate_inner = partial(lambda name, path: locate(("workflows", name, *path)), name)
+        try:  # Sub-workflows share their parsed children, because a hundred copies would take a gigabyte.
+            found[name] = _parse_definition(
+                build_sub_definition(name, bodies, calls), locate_inner, eval_budget, found, accepted=accepted
+            )
+        except InvalidWorkflowError as error:
+            child_errors.extend(problem for problem in error.problems if problem not in child_errors)
+    return found, child_errors
+
+
+def _count_total_tasks(tasks: Sequence[ParsedTask], children: Mapping[str, WorkflowDefinition]) -> int:
+    """Return the number of tasks, including the tasks of sub-workflows.
+
+    A sub-workflow counts once per `for_each` item, or just once if the items are not known yet.
+    """
+    total = len(tasks)
+    for task in tasks:
+        if task.plan.kind is TaskKind.WORKFLOW:
+            over = None if task.for_each is None else task.for_each.fields.get("over")
+            items = len(over) if isinstance(over, (list, tuple)) else 1
+            total += items * children[str(task.plan.spec["name"])].total_task_count
+    return total
+
+
+def _validate_sub_workflow_task(
+    task: TaskSpec, children: Mapping[str, WorkflowDefinition], inner: Container[str], groups: Mapping[str, int]
+) -> Iterator[ValidationProblem]:
+    """Yield the problems of a sub-workflow task. `inner` names all sub-workflows, including the invalid ones."""
+    name = task.spec["name"]
+    if name in inner and name not in children:
+        yield ValidationProblem(
+            (*task.task_path, "workflow"), f"the sub-workflow {format_name(name)} is invalid; see the other errors"
+        )
+    elif name not in children:
+        message = f"there is no workflow {describe_value(name).removeprefix('the text ')} in workflows:"
+        yield ValidationProblem((*task.task_path, "workflow"), message, str(name), children)
+    else:
+        yield from validate_call_params(task.spec["params"], children[name].params, (*task.task_path, "params"))
+        for group in sorted(children[name].unbounded_groups & groups.keys())[:1]:
+            message = (
+                f"a task of {format_name(name)} uses the group '{format_name(group)}', "
+                "whose max does not apply to sub-workflows"
+            )
+            advice = "give the sub-workflow its own entry in groups:, or use a limit that both workflows share"
+            yield ValidationProblem((*task.task_path, "workflow"), f"{message}; {advice}")
+
+
+@dataclass(frozen=True, slots=True)
+class _DeclaredGraph:
+    """The valid tasks of a workflow with the edges that its author declared, and with what follows from their files."""
+
+    workflow: fields.WorkflowSpec
+    numbers: Mapping[str, int]
+    references: Sequence[TaskTemplateReferences]
+    edges: Sequence[TaskEdges]
+    directory_fields: Mapping[str, Json]
+    files: FileDependencies = field(default_factory=lambda: FileDependencies({}, needs_params=False))
+
+    def infer_files(self, known: Mapping[str, Json] | None, problems: list[ValidationProblem]) -> FileDependencies:
+        return infer_file_dependencies(self.workflow.tasks, self.references, self.edges, known, problems)
+
+
+def _build_graph(
+    workflow: fields.WorkflowSpec,
+    definition: Mapping[str, Json],
+    problems: list[ValidationProblem],
+    children: Mapping[str, WorkflowDefinition],
+    inner: Container[str],
+) -> _DeclaredGraph | None:
+    """Validate the tasks of a workflow and find their dependencies. Return None if there are problems."""
+    numbers = {task.name: n for n, task in enumerate(workflow.tasks)}
+    all_refs = _map_by_spec(
+        workflow.tasks, lambda n: collect_references(workflow.tasks[n], workflow, numbers, problems), problems
+    )
+    edges = [
+        build_edges(task, task_refs.task | task_refs.items, workflow, numbers, problems)
+        for task, task_refs in zip(workflow.tasks, all_refs, strict=True)
+    ]
+    problems.extend(find_cycle_problems(workflow.tasks, edges))
+    for task in workflow.tasks:
+        if task.kind is TaskKind.JOB:
+            problems.extend(extract_secrets(task.spec, workflow.params, task.spec_path))
+        elif task.kind is TaskKind.WORKFLOW:
+            problems.extend(_validate_sub_workflow_task(task, children, inner, workflow.groups))
+            if (child := children.get(task.spec["name"])) is not None:
+                task.spec["digest"] = child.digest
+                given, path = task.spec["params"], (*task.task_path, "params")
+                problems.extend(validate_secret_params(given, child.params, path, workflow.params))
+    if problems:
+        return None
+    problems.extend(
+        find_cache_conflicts(
+            workflow.tasks, {name for name, sub_workflow in children.items() if sub_workflow.uses_cache}
+        )
+    )
+    problems.extend(validate_finally_tasks(workflow.tasks, workflow.finally_tasks, edges))
+    if problems:
+        return None
+    directory_fields = {name: definition[name] for name in WORKFLOW_DIRECTORY_FIELDS if name in definition}
+    graph = _DeclaredGraph(workflow, numbers, all_refs, edges, directory_fields)
+    files = graph.infer_files(None, problems)
+    return None if problems else replace(graph, files=files)
+
+
+def _link_tasks(graph: _DeclaredGraph, problems: list[ValidationProblem]) -> tuple[ParsedTask, ...]:
+    """Combine the declared, inferred and cleanup edges, check the complete graph, and return its tasks."""
+    tasks, files, edges = _add_produced(graph), graph.files.by_task, [*graph.edges]
+    for n, inferred in files.items():
+        edges[n] = dict(sorted({**edges[n], **inferred.edges}.items()))
+    reachability = compute_reachability(tasks, edges, problems)
+    if not problems:
+        problems.extend(find_file_conflicts(tasks, edges, reachability, graph.workflow.groups))
+        problems.extend(find_temporary_problems(tasks, edges))
+    if problems:
+        return ()
+    edges = [make_generator_edge_neutral(task, own, graph.numbers) for task, own in zip(tasks, edges, strict=True)]
+    writers = {n: inferred.writers for n, inferred in files.items()}
+    certain = {n: inferred.certain_writers for n, inferred in files.items()}
+    tasks = apply_default_cache(replace(graph.workflow, tasks=tuple(tasks)), edges, graph.references, certain)
+    tasks, all_edges = add_cleanup_edges(tasks, edges, writers, problems)
+    owners = _find_list_owners(files)
+    parsed = _map_by_spec(
+        tasks, lambda n: _parse_task(n, tasks[n], graph, _parse_for_each(n, graph, owners), problems), problems
+    )
+    bound = tuple(_bind_task(shared, n, tasks[n], graph, all_edges[n]) for n, shared in enumerate(parsed))
+    if not any("temporary" in task.spec for task in tasks):
+        return bound
+    return tuple(
+        _add_temporary_needs(task, list_temporary_needs(n, tasks, edges, files)) for n, task in enumerate(bound)
+    )
+
+
+def _add_temporary_needs(task: ParsedTask, needs: Mapping[str, bool]) -> ParsedTask:
+    flags = {"has_temporary_outputs": "temporary" in task.plan.spec, "reads_temporary_files": bool(needs)}
+    if not any(flags.values()):
+        return task
+    return replace(
+        task, plan=replace(task.plan, temporary_needs=needs, policy=task.plan.policy.model_copy(update=flags))
+    )
+
+
+def _add_produced(graph: _DeclaredGraph) -> Sequence[TaskSpec]:
+    """Return the tasks with `produced` in their specs. Tasks share a spec only if `_parse_task` treats them alike."""
+    tasks, specs = [*graph.workflow.tasks], dict[object, dict[str, Json]]()
+    for n, task in enumerate(tasks):
+        files = graph.files.by_task.get(n, _NO_FILES)
+        produced, policy = files.produced, task.policy
+        if files.hides_inputs:
+            policy = policy.model_copy(update={"hides_inputs": True})
+        if files.hides_inputs or (task.for_each and (task.for_each.glob is not None or n in graph.files.by_task)):
+            key: object = n
+        elif produced:
+            key = (id(task.spec), produced)
+        else:
+            continue
+        spec = specs.setdefault(key, task.spec | ({"produced": [*produced]} if produced else {}))
+        tasks[n] = replace(task, spec=spec, policy=policy)
+    return tasks
+
+
+def _find_list_owners(files: Mapping[int, TaskFileDependencies]) -> dict[int, int]:
+    """For each map in a chain, return the number of the map that stores its list of items.
+
+    That is the first map of the chain, except after a map that follows maps which may be skipped. Such a map stores a
+    copy of the list.
+    """
+    followed = {n: inferred.followed for n, inferred in files.items() if inferred.followed}
+    owners: dict[int, int] = {}
+    for n in TopologicalSorter(followed).static_order():
+        owners[n] = n if n not in followed or any(followed[n].values()) else owners[next(iter(followed[n]))]
+    return owners
+
+
+def _map_by_spec(tasks: Sequence[TaskSpec], build: Callable[[int], T], problems: list[ValidationProblem]) -> list[T]:
+    """Return `build(n)` for the number `n` of each task.
+
+    Tasks that have the same spec object reuse the first result, unless building it added problems.
+    """
+    cache: dict[int, T] = {}
+    found: list[T] = []
+    for n, task in enumerate(tasks):
+        check_cpu_limit()
+        spec_id, problem_count = id(task.spec), len(problems)
+        value = cache[spec_id] if spec_id in cache else build(n)
+        if len(problems) == problem_count:
+            cache[spec_id] = value
+        found.append(value)
+    return found
+
+
+def _bind_task(shared: ParsedTask, n: int, task: TaskSpec, graph: _DeclaredGraph, edges: TaskEdges) -> ParsedTask:
+    """Return a copy of a parsed task with its own number, name and dependencies. The spec remains shared."""
+    conditions = {need: condition for need, condition in edges.items() if condition is not None}
+    plan = replace(
+        shared.plan,
+        n=n,
+        name=task.name,
+        needs=tuple(edges),
+        conditions=conditions,
+        uncached_reason=task.uncached_reason,
+    )
+    if (files := graph.files.by_task.get(n)) is not None:
+        inferred = frozenset(files.edges.keys() - graph.edges[n].keys())
+        plan = replace(plan, file_needs=frozenset(files.writers), inferred_needs=inferred)
+    return replace(shared, plan=plan)
+
+
+def _parse_task(
+    n: int, task: TaskSpec, graph: _DeclaredGraph, for_each: ParsedForEach | None, problems: list[ValidationProblem]
+) -> ParsedTask:
+    task_refs, numbers = graph.references[n], graph.numbers
+    spec, references, is_workerless = task.spec, task_refs.task, task.kind in WORKERLESS_KINDS
+    is_plain = task.when is None and task.for_each is None and task.repeat is None and not task.data
+    is_constant = is_plain and references == TemplateReferences() and not is_workerless
+    is_constant = is_constant and not any(TEMPLATE_OPEN in text for _, text in list_spec_templates(task.kind, spec, ()))
+    if is_constant:
+        spec = validate_spec(task.kind, spec, task.spec_path, problems)
+    plan = TaskPlan(
+        n=n,
+        name=task.name,
+        kind=task.kind,
+        scheduling_key=task.scheduling_key,
+        needs=(),
+        spec=spec,
+        is_unresolved=references.is_deferred or references.attempt or is_workerless or _varies_by_attempt(task.policy),
+        priority=task.priority,
+        slots=task.slots,
+        policy=task.policy,
+        spec_json=serialize_spec(spec, task.spec_path, problems),
+        explicit_fields=task.explicit_fields,
+        templated_limits=task.templated_limits,
+        is_short_form=task.is_short_form,
+    )
+    # Each item of a chained map reads the result of its own upstream item, and not that of the whole upstream map.
+    followed = {graph.workflow.tasks[upstream].name for upstream in graph.files.by_task.get(n, _NO_FILES).followed}
+    task_numbers = {name: numbers[name] for name in sorted((references.tasks | task_refs.items.tasks) - followed)}
+    repeat = None if task.repeat is None else task.repeat.to_dict()
+    data = split_map_data(task.data, () if task.for_each is None else task.for_each.variables, followed)
+    return ParsedTask(plan, references, is_constant, task.when, task_numbers, for_each, repeat, data)
+
+
+def _parse_for_each(n: int, graph: _DeclaredGraph, list_owners: Mapping[int, int]) -> ParsedForEach | None:
+    tasks, files = graph.workflow.tasks, graph.files.by_task.get(n, _NO_FILES)
+    task = tasks[n]
+    if (for_each := task.for_each) is None:
+        return None
+    stored = for_each.to_fields()
+    if files.followed:
+        first, *others = (
+            {
+                "task": tasks[upstream].name,
+                "of": upstream,
+                "first": list_owners[upstream],
+                **({"on": on.on} if on else {}),
+            }
+            for upstream, on in files.followed.items()
+        )
+        stored = {name: stored[name] for name in _FOLLOWER_FIELDS if name in stored} | first
+        stored |= {"also": others} if others else {}
+    elif for_each.glob is not None:
+        in_run = bool(graph.edges[n] or files.writers or task.policy.is_finally or task.policy.is_cleanup)
+        directory = {} if files.is_glob_produced else dict(graph.directory_fields)
+        directory["needs_directory"] = get_glob_path(for_each.glob) in directory.pop("source_paths", ())
+        listing = {"pattern": stored.pop("over"), "in_run": in_run, "ignored": files.glob_ignored}
+        stored["glob"] = GlobListingSpec(**listing, **directory).to_payload()
+    condition = TemplateReferences() if task.when is None else compile_expression(task.when).references
+    is_when_per_item = (
+        any(need.condition == ON_EACH for need in task.needs)
+        or not condition.names.isdisjoint(for_each.variables)
+        or any(tasks[upstream].name in condition.tasks for upstream in files.followed)
+    )
+    return ParsedForEach(stored, graph.references[n].items, is_when_per_item)
+
+
+def _varies_by_attempt(policy: TaskPolicy) -> bool:
+    """Return whether the spec that is dispatched for a task may differ between attempts."""
+    return bool(policy.retry.change) or policy.repeats or policy.uses_events

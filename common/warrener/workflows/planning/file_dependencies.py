@@ -1,0 +1,670 @@
+"""Infers dependencies from files: a task that reads a path depends on the tasks that write it.
+
+A missed edge gives a wrong result, and an unnecessary one only costs parallelism. Every overlap of an input and an
+output therefore becomes an edge, unless something more certain orders the two tasks the other way. From the most to the
+least certain, these are:
+
+1. The dependencies that the author declared, with `needs` or by referring to a task's result.
+2. Inputs that are an output, or are inside one.
+3. Inputs that include an output, such as a directory or a pattern with `*`.
+4. Inputs that match an output only for some values of their wildcards.
+
+A cycle within the first three levels is an error. A cycle within the last level is broken in favour of the order in
+which the tasks are written.
+
+Paths that use parameters are compared by their text when the workflow is parsed, and again by their values when a run
+is planned.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from graphlib import TopologicalSorter
+from itertools import accumulate, pairwise
+from typing import Final, NamedTuple
+
+from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import is_external_path, normalize_path
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
+from warrener.core.validation_messages import ValidationProblem
+from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_NOT_FAILED, EdgeCondition, JoinMode
+from warrener.workflows.planning.graph import (
+    Reachability,
+    TaskEdges,
+    TaskTemplateReferences,
+    are_mutually_exclusive,
+    compute_reachability,
+    find_cycle,
+    get_guaranteed_edges,
+)
+from warrener.workflows.planning.map_chains import DeclaredPath, describe_unexplained_item, list_declared_paths
+from warrener.workflows.planning.map_items import MAX_ITEMS_CHARS, bind_item, resolve_items
+from warrener.workflows.planning.path_patterns import (
+    ItemScope,
+    Overlap,
+    PathIndex,
+    PathParser,
+    PathPattern,
+    compare_paths,
+    has_unknowns,
+    is_same_item,
+    to_stars,
+)
+from warrener.workflows.spec.directory import iter_mentioned_paths, to_wildcards
+from warrener.workflows.spec.globs import match_glob, to_star_pattern
+from warrener.workflows.spec.task import TaskSpec
+from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.templates.compiler import compile_template
+from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget, check_cpu_limit
+
+_MAX_COMPARISONS: Final = 2_000_000
+"""The maximum number of pairs of an input and an output that are examined."""
+_MAX_SEARCH_STEPS: Final = 5_000_000
+"""The maximum number of edges that are traversed to find out how tasks are ordered."""
+_MAX_EXPANDED_ITEMS: Final = 10_000
+"""The items of a longer list are treated as unknown."""
+_MAX_NAMED_WRITERS: Final = 10
+"""The maximum number of writers of one path that are compared with each command that names the path."""
+_MAX_CYCLE_STEPS: Final = 10
+"""The maximum number of dependencies that the error message about a cycle describes."""
+
+
+@dataclass(slots=True)
+class TaskFileDependencies:
+    """What the files of one task add to the workflow's graph."""
+
+    edges: dict[int, EdgeCondition | None] = field(default_factory=dict)
+    """The edges to add, or to use instead of the declared ones if a map is read item by item or as a whole."""
+    writers: set[int] = field(default_factory=set)
+    """The earlier tasks that may write a file that the task reads, including those that need no additional edge."""
+    followed: dict[int, EdgeCondition | None] = field(default_factory=dict)
+    """The maps that the task follows item by item, each with the condition of the edges between their items."""
+    produced: tuple[str, ...] = ()
+    """See `JobSpec.produced`."""
+    temporary_writers: dict[int, bool] = field(default_factory=dict)
+    """The writers whose temporary outputs the task may read, each with whether it reads only those of the same item."""
+    glob_ignored: tuple[str, ...] = ()
+    """See `GlobListingSpec.ignored`."""
+    is_glob_produced: bool = False
+    """Whether all matches of the task's glob come from other tasks, and none from the workflow's directory."""
+    certain_writers: set[int] = field(default_factory=set)
+    """The `writers` without those whose outputs match an input only for some values of their wildcards."""
+    hides_inputs: bool = False
+    """See `TaskPolicy.hides_inputs`."""
+
+
+class FileDependencies(NamedTuple):
+    """The dependencies that follow from the files of a workflow.
+
+    Attributes:
+        by_task: The dependencies by task number. Tasks without any may be left out.
+        needs_params: Whether the result may be different once the parameters of a run are known.
+    """
+
+    by_task: Mapping[int, TaskFileDependencies]
+    needs_params: bool
+
+
+def infer_file_dependencies(
+    tasks: Sequence[TaskSpec], references: Sequence[TaskTemplateReferences], declared: Sequence[TaskEdges],
+    known: Mapping[str, Json] | None, problems: list[ValidationProblem],
+) -> FileDependencies:  # fmt: skip
+    """Return the dependencies that follow from the inputs and outputs of valid tasks.
+
+    Args:
+        tasks: The tasks, after `inherit_items`.
+        references: The names that each task's templates refer to.
+        declared: The edges that the author declared. They must not contain a cycle.
+        known: The values of `params` and `run`, or None if there is no run yet.
+        problems: Receives the errors, such as a cycle.
+    """
+    try:
+        matcher = _FileMatcher(tasks, references, known)
+        by_task = _EdgeBuilder(tasks, declared, matcher, problems).build()
+        problems.extend(_find_unproduced_results(tasks, matcher))
+    except _TooComplexError:
+        message = "too many inputs and outputs may refer to the same files to work out the dependencies between them"
+        problems.append(ValidationProblem(("tasks",), f"{message}; give the files of each step their own directory"))
+        return FileDependencies({}, needs_params=False)
+    return FileDependencies(by_task, matcher.parser.needs_params)
+
+
+def _find_unproduced_results(tasks: Sequence[TaskSpec], matcher: _FileMatcher) -> Iterator[ValidationProblem]:
+    """Yield a problem for each entry of `publish` that no task writes in time. The publish task is the last one."""
+    if not tasks or tasks[-1].name != PUBLISH_TASK_NAME or any(task.policy.generates_tasks for task in tasks):
+        return
+    uses = [*matcher.iter_inputs(len(tasks) - 1)]
+    for use in () if matcher.parser.needs_params else uses:  # Otherwise this is checked when a run is planned.
+        writers = [tasks[match.written.n].policy for match in matcher.iter_matches(use)]
+        if writers and all(policy.is_finally or policy.is_cleanup for policy in writers):
+            message = f"only a finally or cleanup task produces {use.path.text[:200]}, which is too late to publish it"
+            yield ValidationProblem(use.path.location, f"{message}; deliver it with a stage task")
+        elif not writers:
+            outputs = [path.text for task in tasks for path in list_declared_paths(task, "outputs")]
+            names = {*outputs, *(text.partition("/")[0] for text in outputs)}
+            message = f"no task produces {use.path.text[:200]}; only declared outputs can be published"
+            yield ValidationProblem(use.path.location, message, use.path.text, sorted(names))
+
+
+class _TooComplexError(Exception):
+    """The analysis has exceeded its maximum number of steps."""
+
+
+# ── Matching inputs with outputs ────────────────────────────────────────────────────────────────────────────
+
+
+class _PathUse(NamedTuple):
+    """A path that task number `n` reads or writes."""
+
+    n: int
+    path: DeclaredPath
+    pattern: PathPattern
+    is_glob: bool = False
+
+
+class _Match(NamedTuple):
+    """An output that overlaps with an input."""
+
+    read: _PathUse
+    written: _PathUse
+    overlap: Overlap
+    is_same_item: bool
+
+
+class _FileMatcher:
+    """Finds the outputs of other tasks that overlap with the inputs of a task."""
+
+    def __init__(
+        self, tasks: Sequence[TaskSpec], references: Sequence[TaskTemplateReferences], known: Mapping[str, Json] | None
+    ) -> None:
+        self._tasks, self._references, self.parser = tasks, references, PathParser(known)
+        self._sources: dict[str, tuple[ItemScope, int]] = {}
+        self.scopes = [self._get_scope(n) for n in range(len(tasks))]
+        self._items: dict[int, list[dict[str, Json]] | None] = {}
+        self._expansions: dict[tuple[str, int], tuple[Sequence[PathPattern], PathIndex] | None] = {}
+        self._overlaps: dict[PathPattern, list[tuple[PathPattern, Overlap]]] = {}
+        self._comparisons = 0
+        outputs = {n: paths for n, task in enumerate(tasks) if (paths := list_declared_paths(task, "outputs"))}
+        self.inputs = {n: uses for n in range(len(tasks) if outputs else 0) if (uses := [*self.iter_inputs(n)])}
+        # The tasks that update a file in place are kept apart, because they are not compared with each other.
+        self._creators: defaultdict[PathPattern, list[_PathUse]] = defaultdict(list)
+        self._updaters: defaultdict[PathPattern, dict[int, _PathUse]] = defaultdict(dict)
+        for n, paths in outputs.items() if self.inputs else ():
+            read = {use.pattern for use in self.inputs.get(n, ())}
+            for use in self._parse(n, paths):
+                if use.pattern in read:
+                    self._updaters[use.pattern][n] = use
+                else:
+                    self._creators[use.pattern].append(use)
+        self._index = PathIndex([*self._creators, *self._updaters])
+
+    def _get_scope(self, n: int) -> ItemScope | None:
+        if (for_each := self._tasks[n].for_each) is None:
+            return None
+        key = for_each.source_key
+        if key not in self._sources or self._tasks[self._sources[key][1]].inherits_items:
+            source = self._sources[key][0].source if key in self._sources else len(self._sources)
+            glob = None if for_each.batch else for_each.glob
+            self._sources[key] = ItemScope(source, frozenset(for_each.variables), glob), n
+        return self._sources[key][0]
+
+    def _parse(self, n: int, paths: Iterable[DeclaredPath]) -> Iterator[_PathUse]:
+        for path in paths:
+            yield from (_PathUse(n, path, pattern) for pattern in self.parser.parse(path.text, self.scopes[n]))
+
+    def iter_inputs(self, n: int) -> Iterator[_PathUse]:
+        """Yield the paths in the run directory that a task reads."""
+        task = self._tasks[n]
+        # A path that is just the result of a task is a file of that task, on which this one already depends.
+        paths = (path for path in list_declared_paths(task, "inputs") if not is_task_result(path.text))
+        uses = [*self._parse(n, paths)]
+        if task.for_each is not None and task.for_each.glob is not None and not task.inherits_items:
+            glob = DeclaredPath(task.for_each.glob, (*task.task_path, "for_each"))
+            patterns = self.parser.parse(to_star_pattern(glob.text), None)
+            uses += (_PathUse(n, glob, pattern, is_glob=True) for pattern in patterns)
+        return (use for use in uses if not is_external_path(to_stars(use.pattern[:3])))
+
+    def is_updater(self, use: _PathUse) -> bool:
+        """Return whether the task both reads and writes this path."""
+        return use.n in self._updaters.get(use.pattern, ())
+
+    def iter_matches(self, read: _PathUse) -> Iterator[_Match]:
+        """Yield the outputs that overlap with an input. For a glob, this includes those of the task itself."""
+        for pattern, overlap in self._get_overlaps(read.pattern):
+            updaters = self._updaters.get(pattern, {})
+            for written in (*self._creators.get(pattern, ()), *(() if read.n in updaters else updaters.values())):
+                self._count_comparison()
+                if written.n == read.n and not read.is_glob:
+                    continue
+                same_item = is_same_item(read.pattern, pattern)
+                if exact := overlap if same_item else self._refine(read, written, overlap):
+                    yield _Match(read, written, exact, same_item)
+
+    def _count_comparison(self) -> None:
+        self._comparisons += 1
+        if self._comparisons > _MAX_COMPARISONS:
+            raise _TooComplexError
+
+    def _get_overlaps(self, read: PathPattern) -> list[tuple[PathPattern, Overlap]]:
+        if read not in self._overlaps:
+            self._overlaps[read] = [*self._iter_overlaps(read, self._index)]
+        return self._overlaps[read]
+
+    def _iter_overlaps(self, read: PathPattern, index: PathIndex) -> Iterator[tuple[PathPattern, Overlap]]:
+        for written in index.iter_candidates(read):
+            self._count_comparison()
+            if overlap := compare_paths(read, written):
+                yield written, overlap
+
+    def _refine(self, read: _PathUse, written: _PathUse, overlap: Overlap) -> Overlap:
+        """Decide a merely possible overlap by comparing the paths of all items, as far as those are known."""
+        is_undecided = overlap is Overlap.POSSIBLE or (overlap is Overlap.SAME_SHAPE and has_unknowns(read.pattern))
+        if not is_undecided:
+            return overlap
+        inputs, outputs = self._expand(read), self._expand(written)
+        if inputs is not None or outputs is not None:
+            index = PathIndex([written.pattern]) if outputs is None else outputs[1]
+            found = [
+                max((exact for _, exact in self._iter_overlaps(pattern, index)), default=Overlap.NONE)
+                for pattern in ([read.pattern] if inputs is None else inputs[0])
+            ]
+            # If only some items read the output, the others read files from elsewhere.
+            overlap = min(found, default=Overlap.NONE) or min(max(found, default=Overlap.NONE), Overlap.CONTAINS)
+        is_common_source = overlap is Overlap.POSSIBLE and any(
+            use.pattern == read.pattern and not use.is_glob and not self.is_updater(use)
+            for use in self.inputs.get(written.n, ())
+        )
+        return Overlap.NONE if is_common_source and "*" not in to_stars(read.pattern) else overlap
+
+    def _expand(self, use: _PathUse) -> tuple[Sequence[PathPattern], PathIndex] | None:
+        """Return the path of each item, or None if the path does not depend on known items."""
+        scope = self.scopes[use.n]
+        if scope is None or use.is_glob or not has_unknowns(use.pattern):
+            return None
+        key = (use.path.text, scope.source)
+        if key not in self._expansions:
+            self._expansions[key] = None
+            if (items := self._get_items(use.n, scope)) is not None:
+                patterns = [pattern for item in items for pattern in self.parser.render(use.path.text, item)]
+                self._expansions[key] = patterns, PathIndex(patterns)
+        return self._expansions[key]
+
+    def _get_items(self, n: int, scope: ItemScope) -> list[dict[str, Json]] | None:
+        """Return the variables of each item of a map, or None if they are not known before the run."""
+        for_each = self._tasks[n].for_each
+        assert for_each is not None
+        if scope.source not in self._items:
+            self._items[scope.source] = None
+            context = self.parser.get_context(self._references[self._sources[for_each.source_key][1]].items)
+            if context is not None and for_each.glob is None and for_each.made_by is None:
+                fields = {name: value for name, value in for_each.to_fields().items() if name != "key"}
+                budget = TemplateOutputBudget(self.parser.eval_budget, MAX_ITEMS_CHARS)
+                try:
+                    items = resolve_items(fields | {"max_items": _MAX_EXPANDED_ITEMS}, context, budget)
+                except TemplateError:
+                    return None
+                self._items[scope.source] = [bind_item(fields, item) for item in items]
+        return self._items[scope.source]
+
+
+def _list_star_paths(job: Mapping[str, Json], field_name: str) -> set[str]:
+    return {normalize_path(to_wildcards(text)) for text in job.get(field_name, ()) if isinstance(text, str)}
+
+
+def _is_whole_template(text: str) -> bool:
+    return text.startswith(TEMPLATE_OPEN) and len(compile_template(text).pieces) == 1
+
+
+def is_task_result(text: str) -> bool:
+    """Return whether a declared path is nothing but a template that uses the result of a task."""
+    return _is_whole_template(text) and bool(compile_template(text).references.tasks)
+
+
+# ── Turning matches into edges ──────────────────────────────────────────────────────────────────────────────
+
+
+class _Ancestry:
+    """Answers whether one task depends on another, directly or indirectly, in a graph without cycles."""
+
+    def __init__(self, edges: Sequence[Collection[int]]) -> None:
+        self._edges, self._steps = edges, 0
+        self._answers: defaultdict[int, dict[int, bool]] = defaultdict(dict)
+
+    @cached_property
+    def _depths(self) -> dict[int, int]:
+        depths: dict[int, int] = {}
+        for n in TopologicalSorter(dict(enumerate(self._edges))).static_order():
+            depths[n] = 1 + max(map(depths.__getitem__, self._edges[n]), default=0)
+        return depths
+
+    def is_before(self, first: int, other: int) -> bool:
+        """Return whether `other` depends on `first`. Once there have been too many steps, the answer is always no."""
+        if first in self._edges[other]:
+            return True
+        if not self._edges[other] or self._steps > _MAX_SEARCH_STEPS or self._depths[first] >= self._depths[other]:
+            return False
+        answers, depth = self._answers[first], self._depths[first]
+        pending, seen = [other], {other}
+        while pending:
+            needs = self._edges[n := pending.pop()]
+            if answers.get(n) or first in needs:
+                answers[other] = True
+                return True
+            if n not in answers:
+                self._steps += len(needs)
+                new = [need for need in needs if need not in seen and self._depths[need] > depth]
+                seen.update(new)
+                pending += new
+        answers.update(dict.fromkeys(seen, False))
+        return False
+
+
+class _EdgeBuilder:
+    """Selects the matches that are dependencies, and chooses the conditions of their edges."""
+
+    def __init__(
+        self, tasks: Sequence[TaskSpec], declared: Sequence[TaskEdges], matcher: _FileMatcher,
+        problems: list[ValidationProblem],
+    ) -> None:  # fmt: skip
+        self._tasks, self._declared, self._matcher, self._problems = tasks, declared, matcher, problems
+        self._declared_order = _Ancestry(declared)
+        self._results: defaultdict[int, TaskFileDependencies] = defaultdict(TaskFileDependencies)
+
+    @cached_property
+    def _reachability(self) -> Sequence[Reachability] | None:
+        return compute_reachability(self._tasks, self._declared, [])
+
+    @cached_property
+    def _success_order(self) -> _Ancestry:
+        return _Ancestry([*map(get_guaranteed_edges, self._tasks, self._declared)])
+
+    @cached_property
+    def _has_branches(self) -> bool:
+        """Whether any task can be skipped. If none can, all edges can be ordinary ones."""
+        return any(task.when is not None for task in self._tasks) or any(
+            condition not in (None, ON_EACH) for edges in self._declared for condition in edges.values()
+        )
+
+    @cached_property
+    def _numbers(self) -> dict[str, int]:
+        return {task.name: n for n, task in enumerate(self._tasks)}
+
+    def build(self) -> dict[int, TaskFileDependencies]:
+        found = [
+            match for uses in self._matcher.inputs.values() for use in uses for match in self._matcher.iter_matches(use)
+        ]
+        matches = self._select_acyclic([*filter(self._can_precede, found)])
+        if matches is None:
+            return {}
+        by_reader: defaultdict[int, list[_Match]] = defaultdict(list)
+        for match in filter(self._check_generated_writer, matches):
+            by_reader[match.read.n].append(match)
+        for n, task in enumerate(self._tasks):
+            if n in by_reader or task.inherits_items:
+                check_cpu_limit()
+                self._add_dependencies(n, by_reader[n])
+        for match in found:
+            if match.read.is_glob and match.written.n not in self._results[match.read.n].writers:
+                self._ignore_in_glob(match)
+            elif not match.read.is_glob and match.written.n not in self._results[match.read.n].writers:
+                self._results[match.written.n].hides_inputs = True
+        for n, uses in self._matcher.inputs.items():
+            if any(map(self._matcher.is_updater, uses)):
+                self._results[n].hides_inputs = True
+        self._check_named_files()
+        return dict(self._results)
+
+    def _check_named_files(self) -> None:
+        """Handle the outputs of other jobs that a command names without declaring them, and so without an edge.
+
+        If the two jobs can run in any order, the command gets no file of that name. It would otherwise get either the
+        output or a file that is left over in the workflow's directory, depending on which job starts first.
+        """
+        jobs = {n: task.spec for n, task in enumerate(self._tasks) if task.kind is TaskKind.JOB}
+        writers: defaultdict[str, list[int]] = defaultdict(list)
+        for n, spec in jobs.items():
+            for path in _list_star_paths(spec, "outputs"):
+                writers[path].append(n)
+        inferred = {n: result.edges for n, result in self._results.items()}
+        order = _Ancestry([{*needs, *inferred.get(n, ())} for n, needs in enumerate(self._declared)] if writers else ())
+        for n, spec in jobs.items() if writers else ():
+            check_cpu_limit()
+            named = {word.text for word in iter_mentioned_paths(spec) if "{" not in word.text}
+            for path in sorted(named - _list_star_paths(spec, "inputs") - _list_star_paths(spec, "outputs")):
+                parents = accumulate(path.split("/"), lambda parent, name: f"{parent}/{name}")
+                for writer in (w for parent in parents for w in writers.get(parent, ())[:_MAX_NAMED_WRITERS] if w != n):
+                    lead = self._get_phase(n) - self._get_phase(writer)
+                    if lead < 0 or order.is_before(n, writer):
+                        self._results[writer].hides_inputs = True
+                    elif not (lead or order.is_before(writer, n) or self._are_exclusive(n, writer)):
+                        self._results[n].produced = tuple(dict.fromkeys((*self._results[n].produced, path)))
+
+    def _get_phase(self, n: int) -> int:
+        """Return 0 for a regular task, 1 for a cleanup task and 2 for a `finally` task, which run in this order."""
+        policy = self._tasks[n].policy
+        return 2 if policy.is_finally else int(policy.is_cleanup)
+
+    def _can_precede(self, match: _Match) -> bool:
+        """Return whether the declared structure of the workflow lets the writer run before the reader."""
+        reader, writer = match.read.n, match.written.n
+        if match.read.is_glob and self._matcher.scopes[reader] == self._matcher.scopes[writer]:
+            return False  # A glob does not wait for the tasks that run for its own matches.
+        if (reader_phase := self._get_phase(reader)) != (writer_phase := self._get_phase(writer)):
+            return writer_phase < reader_phase
+        if self._tasks[reader].policy.is_cleanup or self._declared_order.is_before(reader, writer):
+            return False
+        return not self._are_exclusive(reader, writer)
+
+    def _are_exclusive(self, first: int, second: int) -> bool:
+        reachability = self._reachability if self._has_branches else None
+        return reachability is not None and are_mutually_exclusive(reachability[first], reachability[second])
+
+    def _select_acyclic(self, matches: Sequence[_Match]) -> list[_Match] | None:
+        """Return the matches that more certain ones do not contradict, or report a cycle and return None."""
+        if not matches or not find_cycle(self._extend(self._declared, matches)):
+            return [*matches]
+        selected: list[_Match] = []
+        edges: Sequence[Collection[int]] = self._declared
+        for level in ((Overlap.SAME, Overlap.INSIDE), (Overlap.SAME_SHAPE, Overlap.CONTAINS)):
+            order = _Ancestry(edges)
+            selected += (m for m in matches if m.overlap in level and not order.is_before(m.read.n, m.written.n))
+            edges = self._extend(self._declared, selected)
+            if cycle := find_cycle(edges):
+                self._report_cycle(cycle, selected)
+                return None
+        return [*selected, *_iter_acyclic([m for m in matches if m.overlap is Overlap.POSSIBLE], edges)]
+
+    @staticmethod
+    def _extend(edges: Sequence[Collection[int]], matches: Iterable[_Match]) -> list[set[int]]:
+        extended = [{*needs} for needs in edges]
+        for match in matches:
+            extended[match.read.n].add(match.written.n)
+        return extended
+
+    def _report_cycle(self, cycle: Sequence[int], matches: Iterable[_Match]) -> None:
+        by_pair = {(match.read.n, match.written.n): match for match in matches}
+        steps = [
+            f"'{self._tasks[reader].name}' reads {match.read.path.text[:200]}, "
+            f"which '{self._tasks[writer].name}' writes"
+            if (match := by_pair.get((reader, writer)))
+            else f"'{self._tasks[reader].name}' needs '{self._tasks[writer].name}'"
+            for reader, writer in pairwise(cycle)
+        ]
+        shown = "; ".join(steps[:_MAX_CYCLE_STEPS]) + "; …" * (len(steps) > _MAX_CYCLE_STEPS)
+        advice = "Rename one of the files. To overwrite a file after it was read, add the reader to the writer's needs"
+        first = next(by_pair[pair] for pair in pairwise(cycle) if pair in by_pair)
+        self._problems.append(
+            ValidationProblem(first.read.path.location, f"dependency cycle through files: {shown}. {advice}")
+        )
+
+    def _check_generated_writer(self, match: _Match) -> bool:
+        """Return whether the reader is certain to still be waiting when the writer is added to the run."""
+        writer, reader = self._tasks[match.written.n], match.read.n
+        generator = self._numbers.get(writer.generated_by) if writer.generated_by else None
+        if (
+            generator is None
+            or self._get_phase(reader) > self._get_phase(generator)
+            or self._declared_order.is_before(generator, reader)
+        ):
+            return True
+        if match.overlap > Overlap.POSSIBLE:
+            message = (
+                f"the generated task '{writer.name}' writes {match.read.path.text[:200]}, but this task may already "
+                f"have read it; add needs: [{{task: {writer.generated_by}, with_generated: true}}]"
+            )
+            self._problems.append(ValidationProblem(match.read.path.location, message))
+        return False
+
+    def _add_dependencies(self, n: int, matches: Sequence[_Match]) -> None:
+        task, declared, result = self._tasks[n], self._declared[n], self._results[n]
+        result.writers = {match.written.n for match in matches}
+        result.certain_writers = {m.written.n for m in matches if m.overlap > Overlap.POSSIBLE or m.is_same_item}
+        result.produced = self._list_produced(n, matches)
+        result.is_glob_produced = any(match.read.is_glob and self._is_produced(match) for match in matches)
+        result.temporary_writers = self._find_temporary_writers(n, matches)
+        # A `finally` or cleanup task waits for the tasks of earlier phases without ordinary edges.
+        matches = [match for match in matches if self._get_phase(match.written.n) == self._get_phase(n)]
+        conditions = self._choose_conditions(n, matches)
+        read_whole = {match.written.n for match in matches if not match.is_same_item}
+        result.followed = self._choose_followed(n, matches, conditions, read_whole)
+        needed = {need.task for need in task.needs}
+        for writer, condition in conditions.items():
+            is_followed = writer in result.followed
+            if self._tasks[writer].name in needed:
+                if declared[writer] == ON_EACH and writer in read_whole:
+                    result.edges[writer] = None
+            elif is_followed and writer not in read_whole and result.followed[writer] is None:
+                result.edges[writer] = ON_EACH
+            elif writer not in declared and (is_followed or not self._is_guaranteed(writer, n)):
+                result.edges[writer] = self._adapt_to_join(n, condition)
+        if task.inherits_items and not result.followed:
+            path = next(path for path in list_declared_paths(task, "inputs") if TEMPLATE_OPEN in path.text)
+            self._problems.append(ValidationProblem(path.location, describe_unexplained_item(path.text)))
+        if task.policy.join is JoinMode.ANY and result.edges:
+            self._check_join_any(n, matches)
+
+    def _find_temporary_writers(self, n: int, matches: Sequence[_Match]) -> dict[int, bool]:
+        found: dict[int, bool] = {}
+        for match in matches:
+            writer, text = self._tasks[match.written.n], match.written.path.text
+            if text not in writer.spec.get("temporary", ()):
+                continue
+            found[match.written.n] = found.get(match.written.n, True) and match.is_same_item
+            if self._tasks[n].name == PUBLISH_TASK_NAME and match.overlap > Overlap.POSSIBLE:
+                message = f"{text[:200]} is published, so it cannot be temporary; remove it from temporary or publish"
+                self._problems.append(ValidationProblem((*writer.spec_path, "temporary"), message))
+        return found
+
+    def _list_produced(self, n: int, matches: Sequence[_Match]) -> tuple[str, ...]:
+        if self._tasks[n].kind is not TaskKind.JOB:
+            return ()
+        produced = {match.read for match in matches if not match.read.is_glob and self._is_produced(match)}
+        # A template that makes up a whole entry may give a list, of which only some paths are produced.
+        texts = (use.path.text for use in self._matcher.inputs.get(n, ()) if use in produced)
+        return tuple(dict.fromkeys(text for text in texts if not _is_whole_template(text)))
+
+    def _is_produced(self, match: _Match) -> bool:
+        """Return whether all files of an input must come from the writer, and none from the workflow's directory."""
+        read, written = match.read, match.written
+        is_staged = self._tasks[written.n].kind is TaskKind.STAGE
+        if self._matcher.is_updater(written) or (is_staged and written.path.text.endswith("/")):
+            return False
+        if match.overlap is Overlap.SAME_SHAPE:
+            return not (has_unknowns(written.pattern) and (read.is_glob or has_unknowns(read.pattern)))
+        return match.overlap >= Overlap.INSIDE
+
+    def _choose_conditions(self, n: int, matches: Sequence[_Match]) -> dict[int, EdgeCondition | None]:
+        """Return the condition for each writer, so that the reader is skipped only if an input will be missing."""
+        if not self._has_branches:
+            return dict.fromkeys(match.written.n for match in matches)
+        by_input: defaultdict[_PathUse, set[int]] = defaultdict(set)
+        for match in matches:
+            is_source = (match.read.is_glob or self._matcher.is_updater(match.written)) and not self._is_produced(match)
+            if (match.overlap > Overlap.POSSIBLE or match.is_same_item) and not is_source:
+                by_input[match.read].add(match.written.n)
+        required = {writer for writers in by_input.values() if len(writers) == 1 for writer in writers}
+        conditions: dict[int, EdgeCondition | None] = {match.written.n: ON_NOT_FAILED for match in matches}
+        for writers in by_input.values():
+            if not any(w in required or w in self._declared[n] or self._is_guaranteed(w, n) for w in writers):
+                conditions |= dict.fromkeys(writers, ON_ANY_PRODUCER)
+        return conditions | dict.fromkeys(required)
+
+    def _choose_followed(
+        self, n: int, matches: Sequence[_Match], conditions: TaskEdges, read_whole: Collection[int]
+    ) -> dict[int, EdgeCondition | None]:
+        """Return the maps whose items the task's items wait for, with the conditions of the edges between the items."""
+        task, declared = self._tasks[n], self._declared[n]
+        writers = dict.fromkeys(match.written.n for match in matches if match.is_same_item)
+        if task.inherits_items:
+            explicit = {need: None for need, condition in declared.items() if condition == ON_EACH}
+            return explicit | {writer: None if writer in declared else conditions[writer] for writer in writers}
+        if task.for_each is None or task.policy.join is not JoinMode.ALL_SUCCEEDED:
+            return {}
+        # A map with its own `for_each` follows another one only if that cannot change what it means.
+        followed = {
+            writer: conditions[writer]
+            for writer in writers
+            if writer not in read_whole and writer not in declared and conditions[writer] != ON_NOT_FAILED
+            if (other := self._tasks[writer].for_each) is not None and task.for_each.key in (None, other.key)
+        }
+        alternatives = {writer for writer, condition in conditions.items() if condition == ON_ANY_PRODUCER}
+        return followed if alternatives <= followed.keys() else dict.fromkeys(sorted(followed.keys() - alternatives))
+
+    def _is_guaranteed(self, writer: int, reader: int) -> bool:
+        """Return whether the declared dependencies let the reader start only after the writer has succeeded."""
+        if self._tasks[reader].policy.join is not JoinMode.ANY:
+            return self._success_order.is_before(writer, reader)
+        needs = self._declared[reader]
+        return bool(needs) and all(self._success_order.is_before(writer, need) for need in needs)
+
+    def _has_own_needs(self, n: int) -> bool:
+        return any(self._tasks[need].name != self._tasks[n].generated_by for need in self._declared[n])
+
+    def _adapt_to_join(self, n: int, condition: EdgeCondition | None) -> EdgeCondition | None:
+        """An explicit `join` applies to the task's `needs`, or to the writers of its inputs if it has no `needs`."""
+        if self._tasks[n].policy.join is JoinMode.ALL_SUCCEEDED:
+            return condition
+        return ON_NOT_FAILED if self._has_own_needs(n) else None
+
+    def _check_join_any(self, n: int, matches: Sequence[_Match]) -> None:
+        """Report a task that `join: any` could start before one of its inputs is written."""
+        edges = self._results[n].edges
+        by_input: defaultdict[_PathUse, set[int]] = defaultdict(set)
+        for match in matches:
+            if match.written.n in edges:
+                by_input[match.read].add(match.written.n)
+        for read, writers in by_input.items():
+            if self._has_own_needs(n) or len(writers) < len(edges) or (self._results[n].followed and len(edges) > 1):
+                message = (
+                    f"with join: any, the task could start before '{self._tasks[min(writers)].name}' has written "
+                    f"{read.path.text[:200]}; use another join"
+                )
+                self._problems.append(ValidationProblem(read.path.location, message))
+                return
+
+    def _ignore_in_glob(self, match: _Match) -> None:
+        """Keep a glob from matching an output of a later task, which exists only if the map is being rerun."""
+        result, ignored = self._results[match.read.n], to_stars(match.written.pattern)
+        if "{" not in ignored and not match_glob(ignored, [to_stars(match.read.pattern)]):
+            result.glob_ignored = tuple(dict.fromkeys((*result.glob_ignored, ignored)))
+
+
+def _iter_acyclic(matches: Sequence[_Match], edges: Sequence[Collection[int]]) -> Iterator[_Match]:
+    """Yield the matches whose edges can be added without a cycle, preferring writers that precede their readers."""
+    extended, steps = [{*needs} for needs in edges], 0
+    for match in sorted(matches, key=lambda match: match.written.n > match.read.n):
+        reader, writer = match.read.n, match.written.n
+        pending, seen = [] if writer in extended[reader] else [writer], {writer}
+        while pending and reader not in seen:
+            needs = extended[pending.pop()]
+            steps += 1 + len(needs)
+            pending += needs - seen
+            seen |= needs
+        if steps > _MAX_SEARCH_STEPS:
+            raise _TooComplexError
+        if reader not in seen:
+            extended[reader].add(writer)
+            yield match

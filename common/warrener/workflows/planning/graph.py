@@ -1,0 +1,455 @@
+"""Builds and validates the dependency graph of a workflow.
+
+A task depends on the tasks in its `needs`, and on the tasks whose results its templates refer to. The
+dependencies that follow from files are added by `file_dependencies.py`. The checks detect
+dependency cycles, dependencies on cases that a switch does not have, and joins that would always be skipped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial, reduce
+from graphlib import TopologicalSorter
+from typing import Any, NamedTuple
+
+from warrener.core.json_utils import Json
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, format_name
+from warrener.scheduling.joins import (
+    ON_ANY_PRODUCER,
+    ON_DONE,
+    ON_EACH,
+    ON_FAILED,
+    ON_FINISHED,
+    ON_NOT_FAILED,
+    ON_SKIPPED,
+    ON_SUCCEEDED,
+    EdgeCondition,
+    JoinMode,
+)
+from warrener.workflows.planning.job_templates import can_use_job_variables, compile_command_template
+from warrener.workflows.spec import workflow as fields
+from warrener.workflows.spec.control_flow import FIRST_ITERATION_CONTEXT
+from warrener.workflows.spec.data_fields import iter_data_templates
+from warrener.workflows.spec.job_forms import FILE_FIELDS, list_file_locations
+from warrener.workflows.spec.params import ParamSpec, validate_param_value
+from warrener.workflows.spec.secrets import find_misplaced_secrets
+from warrener.workflows.spec.task import TaskSpec
+from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LITERAL_FIELDS
+from warrener.workflows.templates.compiler import (
+    Template,
+    TemplateReferences,
+    compile_expression,
+    compile_template,
+    get_statement_error,
+    iter_strings,
+)
+from warrener.workflows.templates.evaluator import format_unknown_name
+from warrener.workflows.templates.filters import TemplateError
+
+TaskEdges = Mapping[int, EdgeCondition | None]
+"""Maps the number of each upstream task to the condition of the edge."""
+
+_Outcomes = frozenset[EdgeCondition]
+"""The ways in which a task can end, each as the narrowest condition that it satisfies."""
+Reachability = Mapping[int, _Outcomes]
+"""The conditions under which a task can run: the outcomes that upstream tasks must have, by task number.
+
+A task that is not listed may have any outcome.
+"""
+
+_MAX_REACHABILITY_COST = 2_000_000
+"""The limit on the number of branching tasks times the number of edges, above which branches are not analyzed.
+
+Skipping the analysis is harmless: it only leaves tasks undetected that would always be skipped.
+"""
+
+
+def validate_switch_cases(upstream: TaskSpec, condition: EdgeCondition, path: JsonPath) -> Iterator[ValidationProblem]:
+    """Yield a problem if an edge depends on a case that the upstream task does not have."""
+    if not condition.cases or not upstream.spec:
+        return
+    if upstream.kind is not TaskKind.SWITCH:
+        yield ValidationProblem(
+            path, f"'{upstream.name}' is not a switch, so it has no cases; use on: succeeded, failed or done"
+        )
+        return
+    names = _list_cases(upstream)
+    for case in condition.cases:
+        if case not in names:
+            yield ValidationProblem(path, f"the switch '{upstream.name}' has no case '{case[:80]}'", case, names)
+
+
+def _list_cases(switch: TaskSpec) -> list[str]:
+    default = switch.spec.get("default")
+    return list(dict.fromkeys([*switch.spec["cases"].values(), *([default] if default else [])]))
+
+
+def compute_reachability(
+    tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], problems: list[ValidationProblem]
+) -> Sequence[Reachability] | None:
+    """For each task, return the outcomes that its upstream tasks must have for it to run.
+
+    The result is None if the graph is too large to analyze.
+
+    A problem is added for each task that would always be skipped because its dependencies are mutually exclusive.
+    `edges` must not contain a cycle.
+    """
+    forks = {
+        need
+        for task_edges in edges
+        for need, condition in task_edges.items()
+        if condition not in (None, ON_ANY_PRODUCER, ON_NOT_FAILED)
+    }
+    reachability: list[Reachability] = [{} for _ in tasks]
+    if not forks:
+        return reachability
+    if len(forks) * sum(map(len, edges)) > _MAX_REACHABILITY_COST:
+        return None
+    for n in TopologicalSorter(dict(enumerate(edges))).static_order():
+        by_upstream = {
+            need: _get_edge_reachability(tasks[need], need, condition, reachability[need], forks)
+            for need, condition in edges[n].items()
+        }
+        if not by_upstream:
+            continue
+        join = tasks[n].policy.join
+        if join is JoinMode.ALL_DONE:
+            continue
+        reachability[n] = reduce(
+            _intersect_reachability if join is JoinMode.ALL_SUCCEEDED else _union_reachability, by_upstream.values()
+        )
+        for fork, outcomes in reachability[n].items():
+            if not outcomes:
+                named = " and ".join(
+                    f"'{tasks[need].name}'"
+                    for need, edge_reachability in by_upstream.items()
+                    if fork in edge_reachability
+                )
+                message = (
+                    f"the task would always be skipped: {named} are mutually exclusive branches of "
+                    f"'{tasks[fork].name}'; to run after whichever branch is taken, set join: none_failed"
+                )
+                problems.append(ValidationProblem(tasks[n].task_path, message))
+                reachability[n] = {}
+                break
+    return reachability
+
+
+def are_mutually_exclusive(first: Reachability, second: Reachability) -> bool:
+    """Return whether two tasks require contradictory outcomes of an upstream task, so that at most one can run."""
+    return any(first[n].isdisjoint(second[n]) for n in first.keys() & second.keys())
+
+
+def _get_edge_reachability(
+    upstream: TaskSpec, n: int, condition: EdgeCondition | None, upstream_reachability: Reachability, forks: set[int]
+) -> Reachability:
+    """Return the outcomes that upstream tasks must have for one dependency to be satisfied."""
+    if condition in (ON_ANY_PRODUCER, ON_NOT_FAILED):
+        return {}
+    outcomes = {n: _get_outcomes(upstream, condition)} if n in forks else {}
+    return outcomes if condition == ON_SKIPPED else {**upstream_reachability, **outcomes}
+
+
+def _get_outcomes(upstream: TaskSpec, condition: EdgeCondition | None) -> _Outcomes:
+    if condition is not None and condition.cases:
+        return frozenset(EdgeCondition("case", (case,)) for case in condition.cases)
+    is_switch = upstream.kind is TaskKind.SWITCH
+    succeeded = [EdgeCondition("case", (case,)) for case in _list_cases(upstream)] if is_switch else [ON_SUCCEEDED]
+    if condition is None or condition == ON_EACH:
+        return frozenset(succeeded)
+    return frozenset([*succeeded, ON_FAILED] if condition == ON_DONE else [condition])
+
+
+def _intersect_reachability(first: Reachability, second: Reachability) -> Reachability:
+    return {**first, **second, **{n: first[n] & second[n] for n in first.keys() & second.keys()}}
+
+
+def _union_reachability(first: Reachability, second: Reachability) -> Reachability:
+    return {n: first[n] | second[n] for n in first.keys() & second.keys()}
+
+
+def validate_finally_tasks(
+    tasks: Sequence[TaskSpec], finally_tasks: Collection[str], edges: Sequence[TaskEdges]
+) -> Iterator[ValidationProblem]:
+    """Check that `finally` tasks depend only on each other, and that no other task depends on them."""
+    if finally_tasks and len(finally_tasks) == len(tasks):
+        yield ValidationProblem(("finally",), "all tasks are in finally; at least one must be a regular task")
+    for task, task_edges in zip(tasks, edges, strict=True) if finally_tasks else ():
+        is_finally = task.name in finally_tasks
+        for need in task_edges:
+            upstream_name = tasks[need].name
+            if is_finally and upstream_name not in finally_tasks:
+                message = (
+                    "a finally task starts after all regular tasks have finished, "
+                    f"so it cannot depend on '{upstream_name}'"
+                )
+                yield ValidationProblem(
+                    task.task_path, f"{message}; use tasks.NAME.state in its when condition instead"
+                )
+            elif not is_finally and upstream_name in finally_tasks:
+                yield ValidationProblem(
+                    task.task_path,
+                    f"cannot depend on the finally task '{upstream_name}'; add this task to finally too",
+                )
+
+
+_MAX_CYCLE_NAMES = 20
+"""The maximum number of task names that an error message shows for a cycle."""
+
+
+def find_cycle(needs: Sequence[Collection[int]]) -> list[int]:
+    """Return the task numbers of a cycle, with the first repeated at the end, or an empty list if there is no cycle.
+
+    `needs` holds the numbers of the upstream tasks of each task. The search is depth-first and does not use recursion.
+    """
+    visited = [False] * len(needs)
+    for start in range(len(needs)):
+        path: list[int] = []
+        on_path: set[int] = set()
+        stack = [(start, True)]
+        while stack:
+            n, entering = stack.pop()
+            if not entering:
+                on_path.discard(path.pop())
+                visited[n] = True
+            elif n in on_path:
+                return [*path[path.index(n) :], n]
+            elif not visited[n]:
+                path.append(n)
+                on_path.add(n)
+                stack.append((n, False))
+                stack.extend((need, True) for need in needs[n])
+    return []
+
+
+def format_cycle(names: Sequence[str]) -> str:
+    """Format a cycle for an error message. The middle of a long cycle is omitted."""
+    half = _MAX_CYCLE_NAMES // 2
+    return " → ".join(names if len(names) <= _MAX_CYCLE_NAMES else [*names[:half], "…", *names[-half:]])
+
+
+def list_spec_templates(kind: TaskKind, spec: Mapping[str, Json], path: JsonPath) -> list[tuple[JsonPath, str]]:
+    """Return the strings in a task spec that may be templates, with their paths."""
+    found: list[tuple[JsonPath, str]] = []
+    for name, value in spec.items():
+        if kind is TaskKind.JOB and name in FILE_FIELDS:
+            found += zip(((*path, *location) for location in list_file_locations(spec, name)), value, strict=True)
+        elif name not in LITERAL_FIELDS[kind]:
+            found += iter_strings(value, (*path, name))
+    return found
+
+
+class TaskTemplateReferences(NamedTuple):
+    """The names that a task's templates refer to, and the names that its `for_each` item sources refer to."""
+
+    task: TemplateReferences
+    items: TemplateReferences = TemplateReferences()
+
+
+def collect_references(
+    task: TaskSpec, workflow: fields.WorkflowSpec, numbers: Mapping[str, int], problems: list[ValidationProblem]
+) -> TaskTemplateReferences:
+    """Return the names that a task's templates and expressions refer to. Invalid names are added to `problems`."""
+    for_each = task.for_each
+    variables = (
+        (*FIRST_ITERATION_CONTEXT,) if task.repeat is not None else () if for_each is None else for_each.variables
+    )
+    found = TemplateReferences()
+    for templates, extra_names in _iter_task_templates(task):
+        found |= _collect_template_references(task, templates, workflow, numbers, problems, *variables, *extra_names)
+    problems.extend(_validate_retry_changes(task, found, workflow.params))
+    if "cache" in task.data and (found.attempt or task.policy.retry.change):
+        message = "a cached task must be the same in every attempt; do not use attempt or retry.change with cache"
+        problems.append(ValidationProblem((*task.task_path, "cache"), message))
+    if for_each is None or task.inherits_items:
+        return TaskTemplateReferences(found)
+    for_each_path = (*task.task_path, "for_each")
+    sources = [
+        ((*for_each_path, "over"), for_each.over),
+        *(((*for_each_path, "matrix", name), values) for name, values in for_each.matrix.items()),
+    ]
+    items: list[_TemplateSource] = [
+        (path, text, compile_template if text == for_each.glob else compile_expression)
+        for path, text in sources
+        if isinstance(text, str)
+    ]
+    items += [((*for_each_path, field), file, compile_template) for field, file in for_each.files.items()]
+    listed = iter_strings(for_each.templated_lists, for_each_path)
+    items += [(path, text, compile_template) for path, text in listed if "{{" in text]
+    return TaskTemplateReferences(found, _collect_template_references(task, items, workflow, numbers, problems))
+
+
+_TemplateSource = tuple[JsonPath, str, Callable[[str], Template]]
+
+
+def _iter_task_templates(task: TaskSpec) -> Iterator[tuple[Sequence[_TemplateSource], Sequence[str]]]:
+    """Yield groups of a task's templates and expressions, each with the extra names that are defined only there."""
+    templates = list_spec_templates(task.kind, task.spec, task.spec_path)
+    runtime_names = [name for field, name in (("awaits", "awaited"), ("defer", "defer_token")) if field in task.data]
+    for path, text in templates:
+        location = path[len(task.spec_path) :]
+        if "{" not in text:
+            continue
+        if task.kind is TaskKind.JOB and can_use_job_variables(location):
+            yield (
+                [(path, text, partial(compile_command_template, task.spec, location))],
+                [*runtime_names, *JOB_VARIABLES],
+            )
+        else:
+            yield [(path, text, compile_template)], runtime_names
+    for path, text in _iter_expressions(task):
+        yield [(path, text, compile_expression)], () if path[2] == "when" else runtime_names
+    if task.repeat is not None and task.repeat.until is not None:
+        yield [((*task.task_path, "repeat", "until"), task.repeat.until, compile_expression)], ["output"]
+    if task.for_each is not None and task.for_each.key is not None:
+        yield [((*task.task_path, "for_each", "key"), task.for_each.key, compile_expression)], ()
+    for template in iter_data_templates(task.data):
+        yield [((*task.task_path, *template.path), template.text, template.compile_text)], template.names
+
+
+def _collect_template_references(
+    task: TaskSpec,
+    texts: Sequence[_TemplateSource],
+    workflow: fields.WorkflowSpec,
+    numbers: Mapping[str, int],
+    problems: list[ValidationProblem],
+    *extra_names: str,
+) -> TemplateReferences:
+    """Return the names that the templates refer to. `extra_names` are valid in addition to the standard names."""
+    found = TemplateReferences()
+    for path, text, compile_text in texts:
+        if len(problems) > MAX_PROBLEMS:
+            break
+        if error_text := get_statement_error(text):
+            problems.append(ValidationProblem(path, error_text))
+        elif "{{" in text or compile_text is compile_expression:
+            try:
+                references = compile_text(text).references
+            except TemplateError as problem:
+                problems.append(ValidationProblem(path, str(problem)))
+                continue
+            problems.extend(_find_unknown_names(references, path, workflow.params, numbers))
+            problems.extend(
+                ValidationProblem(path, format_unknown_name(name, extra_names))
+                for name in sorted(references.names - {*extra_names})
+            )
+            problems.extend(find_misplaced_secrets(references.params, path, text, workflow.params, task))
+            found |= references
+    return found
+
+
+def _iter_expressions(task: TaskSpec) -> Iterator[tuple[JsonPath, str]]:
+    """Yield the expressions of a task that are written without braces, with their paths."""
+    if task.when is not None:
+        yield (*task.task_path, "when"), task.when
+    if task.kind is TaskKind.SWITCH and task.spec:
+        on = task.spec.get("on")
+        if on is None:
+            yield from (((*task.spec_path, "cases", text), text) for text in task.spec["cases"])
+        else:
+            yield (*task.spec_path, "on"), on
+
+
+def _validate_retry_changes(
+    task: TaskSpec, references: TemplateReferences, params: Mapping[str, ParamSpec]
+) -> Iterator[ValidationProblem]:
+    """Yield the problems of `retry.change`, which overrides parameters for retries."""
+    for cause, values in task.policy.retry.change.items():
+        for name, value in values.items():
+            path = (*task.task_path, "retry", "change", cause, name)
+            if name not in params:
+                yield ValidationProblem(path, "the workflow has no such parameter", name, params)
+            elif references.params.isdisjoint({name, "*"}):
+                yield ValidationProblem(
+                    path, f"no template of the task uses params.{name}, so changing it would not affect the retry"
+                )
+            else:
+                yield from validate_param_value(params[name], value, path)
+
+
+def _find_unknown_names(
+    references: TemplateReferences, path: JsonPath, params: Mapping[str, Any], numbers: Mapping[str, int]
+) -> list[ValidationProblem]:
+    unknown_params = [
+        ValidationProblem(path, f"params.{name}: the workflow has no such parameter", name, params)
+        for name in sorted(references.params)
+        if name not in params and name != "*"
+    ]
+    return unknown_params + [
+        ValidationProblem(path, f"tasks.{name}: the workflow has no such task", name, numbers)
+        for name in sorted(references.tasks)
+        if name not in numbers
+    ]
+
+
+def build_edges(
+    task: TaskSpec, references: TemplateReferences, workflow: fields.WorkflowSpec, numbers: Mapping[str, int],
+    problems: list[ValidationProblem],
+) -> TaskEdges:  # fmt: skip
+    """Return the upstream tasks of a task in numerical order, each with the condition of its edge.
+
+    A `finally` task can read the results of regular tasks without an edge, because they have all finished by then.
+    """
+    referenced, states = references.tasks, references.states
+    if task.for_each is not None and not task.inherits_items and (producer := task.for_each.made_by) is not None:
+        referenced = referenced | {producer}
+        if producer not in numbers:
+            message = f"there is no task '{format_name(producer)}'"
+            problems.append(ValidationProblem((*task.task_path, "for_each", "made_by"), message, producer, numbers))
+    if task.policy.is_finally:
+        referenced, states = (
+            referenced.intersection(workflow.finally_tasks),
+            states.intersection(workflow.finally_tasks),
+        )
+    elif references.run_status:
+        message = f"run.{min(references.run_status)}: available only in finally tasks; add this task to finally"
+        problems.append(ValidationProblem(task.task_path, message))
+    found: dict[int, EdgeCondition | None] = {numbers[name]: None for name in referenced if name in numbers}
+    for i, (name, condition) in enumerate(task.needs):
+        need_path = (*task.task_path, "needs", i)
+        if name in numbers:
+            found[numbers[name]] = condition
+            if condition is not None:
+                problems.extend(validate_switch_cases(workflow.tasks[numbers[name]], condition, need_path))
+        elif len(problems) <= MAX_PROBLEMS:
+            problems.append(ValidationProblem(need_path, f"there is no task '{name}'", name, numbers))
+    for name in sorted(states - {task.cleanup_of, *(need.task for need in task.needs)}):
+        message = f"tasks.{name}.state: add '{name}' to needs, with the outcome to wait for: {{task: {name}, on: …}}"
+        problems.append(ValidationProblem(task.task_path, message))
+    return dict(sorted(found.items())) if len(found) > 1 else found
+
+
+def get_guaranteed_edges(task: TaskSpec, edges: TaskEdges) -> TaskEdges:
+    """Return the edges to the tasks that are guaranteed to have succeeded when this task starts."""
+    if task.policy.join is not JoinMode.ALL_SUCCEEDED:
+        return {}
+    return {n: on for n, on in edges.items() if on is None or on.cases}
+
+
+def make_generator_edge_neutral(task: TaskSpec, edges: TaskEdges, numbers: Mapping[str, int]) -> TaskEdges:
+    """Return a task's edges, with the dependency on the task that generated it changed to "has finished".
+
+    This applies only to a generated task with `join: any` or `join: none_failed` and other dependencies. Otherwise the
+    success of the generating task alone would satisfy the join.
+    """
+    generator = numbers.get(task.generated_by or "")
+    if (
+        generator is None
+        or generator not in edges
+        or len(edges) == 1
+        or task.policy.join not in (JoinMode.ANY, JoinMode.NONE_FAILED)
+    ):
+        return edges
+    return {**edges, generator: ON_FINISHED}
+
+
+def find_cycle_problems(tasks: Sequence[TaskSpec], needs: Sequence[Collection[int]]) -> list[ValidationProblem]:
+    """Return a problem if the dependencies contain a cycle, and otherwise an empty list."""
+    cycle = find_cycle(needs)
+    if not cycle:
+        return []
+    names = format_cycle([tasks[n].name for n in cycle])
+    return [
+        ValidationProblem(tasks[cycle[0]].task_path, f"dependency cycle: {names}; remove one of these dependencies")
+    ]

@@ -1,0 +1,235 @@
+"""Checks and renders the templates of a job, whose commands can refer to its files and resources.
+
+`inputs`, `outputs` and `resources` are rendered first. The results are then values for the commands, like any
+parameter, so nothing is rendered twice.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from jinja2 import nodes
+
+from warrener.core.json_utils import Json
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import (
+    MAX_PROBLEMS,
+    JsonPath,
+    ValidationProblem,
+    describe_value,
+    format_name,
+    suggest_name,
+)
+from warrener.workflows.spec.job_forms import FILE_FIELDS, FILE_LAYOUT_FIELD, list_file_locations
+from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LITERAL_FIELDS, check_declared_path
+from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.templates.compiler import Template, compile_template, render_value
+from warrener.workflows.templates.evaluator import evaluate
+from warrener.workflows.templates.filters import FileList, FilePattern, TemplateError, TemplateOutputBudget, to_text
+from warrener.workflows.templates.shell_scripts import compile_script
+
+_HOOK_FIELDS: Final = ("before", "after")
+_FIELDS_WITH_JOB_VARIABLES: Final = frozenset({"shell", "argv", "args", "env", *_HOOK_FIELDS})
+_SCRIPT_LOCATIONS: Final = frozenset({("shell",), *((hook, "shell") for hook in _HOOK_FIELDS)})
+
+
+def can_use_job_variables(location: JsonPath) -> bool:
+    """Return whether a template at a location in the job section can use `inputs`, `outputs` and `resources`."""
+    return location[0] in _FIELDS_WITH_JOB_VARIABLES
+
+
+def compile_command_template(job: Mapping[str, Json], location: JsonPath, text: str) -> Template:
+    """Compile a template in a command or an environment variable of a job.
+
+    Args:
+        job: The parsed job.
+        location: The location of the template in the job section.
+        text: The template.
+
+    Raises:
+        TemplateError: If the template is invalid, is unsafe in a script, or names a file that the job does not have.
+    """
+    template = compile_template(text)
+    if location in _SCRIPT_LOCATIONS:
+        compile_script(text)
+    if template.references.names.isdisjoint(JOB_VARIABLES):
+        return template
+    expressions = nodes.Output([piece for piece in template.pieces if not isinstance(piece, str)])
+    for variable in FILE_FIELDS:
+        if variable in template.references.names and variable not in job:
+            raise TemplateError(f"the task has no {variable}; declare them, as in {variable}: [PATH, …]")
+    for node in expressions.find_all((nodes.Getattr, nodes.Getitem)):
+        match node:
+            case (
+                nodes.Getattr(node=nodes.Name(name=variable), attr=name)
+                | nodes.Getitem(node=nodes.Name(name=variable), arg=nodes.Const(value=str(name)))
+            ) if variable in JOB_VARIABLES:
+                _check_name(job, variable, name)
+    return template
+
+
+def _check_name(job: Mapping[str, Json], variable: str, name: str) -> None:
+    known = ["cpus"] if variable == "resources" else job.get(FILE_LAYOUT_FIELD, {}).get(variable)
+    if not known:
+        raise TemplateError(
+            f"{variable} has no '{format_name(name)}'; to name the files, write {variable}: "
+            f"{{{format_name(name)}: PATH}}"
+        )
+    if name not in known:
+        hint = suggest_name(name, known) or f"; it has {', '.join(map(format_name, list(known)[:8]))}"
+        raise TemplateError(f"{variable} has no '{format_name(name)}'{hint}")
+
+
+@dataclass(slots=True)
+class JobRenderer:
+    """Renders the templates of one job, and adds their errors to `problems`."""
+
+    job: Mapping[str, Json]
+    context: Mapping[str, Json]
+    budget: TemplateOutputBudget
+    path: JsonPath
+    problems: list[ValidationProblem]
+    keep_deferred: bool
+    """Whether to leave the templates that need the results of other tasks as they are."""
+    _unavailable: set[str] = field(default_factory=set)
+    """The job variables that have no value, because their own templates are deferred or have failed."""
+    _outputs: dict[str, Json] = field(default_factory=dict)
+    """The rendered entries of `outputs`, by their text. `temporary` refers to them."""
+
+    def render(self) -> dict[str, Json]:
+        """Return the job with its templates rendered, and with `inputs` and `outputs` as flat lists."""
+        rendered: dict[str, Json] = {}
+        variables: dict[str, Json] = {}
+        for name, value in self.job.items():
+            if name in FILE_FIELDS:
+                variables[name] = files = self._render_files(name)
+                rendered[name] = [file.text if isinstance(file, FilePattern) else file for file in files]
+            elif name in LITERAL_FIELDS[TaskKind.JOB] or name == "temporary":
+                rendered[name] = value
+            elif name not in _FIELDS_WITH_JOB_VARIABLES:
+                rendered[name] = render_value(
+                    value,
+                    self.context,
+                    self.budget,
+                    (*self.path, name),
+                    self.problems,
+                    keep_deferred=self.keep_deferred,
+                )
+        if "temporary" in self.job:
+            files = _flatten([self._outputs[text] for text in self.job["temporary"]])
+            rendered["temporary"] = [file.text if isinstance(file, FilePattern) else file for file in files]
+        self.context = {**self.context, **variables, "resources": {"cpus": _count_cpus(rendered.get("resources"))}}
+        return {
+            name: rendered[name] if name in rendered else self._render_command_field(value, (name,))
+            for name, value in self.job.items()
+        }
+
+    def _render_text(self, text: Json, location: JsonPath, render: Callable[[str], Json]) -> Json:
+        """Return `render(text)` if the text has templates that can be rendered now, and otherwise the text."""
+        if not isinstance(text, str) or TEMPLATE_OPEN not in text:
+            return text
+        if len(self.problems) <= MAX_PROBLEMS:
+            try:
+                references = compile_template(text).references
+                if not (self.keep_deferred and references.is_deferred) and references.names.isdisjoint(
+                    self._unavailable
+                ):
+                    return render(text)
+            except TemplateError as problem:
+                self.problems.append(ValidationProblem((*self.path, *location), str(problem)))
+        if location[0] in FILE_FIELDS:
+            self._unavailable.add(str(location[0]))
+        return text
+
+    def _render_files(self, variable: str) -> FileList:
+        is_input = variable == "inputs"
+        entries: list[Json] = []
+        for text, location in zip(self.job[variable], list_file_locations(self.job, variable), strict=True):
+            if TEMPLATE_OPEN in text:
+                entries.append(self._render_text(text, location, partial(self._render_path, is_input=is_input)))
+            else:
+                entries.append(FilePattern(tuple(text.split("*")), is_input) if "*" in text else text)
+        if not is_input:
+            self._outputs = dict(zip(self.job[variable], entries, strict=True))
+        layout = self.job.get(FILE_LAYOUT_FIELD, {}).get(variable)
+        names = {
+            name: entries[group] if isinstance(group, int) else _flatten([entries[n] for n in group])
+            for name, group in (layout.items() if isinstance(layout, Mapping) else ())
+        }
+        return FileList(_flatten(entries), names)
+
+    def _render_path(self, text: str, *, is_input: bool) -> str | FilePattern | FileList:
+        """Render an entry of `inputs` or `outputs`. It is a pattern only if its author wrote a `*` in it."""
+        template = compile_template(text)
+        if any(isinstance(piece, str) and "*" in piece for piece in template.pieces):
+            parts = [""]
+            for piece in template.pieces:
+                first, *rest = (
+                    piece.split("*")
+                    if isinstance(piece, str)
+                    else [to_text(evaluate(piece, self.context, self.budget), self.budget)]
+                )
+                parts[-1:] = [parts[-1] + first, *rest]
+            pattern = FilePattern(tuple(parts), is_input)
+            _check_path(self.budget.consume_text(pattern.text), is_input=is_input)
+            return pattern
+        value = template.render(self.context, self.budget)
+        if isinstance(value, (list, tuple)):
+            return FileList(_check_path(path, is_input=is_input) for path in value)
+        return _check_path(value, is_input=is_input)
+
+    def _render_command_field(self, value: Json, location: JsonPath) -> Json:
+        if location in _SCRIPT_LOCATIONS:
+            return self._render_text(
+                value, location, lambda text: compile_script(text).render(self.context, self.budget)
+            )
+        if isinstance(value, Mapping):
+            return {name: self._render_command_field(item, (*location, name)) for name, item in value.items()}
+        if isinstance(value, (list, tuple)):  # These are arguments. A template that gives a list adds all its items.
+            words = (self._render_text(item, (*location, n), self._render_value) for n, item in enumerate(value))
+            return list(_flatten(list(words)))
+        is_variable = location[0] == "env" and len(location) > 1
+        is_hook = location[-1] in _HOOK_FIELDS and not is_variable
+        render = self._render_variable if is_variable else self._render_hook if is_hook else self._render_value
+        return self._render_text(value, location, render)
+
+    def _render_value(self, text: str) -> Json:
+        return compile_template(text).render(self.context, self.budget)
+
+    def _render_variable(self, text: str) -> Json:
+        value = self._render_value(text)
+        return to_text(value, self.budget) if isinstance(value, FileList) else value
+
+    def _render_hook(self, text: str) -> Json:
+        value = self._render_value(text)
+        if isinstance(value, Mapping) and "shell" in value:
+            raise TemplateError(
+                "a script cannot come from a value; write {shell: SCRIPT}, with templates in the script"
+            )
+        return value
+
+
+def _flatten(entries: list[Json]) -> FileList:
+    return FileList(item for entry in entries for item in (entry if isinstance(entry, (list, tuple)) else [entry]))
+
+
+def _check_path(value: Json, *, is_input: bool) -> str:
+    if not isinstance(value, str):
+        raise TemplateError(f"expected a path or a list of paths, got {describe_value(value)}")
+    try:
+        check_declared_path(value, is_input=is_input)
+    except ValueError as error:
+        raise TemplateError(str(error)) from error
+    return value
+
+
+def _count_cpus(resources: Json) -> int:
+    """Return the number of cores that a job requests, rounded up. An invalid request is reported with the job."""
+    with suppress(KeyError, TypeError, ValueError, OverflowError):
+        return max(1, math.ceil(float(resources["cpus"])))
+    return 1

@@ -1,0 +1,226 @@
+"""The rules that turn a submission into a run. Every way of submitting runs shares them.
+
+A run is accepted when its row is committed. The scheduler that leads its shard then expands it into tasks.
+
+This module also implements admission control, which rejects new runs that exceed their owner's quota or their
+`concurrency` limit.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime, timedelta
+from random import Random
+from typing import TYPE_CHECKING, TypeVar
+
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.ids import DEFAULT_PROJECT, RunIdempotencyKey, choose_shard, new_run_id
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.run_states import RunState
+from warrener.core.validation_messages import format_name
+from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
+from warrener.messages.submissions import RunSubmission
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes, RunPlan
+from warrener.workflows.spec.notify import get_notify_spec
+from warrener.workflows.templates.filters import TemplateCostBudget
+
+if TYPE_CHECKING:
+    from warrener.db.base import Transaction
+
+T = TypeVar("T")
+
+_MAX_SUBMISSION_COST = 3_000_000_000
+"""The maximum cost of planning all runs of one submission, in `TemplateCostBudget` units. This is a few seconds."""
+_PROBLEM_COST = 5_000_000
+"""The cost of formatting one problem, in `TemplateCostBudget` units."""
+
+
+class SubmissionPlanner:
+    """Creates and plans the runs of one submission, and limits the total cost of doing so.
+
+    The limit is needed because all other work waits during planning.
+
+    A short message can request ten thousand runs of a workflow with thousands of tasks. The budget depends neither on
+    elapsed time nor on the host, so that every scheduler plans the same runs.
+    """
+
+    def __init__(self, definition: WorkflowDefinition, sequence_start: int = 0) -> None:
+        """Create a planner. `sequence_start` is the number of runs already accepted with the same timestamp."""
+        self._definition, self._sequence = definition, itertools.count(sequence_start)
+        self.cost = 0
+        """The cost of planning so far, in `TemplateCostBudget` units."""
+
+    def create_run(
+        self, owner: str, request: RunSubmission, *, now: datetime, shards: int, rng: Random, project: str
+    ) -> RunRow:
+        """Build the row for the next run. Raise `InvalidWorkflowError` if its concurrency key or times are invalid."""
+        if request.expires and request.not_before and request.expires <= request.not_before:
+            raise InvalidWorkflowError(
+                ["expires: the run would expire before it is allowed to start; choose a later time"]
+            )
+        key = None
+        if self._definition.concurrency is not None:
+            run_context = RunAttributes("", owner, request.logical_time)
+            key = self._run_within_budget(
+                lambda eval_budget: self._definition.get_concurrency_key(request.params, run_context, eval_budget)
+            )
+            # Distinct timestamps make runs with the same key start in submission order.
+            now += timedelta(microseconds=next(self._sequence))
+        return build_run_row(
+            owner, self._definition, request, now=now, shards=shards, rng=rng, project=project, key=key
+        )
+
+    def plan(self, run: RunRow, params: Mapping[str, Json]) -> RunPlan:
+        """Plan a run. Raise `InvalidWorkflowError` if it is invalid, or if earlier runs have used up the budget."""
+        return self._run_within_budget(
+            lambda eval_budget: self._definition.plan(params, run=get_run_context(run), eval_budget=eval_budget)
+        )
+
+    def _run_within_budget(self, func: Callable[[TemplateCostBudget], T]) -> T:
+        if self.cost > _MAX_SUBMISSION_COST:
+            raise InvalidWorkflowError(
+                ["the earlier runs in this submission used up its planning budget; submit this run separately"]
+            )
+        eval_budget = TemplateCostBudget()
+        try:
+            return func(eval_budget)
+        except InvalidWorkflowError as error:
+            self.cost += _PROBLEM_COST * len(error.problems)
+            raise
+        finally:
+            self.cost += eval_budget.cost
+
+
+def build_run_row(
+    owner: str,
+    definition: WorkflowDefinition,
+    request: RunSubmission,
+    *,
+    now: datetime,
+    shards: int,
+    rng: Random,
+    project: str = DEFAULT_PROJECT,
+    key: str | None = None,
+) -> RunRow:
+    """Build the database row for a new run whose tasks have not been created yet. `key` is its concurrency key.
+
+    All runs with the same concurrency key are assigned to the same shard, so that a single scheduler decides which of
+    them may run.
+    """
+    concurrency = definition.concurrency
+    shard = choose_shard(
+        RunIdempotencyKey(owner, request.key, project) if key is None else RunIdempotencyKey("", key, project), shards
+    )
+    not_before = request.not_before if request.not_before and request.not_before > now else None
+    notify = get_notify_spec(definition.definition)
+    notify_on = () if notify is None else notify.on
+    return RunRow(
+        id=new_run_id(now, shard, rng),
+        shard=shard,
+        owner=owner,
+        key=request.key,
+        workflow=definition.name,
+        digest=definition.digest,
+        params=dump_json(request.params) if request.params else "{}",
+        priority=request.priority,
+        logical_time=request.logical_time,
+        state=RunState.ACCEPTED,
+        accepted_at=now,
+        project=project,
+        final_task_count=definition.finally_count,
+        on_failure=definition.on_failure,
+        groups=dump_json(definition.groups) if definition.groups else None,
+        max_parallel=request.max_parallel,
+        task_class=request.task_class,
+        concurrency=key and f"{project}/{key}",
+        max_runs=None if concurrency is None else concurrency.max,
+        when_full=None if concurrency is None else concurrency.when_full,
+        notify_ended="ended" in notify_on,
+        notify_failed="failed" in notify_on,
+        notify_late="late" in notify_on,
+        notify_to=None if notify is None else dump_json(notify.to),
+        blocked=True if not_before else None,
+        deadline_base_at=not_before,
+        not_before=not_before,
+        expires_at=request.expires,
+        force=request.force or None,
+    )
+
+
+def get_run_context(run: RunRow) -> RunAttributes:
+    """Return the attributes of a run that planning and templates need."""
+    return RunAttributes(
+        run.id,
+        run.owner,
+        run.logical_time,
+        run.priority,
+        run.task_class,
+        run.project,
+        run.parent is not None,
+        run.retry_class,
+        run.max_parallel is not None,
+    )
+
+
+def build_definition_row(definition: WorkflowDefinition, now: datetime) -> WorkflowDefinitionRow:
+    """Return the database row for a definition. The order of its tasks is preserved."""
+    text = dump_json(definition.definition)
+    package_digest = code["digest"] if (code := definition.definition.get("code")) else None
+    return WorkflowDefinitionRow(definition.digest, definition.name, definition.version, text, now, package_digest)
+
+
+_COUNT_TTL = timedelta(seconds=1)
+_COUNT_TTL_PER_RUN = timedelta(microseconds=20)
+"""The time that each unfinished run adds to the lifetime of the cached run counts.
+
+Counting many runs is slow, so it is then done less often.
+"""
+
+
+class RunQuotaTracker:
+    """Tracks the number of unfinished runs per owner: a recent database count, plus the runs admitted here since."""
+
+    def __init__(self) -> None:
+        self._counts: Counter[str] = Counter()
+        self._counted_at: datetime | None = None
+        self._ttl = _COUNT_TTL
+
+    def try_admit(self, tx: Transaction, owner: str, runs: int, max_queued: int | None, now: datetime) -> str | None:
+        """Add new runs to an owner's count of unfinished runs and return None, if the quota `max_queued` allows them.
+
+        Otherwise, leave the count unchanged and return an error message.
+        """
+        if max_queued is None or not runs:
+            return None
+        if self._counted_at is None or abs(now - self._counted_at) >= self._ttl:
+            self._counts, self._counted_at = Counter(tx.runs.count_unfinished_by_owner()), now
+            self._ttl = _COUNT_TTL + _COUNT_TTL_PER_RUN * self._counts.total()
+        if self._counts[owner] + runs > max_queued:
+            summary = f"{owner} has {self._counts[owner]:,} unfinished runs, and the quota max_queued is {max_queued:,}"
+            return f"{summary}; submit {'this run' if runs == 1 else f'these {runs:,} runs'} after some have finished"
+        self._counts[owner] += runs
+        return None
+
+
+def get_concurrency_rejection(tx: Transaction, run: RunRow, pending_count: int) -> str | None:
+    """Return an error message if a run has `when_full: reject` and too many runs with its concurrency key exist.
+
+    Return None if the run may be accepted.
+
+    `pending_count` is the number of runs with the same key that are being accepted ahead of this run.
+    """
+    if run.concurrency is None or run.when_full != "reject":
+        return None
+    others = tx.runs.list_by_concurrency_key(run.concurrency, run.max_runs or 1)
+    is_full = len(others) + pending_count >= (run.max_runs or 1)
+    return f"concurrency: {format_concurrency_full(run, others)}" if is_full else None
+
+
+def format_concurrency_full(run: RunRow, others: Sequence[RunRow]) -> str:
+    """Return the message that a run's concurrency key has reached its limit."""
+    key, max_runs = format_name((run.concurrency or "").partition("/")[2]), run.max_runs or 1
+    holders = ", ".join(other.id for other in others[:3]) or "runs of this submission"
+    return f"the key '{key}' allows {max_runs} concurrent run{'s' * (max_runs > 1)}, and is held by {holders}"

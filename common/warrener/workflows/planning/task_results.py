@@ -1,0 +1,169 @@
+"""Loads the results of finished tasks in the form in which expressions and templates see them."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import RunId, TaskRef
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.db.rows.map_tasks import MapTaskRow
+from warrener.db.rows.tasks import TaskRow
+from warrener.sdk.storage import build_reference
+from warrener.workflows.planning.plan import MAX_SPEC_BYTES
+from warrener.workflows.planning.unresolved_spec import TaskResults
+from warrener.workflows.templates.filters import TemplateCostBudget
+
+if TYPE_CHECKING:
+    from warrener.db.base import Transaction
+
+_NO_TASKS: Mapping[TaskRef, TaskRow] = {}
+_NO_MAPS: Mapping[TaskRef, MapTaskRow] = {}
+_MAX_MAP_OUTPUT_BYTES = 4 * MAX_SPEC_BYTES
+"""The maximum size of a map output restored from a rescue file. It allows for commas and escapes around the items."""
+_INLINE_RESULTS_BYTES = MAX_SPEC_BYTES // 4
+"""How much of the upstream results a function job gets in its dispatch. Its worker downloads the others."""
+_MIN_STORED_BYTES = 200
+"""An output of this size is no longer than a reference to it."""
+_PAGE_ITEMS = 1_000
+_BYTE_COST = 20
+"""The cost of reading one byte of output, in `TemplateCostBudget` units."""
+
+
+def load_task_results(
+    tx: Transaction, run: RunId, unresolved_spec: Mapping[str, Any], dirty_tasks: Mapping[TaskRef, TaskRow] = _NO_TASKS,
+    dirty_maps: Mapping[TaskRef, MapTaskRow] = _NO_MAPS, *, eval_budget: TemplateCostBudget,
+) -> TaskResults:  # fmt: skip
+    """Load the states and outputs of the upstream tasks that a task's unrendered templates refer to.
+
+    `dirty_tasks` and `dirty_maps` hold finished tasks and changed maps that have not been written to the database yet.
+    The cost of reading is added to `eval_budget`.
+
+    Raises:
+        TaskFailedError: With the cause `TEMPLATE`, if the outputs of a map are too large in total.
+    """
+    numbers = unresolved_spec["task_numbers"]
+    refs = {name: TaskRef(run, n) for name, n in numbers.items()}
+    found = tx.tasks.get_results([ref for ref in refs.values() if ref not in dirty_tasks])
+    found |= {ref: (dirty_tasks[ref].state, dirty_tasks[ref].output) for ref in refs.values() if ref in dirty_tasks}
+    # A succeeded task always has an output, even if it is JSON null. A map has none, because its items hold them.
+    maps = {**tx.maps.load([ref for ref, (_, output) in found.items() if output is None])}
+    maps |= {ref: dirty_maps[ref] for ref, (_, output) in found.items() if output is None and ref in dirty_maps}
+    is_function, available_bytes = is_function_job(unresolved_spec), _INLINE_RESULTS_BYTES
+    results: dict[str, dict[str, Json]] = {}
+    for name, ref in refs.items():
+        if ref not in found:
+            continue
+        (state, output), row = found[ref], maps[ref] if ref in maps and maps[ref].size else None
+        try:
+            results[name] = result = (
+                _build_task_result(name, state, output, eval_budget)
+                if row is None
+                else _build_map_result(tx, name, state, row, dirty_tasks, eval_budget)
+            )
+        except TaskFailedError:
+            if not is_function:
+                raise
+            results[name] = result = {"state": state.value}
+        if not is_function or (row is None and state is not TaskState.SUCCEEDED):
+            continue
+        if "output" in result and (size := len(dump_json(result["output"]))) <= max(available_bytes, _MIN_STORED_BYTES):
+            result["value"], available_bytes = result["output"], available_bytes - size
+        elif state in FINAL_TASK_STATES:
+            result["value"] = _build_output_reference(name, iter_output_text(tx, output, row, dirty_tasks), eval_budget)
+    return results
+
+
+def is_function_job(unresolved_spec: Mapping[str, Any]) -> bool:
+    """Return whether an unresolved spec is that of a job that calls a Python function."""
+    return unresolved_spec.get("kind") == TaskKind.JOB and "function" in unresolved_spec["template"]
+
+
+def iter_output_text(
+    tx: Transaction, output: str | None, row: MapTaskRow | None, dirty_tasks: Mapping[TaskRef, TaskRow] = _NO_TASKS
+) -> Iterator[str]:
+    """Yield the JSON text of a task's output in parts. For a map, it is the list of the outputs of its items."""
+    if row is None:
+        yield output or "null"
+        return
+    for start in range(0, row.created, _PAGE_ITEMS):
+        yield format_output_page(tx, row, start, dirty_tasks)[0]
+
+
+def format_output_page(
+    tx: Transaction, row: MapTaskRow, start: int, dirty_tasks: Mapping[TaskRef, TaskRow] = _NO_TASKS
+) -> tuple[str, int | None]:
+    """Return the part of the JSON text of a map's output that begins at an item, and the start of the next part."""
+    end = min(start + _PAGE_ITEMS, row.created)
+    refs = [TaskRef(row.run, row.first + index) for index in range(start, end)]
+    found = tx.tasks.get_results([ref for ref in refs if ref not in dirty_tasks])
+    found |= {ref: (dirty_tasks[ref].state, dirty_tasks[ref].output) for ref in refs if ref in dirty_tasks}
+    results = (found.get(ref, (None, None)) for ref in refs)
+    text = ",".join(output if state is TaskState.SUCCEEDED and output else "null" for state, output in results)
+    return ("," if start else "[") + text + ("]" if end == row.created else ""), None if end == row.created else end
+
+
+def _build_output_reference(task: str, parts: Iterator[str], eval_budget: TemplateCostBudget) -> Json:
+    """Return a reference to a task's output. The worker of the job that gets it downloads and stores the output."""
+    digest = hashlib.sha256()
+    for part in parts:
+        digest.update(part.encode())
+        eval_budget.cost += len(part)
+    return build_reference(digest.hexdigest(), "json", nested=True, task=task)
+
+
+def _build_task_result(
+    name: str, state: TaskState, output: str | None, eval_budget: TemplateCostBudget
+) -> dict[str, Json]:
+    if state is not TaskState.SUCCEEDED:
+        return {"state": state.value}
+    length = len(output or "")
+    eval_budget.cost += _BYTE_COST * length
+    if length > _MAX_MAP_OUTPUT_BYTES:
+        raise _build_too_long_error(f"the items of '{name}'", length)
+    value = None if output is None else json.loads(output)
+    # The task may be a map without item rows, because its list was empty or its output was set manually or copied from
+    # an earlier run.
+    states = {"states": [state.value] * len(value)} if isinstance(value, list) else {}
+    return {"state": state.value, "output": value, **states}
+
+
+def _build_map_result(  # noqa: PLR0917 - the map and the sources of its items
+    tx: Transaction,
+    name: str,
+    state: TaskState,
+    row: MapTaskRow,
+    dirty_tasks: Mapping[TaskRef, TaskRow],
+    eval_budget: TemplateCostBudget,
+) -> dict[str, Json]:
+    """Return the state and output of a `for_each` task, as templates see them.
+
+    The output is the list of the items' outputs in order, with null for items that have none.
+    """
+    length = tx.tasks.get_output_length(row.run, range(row.first, row.first + row.created))
+    eval_budget.cost += _BYTE_COST * length
+    _check_length(name, row.created, length)
+    items = range(row.first, row.first + row.created)
+    results = {n: (state, output) for n, state, output in tx.maps.list_item_results(row)}
+    results |= {
+        task.n: (task.state, task.output) for task in dirty_tasks.values() if task.run == row.run and task.n in items
+    }
+    outputs = [output if state is TaskState.SUCCEEDED and output else "null" for state, output in results.values()]
+    _check_length(name, len(outputs), sum(map(len, outputs)))
+    states = [state.value for state, _ in results.values()]
+    return {"state": state.value, "output": json.loads(f"[{','.join(outputs)}]"), "states": states}
+
+
+def _check_length(name: str, items: int, length: int) -> None:
+    if length > MAX_SPEC_BYTES:
+        raise _build_too_long_error(f"the {items:,} items of '{name}'", length)
+
+
+def _build_too_long_error(items: str, length: int) -> TaskFailedError:
+    message = f"the outputs of {items} have {length:,} bytes, and the maximum for a task spec is {MAX_SPEC_BYTES:,}"
+    return TaskFailedError(FailureCause.TEMPLATE, f"{message}; write the results to files instead")

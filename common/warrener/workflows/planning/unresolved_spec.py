@@ -1,0 +1,266 @@
+"""Unresolved specs: task specs that can be completed only after the task's dependencies have finished.
+
+Three things may remain open at submission: whether the task runs at all (`when`), which case a switch selects, and
+templates that refer to the results of other tasks. An unresolved spec holds the original template text and the values
+that were known at submission. It is rendered in a single pass, so a parameter value that looks like a template is never
+evaluated as one.
+
+The spec of a task with `data` stays unresolved, because its templates can use values from the task's `TaskWaitState`.
+
+This module also builds the spec of a particular attempt, which can differ from other attempts through templates that
+use `attempt` and through memory growth. All functions are pure, so the gateway can later reproduce exactly the spec
+that the scheduler dispatched.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING
+
+from pydantic import ValidationError
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.json_utils import Json
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import (
+    JsonPath,
+    ValidationProblem,
+    convert_validation_error,
+    describe_value,
+    format_path,
+    to_source_path,
+)
+from warrener.scheduling.retries import FailureNames, RetryPolicy
+from warrener.workflows.planning.job_templates import JobRenderer
+from warrener.workflows.planning.map_items import bind_item
+from warrener.workflows.planning.target_settings import apply_target_settings, parse_target_settings
+from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS
+from warrener.workflows.templates.compiler import compile_expression, evaluate_condition, render_value
+from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget, to_text
+
+if TYPE_CHECKING:
+    from warrener.db.rows.tasks import TaskRow
+
+TaskResults = Mapping[str, Mapping[str, Json]]
+"""The results of tasks by name. Each has a `state`, and an `output` if the task succeeded."""
+_MAP_ONLY_FIELDS = ("for_each", "when", "data")
+_EMPTY: Mapping[str, Json] = {}
+
+
+def parse_unresolved_spec(row: TaskRow) -> dict[str, Json]:
+    """Return the unrendered spec of a task row, with the results of its `awaits` added to the template values.
+
+    The result is empty if the task's spec is already resolved.
+    """
+    unresolved_spec: dict[str, Json] = json.loads(row.spec) if row.templated else {}
+    if unresolved_spec and (values := row.wait_state.template_values):
+        unresolved_spec["known"] |= values
+    return unresolved_spec
+
+
+def build_item_spec(
+    unresolved_spec: Mapping[str, Json], item: Json, *, upstream_items: Mapping[str, int] = _EMPTY
+) -> dict[str, Json]:
+    """Derive the unrendered task spec for one item from the spec of its `for_each` task.
+
+    `upstream_items` holds the task number of the matching item of each map that the task follows, by the map's name.
+    """
+    fields = unresolved_spec["for_each"]
+    spec = {name: value for name, value in unresolved_spec.items() if name not in _MAP_ONLY_FIELDS}
+    if "item_data" in spec:
+        spec["data"] = spec.pop("item_data")
+    spec["item"] = bind_item(fields, item)
+    if "when" in fields:
+        spec["when"] = fields["when"]
+    # The templates stay unresolved, because the upstream item may be rerun with a different output.
+    if upstream_items:
+        spec |= {"task_numbers": {**unresolved_spec["task_numbers"], **upstream_items}, "attempt": True}
+    return spec
+
+
+def get_approval_fields(spec: str) -> dict[str, Json]:
+    """Return the input fields of an approval task. The spec may still be unresolved."""
+    parsed: dict[str, Json] = json.loads(spec)
+    fields: dict[str, Json] = parsed.get("template", parsed)["fields"]
+    return fields
+
+
+def evaluate_when(
+    unresolved_spec: Mapping[str, Json],
+    results: TaskResults,
+    item: Mapping[str, Json] = _EMPTY,
+    *,
+    eval_budget: TemplateCostBudget,
+) -> bool:
+    """Return whether the `when` condition of a task, or of one of its items, is true.
+
+    `item` maps the item's variable name to its value.
+
+    Raises:
+        TaskFailedError: With the cause `TEMPLATE`, if the condition cannot be evaluated.
+    """
+    when = unresolved_spec["for_each"].get("when") if item else unresolved_spec.get("when")
+    if when is None or (
+        "repeat" in unresolved_spec and unresolved_spec["item"]["iteration"] > 1
+    ):  # The condition is evaluated only before the first iteration.
+        return True
+    try:
+        return evaluate_condition(
+            when, build_context(unresolved_spec, results, item), TemplateOutputBudget(eval_budget=eval_budget)
+        )
+    except TemplateError as problem:
+        raise TaskFailedError(FailureCause.TEMPLATE, f"task '{unresolved_spec['task']}', when: {problem}") from problem
+
+
+def evaluate_until(
+    unresolved_spec: Mapping[str, Json], results: TaskResults, output: Json, *, eval_budget: TemplateCostBudget
+) -> bool:
+    """Return whether the `until` condition of a repeating task is true for its latest output, which ends the loop.
+
+    Raises:
+        TaskFailedError: With the cause `TEMPLATE`, if the `until` condition cannot be evaluated.
+    """
+    until = unresolved_spec["repeat"]["until"]
+    if until is None:
+        return False
+    try:
+        return evaluate_condition(
+            until,
+            {**build_context(unresolved_spec, results), "output": output},
+            TemplateOutputBudget(eval_budget=eval_budget),
+        )
+    except TemplateError as problem:
+        raise TaskFailedError(
+            FailureCause.TEMPLATE, f"task '{unresolved_spec['task']}', repeat.until: {problem}"
+        ) from problem
+
+
+def list_switch_cases(unresolved_spec: Mapping[str, Json]) -> list[str]:
+    """Return the names of the cases that a switch can select."""
+    switch = unresolved_spec["template"]
+    return sorted({*switch["cases"].values(), switch.get("default")} - {None})
+
+
+def evaluate_switch(
+    unresolved_spec: Mapping[str, Json], results: TaskResults, *, eval_budget: TemplateCostBudget
+) -> str:
+    """Return the case that a switch selects.
+
+    Raises:
+        TaskFailedError: With the cause `TEMPLATE`, if no case matches or an expression cannot be evaluated.
+    """
+    switch, context, budget = (
+        unresolved_spec["template"],
+        build_context(unresolved_spec, results),
+        TemplateOutputBudget(eval_budget=eval_budget),
+    )
+    cases, default, on = switch["cases"], switch.get("default"), switch.get("on")
+    field_name = "on" if on is not None else "cases"
+    try:
+        if on is None:
+            found = next((name for text, name in cases.items() if evaluate_condition(text, context, budget)), default)
+            value = "no case matches"
+        else:
+            value = to_text(compile_expression(on).render(context, budget), budget)
+            found = cases.get(value, default)
+            value = f"there is no case for {describe_value(value)}"
+    except TemplateError as problem:
+        raise TaskFailedError(
+            FailureCause.TEMPLATE, f"task '{unresolved_spec['task']}', {field_name}: {problem}"
+        ) from problem
+    if found is None:
+        raise TaskFailedError(
+            FailureCause.TEMPLATE, f"task '{unresolved_spec['task']}': {value}, and the switch has no default"
+        )
+    return str(found)
+
+
+def resolve_spec(
+    unresolved_spec: Mapping[str, Json], results: TaskResults, item: Mapping[str, Json] = _EMPTY, *,
+    attempt: int = 1, param_overrides: Mapping[str, Json] = _EMPTY, eval_budget: TemplateCostBudget,
+) -> dict[str, Json]:  # fmt: skip
+    """Render the remaining templates of a task spec, and return the final spec that is sent to a worker.
+
+    If `unresolved_spec["attempt"]` is set, the result is valid for one attempt only. `param_overrides` replaces
+    parameters of the run for this attempt.
+
+    Raises:
+        TaskFailedError: With the cause `TEMPLATE`. The message names the task, the field and the missing value.
+    """
+    kind, task = TaskKind(unresolved_spec["kind"]), unresolved_spec["task"]
+    # The fields of a job are named without `job.`, which is correct for the short form and clear for the long form.
+    path: JsonPath = ("tasks", task) if kind is TaskKind.JOB else ("tasks", task, kind.value)
+    problems: list[ValidationProblem] = []
+    context = build_context(unresolved_spec, results, item)
+    context |= {"params": {**context["params"], **param_overrides}, "attempt": attempt}
+    spec = render_spec(kind, unresolved_spec["template"], context, path, problems, eval_budget=eval_budget)
+    body = {} if problems else validate_spec(kind, spec, path, problems)
+    if "target_settings" in unresolved_spec and not problems:
+        body = apply_target_settings(body, parse_target_settings(unresolved_spec["target_settings"]), path, problems)
+    if problems:
+        messages = (
+            f"{format_path(to_source_path(problem.path)[2:]) or kind.value}: {problem.message}"
+            for problem in problems[:5]
+        )
+        raise TaskFailedError(FailureCause.TEMPLATE, f"task '{task}', {'; '.join(messages)}")
+    return body
+
+
+def build_context(
+    unresolved_spec: Mapping[str, Json], results: TaskResults, item: Mapping[str, Json] = _EMPTY
+) -> dict[str, Json]:
+    """Return the variables, such as `params`, `run` and `tasks`, with which a task's templates are rendered."""
+    values = unresolved_spec["known"]
+    if "run_status" in unresolved_spec:
+        values = {**values, "run": {**values["run"], **unresolved_spec["run_status"]}}
+    return {**values, "tasks": results, **unresolved_spec.get("item", {}), **item}
+
+
+def render_spec(
+    kind: TaskKind,
+    spec: Mapping[str, Json],
+    context: Mapping[str, Json],
+    path: JsonPath,
+    problems: list[ValidationProblem],
+    *,
+    eval_budget: TemplateCostBudget,
+    keep_deferred: bool = False,
+) -> dict[str, Json]:
+    """Render the templates in a task spec. With `keep_deferred`, templates that need task results are kept as is."""
+    literal, budget = LITERAL_FIELDS[kind], TemplateOutputBudget(eval_budget=eval_budget)
+    if kind is TaskKind.JOB:
+        return JobRenderer(spec, context, budget, path, problems, keep_deferred).render()
+    return {
+        name: value
+        if name in literal
+        else render_value(value, context, budget, (*path, name), problems, keep_deferred=keep_deferred)
+        for name, value in spec.items()
+    }
+
+
+def validate_spec(
+    kind: TaskKind, spec: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]
+) -> dict[str, Json]:
+    """Validate a rendered task spec, and return it in the JSON form that is sent to a worker."""
+    try:
+        return KIND_SPECS[kind].model_validate(spec).to_payload()
+    except ValidationError as error:
+        problems.extend(problem for problem, _ in convert_validation_error(error, KIND_SPECS[kind], path))
+        return {}
+
+
+def get_memory_bytes(spec: Mapping[str, Json]) -> int | None:
+    """Return the amount of memory that a job spec requests, if any."""
+    resources = spec.get("resources")
+    found = resources.get("memory") if isinstance(resources, dict) else None
+    return found if isinstance(found, int) else None
+
+
+def apply_memory_growth(spec: dict[str, Json], retry: RetryPolicy, failures: Iterable[FailureNames]) -> dict[str, Json]:
+    """Return the spec with its memory request increased by the retry policy. `failures` lists the earlier attempts."""
+    first = get_memory_bytes(spec)
+    grown = None if first is None else retry.compute_amount("memory", first, failures)
+    if grown in (None, first):
+        return spec
+    return {**spec, "resources": {**spec["resources"], "memory": int(grown or 0)}}

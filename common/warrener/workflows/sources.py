@@ -1,0 +1,373 @@
+"""Finds out, before a run, which files of its directory a workflow reads and which of them are missing.
+
+Clients use these functions, because only they are certain to see the directory that the user means. The results cover
+what is known at submission.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from graphlib import TopologicalSorter
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import unquote
+
+from pydantic import ValidationError
+
+from warrener.core.errors import InvalidWorkflowError, TaskFailedError
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.shell_and_paths import is_external_path, normalize_path
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, has_scheme
+from warrener.fs.code_package import CodePackage, list_package_files
+from warrener.fs.job_files import has_overlap
+from warrener.transfers.local_access import NO_DIRECTORY_MESSAGE, LocalAccess
+from warrener.workflows.command_words import CommandWord
+from warrener.workflows.glob_items import list_glob_items
+from warrener.workflows.job_inputs import match_source_paths, resolve_inputs, suggest_path
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.map_items import GlobListingSpec, bind_item
+from warrener.workflows.planning.path_patterns import PathIndex, PathParser, compare_paths, to_stars
+from warrener.workflows.planning.plan import RunAttributes, TaskPlan
+from warrener.workflows.planning.unresolved_spec import render_spec
+from warrener.workflows.spec.directory import get_glob_path, iter_mentioned_paths, to_wildcards
+from warrener.workflows.spec.globs import is_glob, to_star_pattern
+from warrener.workflows.spec.job_forms import flatten_files, get_job_section, list_file_locations, list_paths
+from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec
+from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.templates.filters import TemplateCostBudget
+
+_RUN_FIELD_PATTERN = re.compile(r"logical_time|\brun\W+owner")
+_OWN_FILES = LocalAccess(trusts_workflows=True)
+_MAX_ALWAYS_PLANNED_TASKS = 1_000
+_PATH_FIELDS = ("inputs", "shell", "argv", "args")
+_MAX_SUB_WORKFLOW_CALLS = 100
+"""The number of different calls of sub-workflows that are examined, because each one has to be planned."""
+
+
+def list_source_files(definition: WorkflowDefinition, params: Mapping[str, Json]) -> list[Path]:
+    """Return the local files that a run would read, as far as they are known before the run.
+
+    These are the declared inputs that no task produces, the files that commands name, the matches of globs in
+    `for_each`, and the files that stage tasks copy from `file:` URLs, also in sub-workflows. If a part of a path
+    is not known yet, such as the output of a task, all files that the rest of the path matches are included.
+
+    Args:
+        definition: The workflow.
+        params: The parameters of the run.
+
+    Returns:
+        Absolute paths, sorted and without duplicates. A directory is represented by the files in it.
+    """
+    found: set[Path] = set()
+    for run in _iter_runs(definition, params):
+        directory = Path(definition.directory or "/")
+        patterns = {*run.iter_copied_and_listed_paths()}
+        for job in (task for task in run.templates if task.kind is TaskKind.JOB):
+            is_open = False
+            for item in run.list_items(job.n):
+                with suppress(ValidationError, TaskFailedError, OSError):
+                    rendered = {name: value for name, value in run.render(job, item).items() if name != "environment"}
+                    is_open = is_open or TEMPLATE_OPEN in repr([rendered.get(name) for name in _PATH_FIELDS])
+                    spec = JobSpec.model_validate(rendered, context=UNRENDERED_CONTEXT)
+                    inputs = resolve_inputs(spec, None, _OWN_FILES, missing_ok=True)
+                    found.update(Path(spec.directory or "/", file.name) for file, *_ in inputs if file.kind == "file")
+            patterns.update(run.iter_open_paths(job) if is_open else ())
+        for pattern in (pattern for pattern in patterns if definition.directory or pattern.startswith("/")):
+            for path in (directory / name for name in match_source_paths(directory, pattern)):
+                found.update(filter(Path.is_file, path.rglob("*") if path.is_dir() else [path]))
+    return sorted(found)
+
+
+def find_missing_inputs(
+    definition: WorkflowDefinition, params: Mapping[str, Json] | None, code: CodePackage | None = None
+) -> list[ValidationProblem]:
+    """Return a problem for each input that does not exist, and that nothing in the run may still create.
+
+    This plans the run, so the result also has the template errors that the parameters cause.
+
+    Args:
+        definition: The workflow.
+        params: The parameters of the run, or None to check only the paths that do not depend on any.
+        code: The workflow's code package.
+    """
+    if definition.directory is not None and not Path(definition.directory).is_dir():
+        return []  # The workflow names a directory on the workers.
+    tasks = (task for workflow in (definition, *definition.children.values()) for task in workflow.task_templates)
+    has_maps = '"for_each"' in dump_json(definition.definition)
+    is_large = definition.total_task_count > _MAX_ALWAYS_PLANNED_TASKS
+    if is_large and not has_maps and not any(task.spec.get("inputs") for task in tasks):
+        return []  # Planning a large workflow takes seconds.
+    code_files = [] if code is None else [file.name for file in list_package_files(code.content)]
+    problems: dict[tuple[JsonPath, str], ValidationProblem] = {}
+    for run in _iter_runs(definition, params):
+        for problem in run.find_missing_inputs(code_files):
+            problems.setdefault((problem.path, problem.message), problem)
+            if len(problems) > MAX_PROBLEMS:
+                return list(problems.values())
+    return list(problems.values())
+
+
+def find_source_paths(definition: Mapping[str, Json], directory: Path) -> list[str]:
+    """Return the `source_paths` of a raw definition: the paths that its jobs mention and a directory has."""
+    inner = definition.get("workflows")
+    bodies = [
+        body for body in (definition, *(inner.values() if isinstance(inner, dict) else ())) if isinstance(body, dict)
+    ]
+    tasks = [task for body in bodies if isinstance(body.get("tasks"), dict) for task in body["tasks"].values()]
+    jobs = {repr(job): job for job in map(get_job_section, tasks) if job is not None}.values()
+    words = {word for job in jobs for word in iter_mentioned_paths(job)}
+    maps = (task.get("for_each") for task in tasks if isinstance(task, dict))
+    lists = (for_each.get("over") if isinstance(for_each, dict) else for_each for for_each in maps)
+    globs = (get_glob_path(text) for text in lists if isinstance(text, str) and text.isprintable() and is_glob(text))
+    words.update(CommandWord(glob) for glob in globs if not glob.startswith("/"))
+    stages = [task["stage"] for task in tasks if isinstance(task, dict) and isinstance(task.get("stage"), list)]
+    staged = [item.get("to") for items in stages for item in items if isinstance(item, dict)]
+    written = [*(path for job in jobs for path in list_paths(job.get("outputs"))), *staged]
+    not_sources = [normalize_path(to_wildcards(path)) for path in written if isinstance(path, str)]
+    not_sources += [name for job in jobs if isinstance(job.get("files"), dict) for name in job["files"]]
+    index, found = PathIndex([*filter(None, not_sources), "results", ".warrener"]), set[str]()
+    for word in words:
+        for match in match_source_paths(directory, word.text)[:1]:
+            is_written = has_overlap([match], map(str, index.iter_candidates(match)))
+            if not is_written and not (word.is_fragment and (directory / match).is_dir()):
+                found.add(word.text)
+    return sorted(found)
+
+
+class DirectoryUse(NamedTuple):
+    """A task that certainly needs the workflow's directory. `subject` says what for, as the start of a sentence."""
+
+    path: JsonPath
+    task: TaskPlan
+    subject: str
+
+
+def list_directory_uses(definition: WorkflowDefinition) -> list[DirectoryUse]:
+    """Return the tasks of a workflow and its sub-workflows that need its directory. No file is accessed."""
+    workflows = {(): definition} | {("workflows", name): child for name, child in definition.children.items()}
+    return [
+        DirectoryUse((*prefix, *(("publish",) if "publish" in task.spec else ("tasks", task.name))), task, subject)
+        for prefix, workflow in workflows.items()
+        for task in workflow.task_templates
+        if (subject := _describe_directory_use(task))
+    ]
+
+
+def find_uses_without_directory(definition: WorkflowDefinition) -> list[ValidationProblem]:
+    """Return a problem for each task that needs the workflow's directory, if the workflow has none."""
+    uses = list_directory_uses(definition) if definition.directory is None else []
+    return [ValidationProblem(use.path, f"{use.subject}, but {NO_DIRECTORY_MESSAGE}") for use in uses[:MAX_PROBLEMS]]
+
+
+def _describe_directory_use(task: TaskPlan) -> str:
+    if task.spec.get("needs_directory"):
+        return "the job reads files from the workflow's directory"
+    if task.kind is not TaskKind.STAGE:
+        return ""
+    if "publish" in task.spec:
+        to = task.spec["publish"].get("to", "results")
+        return "" if to.startswith(("/", TEMPLATE_OPEN)) else f"{to} is relative to the workflow's directory"
+    locations = (item.get(side) for item in task.spec["items"] if isinstance(item, dict) for side in ("from", "to"))
+    for url in (str(location) for location in locations):
+        if url.startswith("file:") and not url.startswith(("file:/", f"file:{TEMPLATE_OPEN}")):
+            return f"{url[:200]} is relative to the workflow's directory"
+    return ""
+
+
+def _iter_runs(definition: WorkflowDefinition, params: Mapping[str, Json] | None) -> Iterator[_KnownRun]:
+    """Yield a run, and the runs of sub-workflows that it is known to start."""
+    pending, seen = [_KnownRun(definition, params, (), is_preceded=False)], set[str]()
+    while pending:
+        yield (run := pending.pop())
+        for task in (task for task in run.templates if task.kind is TaskKind.WORKFLOW and task.n not in run.optional):
+            for item in run.list_items(task.n)[:_MAX_SUB_WORKFLOW_CALLS]:
+                name, values = task.spec["name"], run.render(task, item)["params"]
+                known = None if TEMPLATE_OPEN in dump_json(values) else values
+                is_preceded = task.n in run.preceded
+                if (key := dump_json([name, known, is_preceded])) not in seen and len(seen) < _MAX_SUB_WORKFLOW_CALLS:
+                    seen.add(key)
+                    child = definition.children[name]
+                    pending.append(_KnownRun(child, known, ("workflows", name), is_preceded=is_preceded))
+
+
+class _KnownRun:
+    """What is known about the tasks of a run at submission.
+
+    Attributes:
+        templates: The tasks, with their templates not rendered.
+        preceded: The numbers of the tasks before which a file may appear that no task declares.
+        optional: The numbers of the tasks that a condition may skip.
+    """
+
+    def __init__(
+        self, definition: WorkflowDefinition, params: Mapping[str, Json] | None, prefix: JsonPath, *, is_preceded: bool
+    ) -> None:
+        self._definition, self._prefix = definition, prefix
+        self.templates = definition.task_templates
+        self._planned: Sequence[TaskPlan] = self.templates
+        self._known: dict[str, Json] | None = None
+        self._planning_problems: list[ValidationProblem] = []
+        with suppress(InvalidWorkflowError):  # Invalid parameters are reported at submission.
+            if params is not None and any(self._reads_files(task) for task in self.templates):
+                plan = definition.plan(
+                    params, run=RunAttributes(id="0" * 16, owner=""), problems=self._planning_problems
+                )
+                self._planned, self._known = plan.tasks, {"params": plan.params, "run": {}}
+        self._parser = PathParser(self._known)
+        self._items: dict[int, list[Json]] = {}
+        self.preceded, self.optional = set[int](), set[int]()
+        self._follow_dependencies(is_preceded=is_preceded)
+
+    @staticmethod
+    def _reads_files(task: TaskPlan) -> bool:
+        return task.kind in (TaskKind.JOB, TaskKind.WORKFLOW) or bool(task.spec.get("items"))
+
+    def _follow_dependencies(self, *, is_preceded: bool) -> None:
+        raw = self._definition.definition
+        creators: set[int] = set()
+        for n in TopologicalSorter({task.n: task.needs for task in self._planned}).static_order():
+            task, written = self._planned[n], raw["tasks"].get(self._planned[n].name, {})
+            is_waiting = "awaits" in written or raw.get("awaits") or task.policy.approve or task.policy.delay_s
+            if is_preceded or is_waiting or task.policy.is_finally or not creators.isdisjoint(task.needs):
+                self.preceded.add(n)
+            if n in self.preceded or _may_create_any_file(self.templates[n]):
+                creators.add(n)
+            has_condition = "when" in written if self._known is None else _has_open_condition(task)
+            if has_condition or task.kind is TaskKind.SWITCH or not self.optional.isdisjoint(task.needs):
+                self.optional.add(n)
+
+    def list_items(self, n: int) -> list[Mapping[str, Json]]:
+        """Return the item variables for each instance of a task. If they are unknown, there is one without any."""
+        task = self._planned[n]
+        fields = task.spec.get("for_each") if task.is_unresolved and self._known is not None else None
+        if fields is None:
+            return [{}]
+        first = n
+        while "of" in self._planned[first].spec["for_each"]:
+            first = self._planned[first].spec["for_each"]["of"]
+        if first not in self._items:
+            self._items[first] = [item for _, chunk in self._planned[first].items for item in json.loads(chunk)]
+            if (glob := self._get_glob(first)) is not None and not glob.in_run:
+                with suppress(TaskFailedError, OSError):
+                    self._items[first] = [*list_glob_items(glob, None, _OWN_FILES).values()]
+        return [bind_item(fields, item) for item in self._items[first]] or [{}]
+
+    def _get_glob(self, n: int) -> GlobListingSpec | None:
+        task = self._planned[n]
+        fields = task.spec.get("for_each", {}).get("glob") if task.is_unresolved and self._known is not None else None
+        if fields is None or not isinstance(pattern := next(iter(self._parser.render(fields["pattern"], {})), ()), str):
+            return None
+        return GlobListingSpec.model_validate({**fields, "pattern": pattern})
+
+    def render(self, task: TaskPlan, item: Mapping[str, Json]) -> dict[str, Json]:
+        """Return the spec of a task as far as it can be rendered, or else unrendered."""
+        problems: list[ValidationProblem] = []
+        context = {"params": {}, "run": {}, **(self._known or {}), "attempt": 1, **item}
+        spec = render_spec(
+            task.kind, task.spec, context, (), problems, eval_budget=TemplateCostBudget(), keep_deferred=True
+        )
+        return task.spec if problems else spec
+
+    def iter_copied_and_listed_paths(self) -> Iterator[str]:
+        """Yield the local paths or patterns that stage tasks copy from, and that maps list."""
+        for task in self.templates:
+            if (glob := self._get_glob(task.n)) is not None and (glob.directory or not glob.in_run):
+                yield to_star_pattern(glob.pattern)
+            for item in self.list_items(task.n) if task.kind is TaskKind.STAGE else ():
+                transfers = self.render(task, item).get("items", ())
+                urls = (str(transfer.get("from")) for transfer in transfers if isinstance(transfer, dict))
+                yield from (unquote(url[5:].removeprefix("//localhost")) for url in urls if url.startswith("file:"))
+
+    def iter_open_paths(self, job: TaskPlan) -> Iterator[str]:
+        """Yield the patterns for a job's source files, with `*` for each value that is not known before the run."""
+        texts = (text for text in job.spec.get("inputs", ()) if text not in job.spec.get("produced", ()))
+        paths = [to_stars(pattern) for text in texts for pattern in self._parser.render(text, {})]
+        paths += (word.text for word in iter_mentioned_paths({**job.spec, "inputs": ()}) if not word.is_fragment)
+        written = {to_wildcards(text) for text in (*job.spec.get("produced", ()), *job.spec.get("outputs", ()))}
+        yield from (path for path in paths if "*" in path and path.strip("*/") and path not in written)
+
+    def find_missing_inputs(self, code_files: Collection[str]) -> Iterator[ValidationProblem]:
+        """Yield a problem for each declared input of a job, and each glob of a map, that matches nothing."""
+        # The client knows neither the logical time nor the owner, and a sub-workflow may never start.
+        if self._planning_problems and not self._prefix:
+            yield from (
+                () if _RUN_FIELD_PATTERN.search(dump_json(self._definition.definition)) else self._planning_problems
+            )
+        directory = self._definition.directory
+        outputs = [
+            (task.n, pattern)
+            for task in self.templates
+            for text in _list_outputs(task)
+            for pattern in self._parser.parse(text, None)
+        ]
+        index, writers = PathIndex(pattern for _, pattern in outputs), dict[object, set[int]]()
+        for n, pattern in outputs:
+            writers.setdefault(pattern, set()).add(n)
+        checked: set[str] = set()
+        for n, location, name in self._iter_inputs():
+            if name in checked or n in self.preceded or n in self.optional:
+                continue
+            if (directory or name.startswith("/")) and match_source_paths(Path(directory or "/"), name):
+                checked.add(name)
+            elif not (
+                has_overlap(code_files, [name])
+                or any(writers[other] != {n} and compare_paths(name, other) for other in index.iter_candidates(name))
+                or (name.startswith("/") and self._may_exist_only_on_workers(name))
+            ):
+                yield ValidationProblem((*self._prefix, *location), _describe_missing(name, directory))
+
+    def _iter_inputs(self) -> Iterator[tuple[int, JsonPath, str]]:
+        """Yield the number of a task, the location of one of its inputs in the definition, and a path that it gives."""
+        for task in self.templates:
+            if (glob := self._get_glob(task.n)) is not None:
+                yield task.n, ("tasks", task.name, "for_each"), normalize_path(to_star_pattern(glob.pattern))
+            if task.kind is not TaskKind.JOB or not task.spec.get("inputs"):
+                continue
+            produced = task.spec.get("produced", ())
+            written = flatten_files(get_job_section(self._definition.definition["tasks"][task.name]) or {})
+            for location, text in zip(list_file_locations(written, "inputs"), task.spec["inputs"], strict=True):
+                for item in [] if text in produced else self.list_items(task.n) if TEMPLATE_OPEN in text else [{}]:
+                    self._parser.eval_budget = TemplateCostBudget()
+                    for name in self._parser.render(text, item):
+                        if isinstance(name, str) and name and name not in task.spec.get("files", ()):
+                            yield task.n, (*task.spec_path, *location), name
+
+    def _may_exist_only_on_workers(self, name: str) -> bool:
+        """Return whether an absolute path may be on a file system that the workers have and this host does not."""
+        shares_files = self._definition.definition.get("source_paths")
+        return not shares_files and not Path(name.partition("*")[0].rpartition("/")[0] or "/").is_dir()
+
+
+def _has_open_condition(task: TaskPlan) -> bool:
+    return task.is_unresolved and ("when" in task.spec or "when" in task.spec.get("for_each", ()))
+
+
+def _may_create_any_file(task: TaskPlan) -> bool:
+    """Return whether a task may create files, in the run directory or in the workflow's, that it does not declare."""
+    if task.kind is TaskKind.JOB:
+        return not task.spec.get("outputs") or task.policy.generates_tasks
+    if task.kind is TaskKind.STAGE:
+        items = task.spec.get("items", ())
+        return any(not isinstance(item, dict) or str(item["to"]).startswith(("file:", TEMPLATE_OPEN)) for item in items)
+    return task.kind in (TaskKind.CALL, TaskKind.WORKFLOW)
+
+
+def _list_outputs(task: TaskPlan) -> Sequence[str]:
+    if task.kind is TaskKind.STAGE:
+        destinations = (item["to"] for item in task.spec.get("items", ()) if isinstance(item, dict))
+        return [to for to in destinations if not has_scheme(to)]
+    outputs: Sequence[str] = task.spec.get("outputs", ()) if task.kind is TaskKind.JOB else ()
+    return outputs
+
+
+def _describe_missing(name: str, directory: str | None) -> str:
+    problem = f"no file matches {name}" if "*" in name else f"{name} does not exist"
+    if is_external_path(name) and (directory or name.startswith("/")):
+        return problem + suggest_path(Path(directory or "/"), name)
+    if directory is None:
+        return f"no task produces {name}, and {NO_DIRECTORY_MESSAGE}"
+    return f"{problem} in {directory}, and no task produces it{suggest_path(Path(directory), name)}"

@@ -1,0 +1,109 @@
+"""The base model and the validation helpers that all workflow fields share."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping
+from typing import NamedTuple, TypeVar
+
+from pydantic import BaseModel, ConfigDict, ValidationError
+
+from warrener.core.json_utils import Json
+from warrener.core.validation_messages import JsonPath, ValidationProblem, convert_validation_error
+from warrener.workflows.templates import TEMPLATE_OPEN
+
+UNSUPPORTED_FIELDS = {
+    "workflow": ("target",),
+    "task": ("pool", "wait", "gang", "preemptible"),
+    "env": ("image", "modules", "conda", "packages", "requirements_file"),
+    "job": ("container", "containers", "image", "conda", "modules", "user"),
+    "approve": ("by",),
+}
+"""Planned fields that are not implemented yet. They are rejected, so that no workflow comes to rely on them."""
+_MISPLACED_FIELD_MESSAGES = {
+    "workflow": {
+        name: f"'{name}' belongs in defaults or in a task"
+        for name in ("on_site_lost", "requires", "prefer", "spread", "together")
+    },
+    "task": {
+        **{
+            name: f"'{name}' belongs at the top level, next to tasks:"
+            for name in ("concurrency", "schedule", "datasets")
+        },
+    },
+    "job": {
+        "site": "'site' belongs in the task, next to job:",
+        "setup": "can be set only in the targets file; see `warrener admin targets`",
+        "produced": "cannot be set; Warrener finds the inputs that other tasks produce",
+        "secrets": "declare secrets in env, as in env: {KEY: secret://NAME}",
+        "file_layout": "is set by Warrener; write the names in inputs and outputs",
+        **dict.fromkeys(
+            ("directory", "directory_inode", "needs_directory", "results_dir"),
+            "cannot be set per job; a workflow has one directory, which is set at its top level",
+        ),
+        "code": "cannot be set per job; submit the code for all jobs with --dir",
+    },
+    "env": {"site": "'site' belongs in the task, next to env:"},
+}
+"""Fields that are often written in the wrong place, each with a message that says where it belongs."""
+_REJECTED_FIELD_MESSAGES = {
+    level: {name: f"'{name}' is not supported yet; remove it" for name in names}
+    | _MISPLACED_FIELD_MESSAGES.get(level, {})
+    for level, names in UNSUPPORTED_FIELDS.items()
+}
+_TEMPLATED_FIELDS = frozenset({"limits", "produces", "cache"})
+"""The fields outside a task's `env`, `stage`, `job` or `call` section in which templates are allowed."""
+M = TypeVar("M", bound=BaseModel)
+
+
+class NameSyntaxRule(NamedTuple):
+    """A pattern for valid names, and a description of it for error messages."""
+
+    pattern: re.Pattern[str]
+    description: str
+
+
+def validate_model(
+    model: type[M],
+    fields: Mapping[str, Json],
+    path: JsonPath,
+    problems: list[ValidationProblem],
+    other_fields: Collection[str] = (),
+) -> M | None:
+    """Validate `fields` as a model. On failure, add the errors to `problems` and return None.
+
+    `other_fields` are valid in the same place but belong to another model. They are suggested for misspelled names.
+    """
+    try:
+        return model.model_validate(fields)
+    except ValidationError as error:
+        for problem, value in convert_validation_error(error, model, path, other_fields):
+            is_template = isinstance(value, str) and TEMPLATE_OPEN in value
+            is_misplaced = is_template and _TEMPLATED_FIELDS.isdisjoint(problem.path[len(path) :])
+            hint = "; templates are allowed inside env, stage, job and call only" if is_misplaced else ""
+            problems.append(ValidationProblem(problem.path, problem.message + hint))
+        return None
+
+
+def reject_unsupported_fields(
+    fields: Mapping[str, Json], level: str, path: JsonPath, problems: list[ValidationProblem]
+) -> dict[str, Json]:
+    """Remove unimplemented and misplaced fields, and add a problem for each. Return the remaining fields."""
+    messages = _REJECTED_FIELD_MESSAGES.get(level, {})
+    problems.extend(ValidationProblem((*path, name), messages[name]) for name in fields if name in messages)
+    return {name: value for name, value in fields.items() if name not in messages}
+
+
+def validate_name(name: str, rule: NameSyntaxRule, path: JsonPath, problems: list[ValidationProblem]) -> None:
+    """Add a problem if a name does not match its rule."""
+    if not rule.pattern.fullmatch(name):
+        problems.append(ValidationProblem(path, f"{name[:80]!r} is not a valid name: {rule.description}"))
+
+
+class SpecModel(BaseModel):
+    """The base class for the models of user-written YAML sections. An unknown field is an error.
+
+    The docstring of each field is its description in the JSON Schema, which editors show to workflow authors.
+    """
+
+    model_config = ConfigDict(frozen=True, extra="forbid")

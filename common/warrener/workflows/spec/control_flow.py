@@ -1,0 +1,270 @@
+"""The task fields for control flow: `for_each`, `needs` and `repeat`.
+
+A task with `for_each` (a map) runs once for each item of a list. `needs` lists the upstream tasks, each with the
+outcome that it must have. A dependency such as `{task: resize, each: true}` chains two maps, so that the task follows
+the upstream task item by item. A task with `repeat` runs in a loop, and each iteration receives the output of the
+previous one.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from datetime import timedelta
+from functools import cached_property
+from typing import Annotated, Any, Literal, NamedTuple
+
+from pydantic import AfterValidator, Field, PlainValidator, TypeAdapter, ValidationError, model_validator
+
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, describe_value
+from warrener.core.yaml_shorthands import OneOrMany, ShortForm, ShortFormModel
+from warrener.scheduling.joins import ON_EACH, EdgeCondition
+from warrener.scheduling.maps import DEFAULT_MAX_ITEMS, MAX_MAP_ITEMS
+from warrener.scheduling.retries import Duration
+from warrener.workflows.spec.base import SpecModel, validate_model
+from warrener.workflows.spec.globs import get_glob_error, is_glob, list_glob_variables
+from warrener.workflows.spec.task_kinds import JOB_VARIABLES, UNRENDERED_CONTEXT, RelativePath
+from warrener.workflows.templates import TEMPLATE_OPEN
+
+_PATH_ADAPTER = TypeAdapter(RelativePath)
+_PERCENT_PATTERN = re.compile(r"(?:100|[0-9]{1,2})(?:\.[0-9]{1,3})?%")
+_TEMPLATE_VARIABLES = ("params", "run", "tasks", "attempt", *JOB_VARIABLES)
+_TEMPLATE_KEYWORDS = ("true", "false", "none", "and", "or", "not", "in", "is", "if", "else")
+
+
+def _validate_variable_name(name: str) -> str:
+    if name in _TEMPLATE_VARIABLES or name in _TEMPLATE_KEYWORDS:
+        raise ValueError(f"'{name}' is reserved in expressions; choose another name")
+    return name
+
+
+def _validate_items(value: Json) -> Json:
+    if value is None or isinstance(value, (list, str)):
+        return value
+    raise ValueError(f"expected a list, or an expression such as params.days, got {describe_value(value)}")
+
+
+def _validate_tolerance(value: int | str) -> int | str:
+    if isinstance(value, str) and not _PERCENT_PATTERN.fullmatch(value):
+        raise ValueError("tolerate must be a number of items, or a percentage such as 5%")
+    return value
+
+
+class ForEachSpec(ShortFormModel):
+    """The settings of a task that runs once for each item of a list."""
+
+    short_form = ShortForm(
+        "over", (list, str), "a list, a glob, an expression such as params.days, or a mapping with over:"
+    )
+
+    over: Annotated[Any, PlainValidator(_validate_items, json_schema_input_type=list[Any] | str | None)] = None
+    """The items: a list, an expression that evaluates to a list, or a glob such as `data/{sample}.fastq`."""
+    literal: bool = Field(default=False, strict=True)
+    """Whether the listed items are data, in which `{{` is plain text. Items from a file are always data."""
+    lines: str | None = None
+    """A file with one item per line. It is next to the workflow file, or written by the task in `made_by`."""
+    json_lines: str | None = None
+    """Like `lines`, but each line is a JSON value."""
+    made_by: str | None = Field(default=None, min_length=1, max_length=128)
+    """The task that writes the item file to the run directory."""
+    matrix: dict[str, Any] = Field(default={}, max_length=20)
+    """Named lists of values. Every combination of them is an item."""
+    include: tuple[dict[str, Any], ...] = Field(default=(), max_length=10_000)
+    """Additional items for the matrix."""
+    exclude: tuple[dict[str, Any], ...] = Field(default=(), max_length=10_000)
+    """Removes the combinations that have all values of an entry."""
+    name: Annotated[str, AfterValidator(_validate_variable_name)] = Field(
+        default="item", alias="as", pattern=r"^[A-Za-z_][A-Za-z0-9_]{0,63}$"
+    )
+    """The name of the item variable in expressions and templates."""
+    key: str | None = None
+    """An expression that names the task of each item. The default is the item's value, or else its index."""
+    batch: int | None = Field(default=None, ge=1, le=100_000, strict=True)
+    """Groups the items into lists of this size."""
+    max_items: int = Field(default=DEFAULT_MAX_ITEMS, ge=1, le=MAX_MAP_ITEMS, strict=True)
+    """A longer list is rejected before any item starts."""
+    max_parallel: int | None = Field(default=None, ge=1, le=MAX_MAP_ITEMS, strict=True)
+    """The maximum number of items that run at the same time."""
+    tolerate: Annotated[int | str, AfterValidator(_validate_tolerance)] = 0
+    """The number or percentage of items that may fail, such as 3 or `5%`."""
+    on_failure: Literal["wait", "fail_fast"] = "wait"
+    """Whether to wait for the other items or to cancel them once `tolerate` is exceeded."""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _name_item_after_glob(cls, value: Any) -> Any:
+        fields = {"over": value} if isinstance(value, str) else value
+        over = fields.get("over") if isinstance(fields, dict) else None
+        names = list_glob_variables(over) if isinstance(over, str) and is_glob(over) else ()
+        for name in names:
+            _validate_variable_name(name)
+        return {"as": names[0], **fields} if len(names) == 1 else value
+
+    @cached_property
+    def glob(self) -> str | None:
+        """`over`, if it is a glob."""
+        return self.over if isinstance(self.over, str) and is_glob(self.over) else None
+
+    @property
+    def variables(self) -> tuple[str, ...]:
+        """The names by which templates refer to the item, and to its parts if a glob has several variables."""
+        return tuple(dict.fromkeys((self.name, *list_glob_variables(self.glob or ""))))
+
+    @cached_property
+    def source_key(self) -> str:
+        """A text that is the same for two maps if they declare the same items under the same name."""
+        sources = (self.over, self.literal, self.files, self.made_by, self.matrix, self.include, self.exclude)
+        return repr((self.name, self.batch, sources))
+
+    def to_fields(self) -> dict[str, Json]:
+        """Return the settings in the form in which they are stored with the task."""
+        flags = {"templated": bool(self.templated_lists), "unpack": len(self.variables) > 1}
+        declared = self.model_dump(by_alias=True, exclude_defaults=True)
+        return {"as": self.name, **declared, **{name: True for name, is_set in flags.items() if is_set}}
+
+    @property
+    def templated_lists(self) -> dict[str, Json]:
+        """The literal item lists that contain templates, by field name."""
+        lists = {} if self.literal else {
+            "over": () if isinstance(self.over, str) else self.over,
+            "matrix": {name: values for name, values in self.matrix.items() if not isinstance(values, str)},
+            "include": self.include, "exclude": self.exclude,
+        }  # fmt: skip
+        return {field: value for field, value in lists.items() if TEMPLATE_OPEN in dump_json(value)}
+
+    @property
+    def files(self) -> dict[str, str]:
+        """The item files, by field name."""
+        named = {"lines": self.lines, "json_lines": self.json_lines}
+        return {field: file for field, file in named.items() if file is not None}
+
+
+def validate_item_source(for_each: ForEachSpec, path: JsonPath) -> Iterator[ValidationProblem]:
+    """Yield a problem unless `for_each` has exactly one source of items. The loader has already embedded item files."""
+    if for_each.made_by is not None:
+        yield from _validate_generated_file(for_each, path)
+    elif file := for_each.lines or for_each.json_lines:
+        message = (
+            f"only the submitting client can read {file[:80]}; submit the workflow as a file, "
+            "or list the items in over:"
+        )
+        yield ValidationProblem(path, f"{message}; if a task creates the file, add made_by: TASK")
+    elif (for_each.over is not None) == bool(for_each.matrix):
+        yield ValidationProblem(path, "set either over: with a list, or matrix: with lists to combine")
+    if for_each.glob is not None:
+        yield from _validate_glob(for_each, for_each.glob, path)
+    if not for_each.matrix and (for_each.include or for_each.exclude):
+        yield ValidationProblem(path, "include and exclude require matrix; otherwise list the items in over:")
+
+
+def _validate_glob(for_each: ForEachSpec, glob: str, path: JsonPath) -> Iterator[ValidationProblem]:
+    names = list_glob_variables(glob)
+    if message := get_glob_error(glob):
+        yield ValidationProblem(path, message)
+    elif len(names) == 1 and for_each.name != names[0]:
+        yield ValidationProblem((*path, "as"), f"the glob already names the item {names[0]}; remove as")
+    elif len(names) > 1 and (for_each.batch or for_each.name in names):
+        message = f"a glob with several variables cannot have batch, or a variable named {for_each.name}"
+        yield ValidationProblem(path, message)
+
+
+def _validate_generated_file(for_each: ForEachSpec, path: JsonPath) -> Iterator[ValidationProblem]:
+    """Yield the problems of a `for_each` whose item file is written by another task (`made_by`).
+
+    Templates in the file's path are checked only after they are rendered.
+    """
+    if len(for_each.files) != 1 or for_each.over is not None or for_each.matrix:
+        yield ValidationProblem(
+            path, "made_by requires exactly one of lines: and json_lines:, and no other source of items"
+        )
+    for field, file in for_each.files.items():
+        try:
+            _PATH_ADAPTER.validate_python(file, context=UNRENDERED_CONTEXT)
+        except ValidationError:
+            yield ValidationProblem(
+                (*path, field), f"{file[:80]!r} must be a relative path inside the run directory, without '..'"
+            )
+
+
+class Dependency(NamedTuple):
+    """An upstream task, and the outcome or switch case that it must have. None means that it must succeed."""
+
+    task: str
+    condition: EdgeCondition | None = None
+
+
+class DependencySpec(ShortFormModel):
+    """A dependency on an upstream task."""
+
+    short_form = ShortForm("task", (str,), "a task's name, or {task: …, on: …}")
+
+    task: str
+    """The upstream task."""
+    on: Literal["succeeded", "failed", "done", "skipped"] | None = None
+    """The required outcome of the upstream task, by default `succeeded`. `done` means that it succeeded or failed."""
+    each: bool = Field(default=False, strict=True)
+    """Whether to run once per item of the upstream task, as soon as that item has succeeded."""
+    with_generated: bool = Field(default=False, strict=True)
+    """Whether to also depend on the tasks that the upstream task generates."""
+    case: Annotated[tuple[str, ...], Field(min_length=1), OneOrMany()] | None = None
+    """The case that the upstream switch must select, or a list of cases."""
+
+
+def parse_dependencies(raw: Json, path: JsonPath, problems: list[ValidationProblem]) -> tuple[Dependency, ...]:
+    """Parse a task's `needs`, a list of task names or of mappings with a condition."""
+    if not isinstance(raw, (list, tuple)):
+        message = f"expected a list, got {describe_value(raw)}"
+        problems.append(ValidationProblem(path, f"{message}; write [{raw}]" if isinstance(raw, str) else message))
+        return ()
+    found: dict[str, Dependency] = {}
+    for n, item in enumerate(raw):
+        need = Dependency(item) if isinstance(item, str) else _parse_dependency(item, (*path, n), problems)
+        if need is None or len(problems) > MAX_PROBLEMS:
+            continue
+        if found.setdefault(need.task, need) != need:
+            message = f"'{need.task}' is listed twice with different conditions; keep one, or write case: [one, other]"
+            problems.append(ValidationProblem((*path, n), message))
+    return tuple(found.values())
+
+
+def _parse_dependency(item: Json, path: JsonPath, problems: list[ValidationProblem]) -> Dependency | None:
+    need = validate_model(DependencySpec, item, path, problems)
+    if need is None:
+        return None
+    if need.each:
+        if need.on or need.case:
+            problems.append(
+                ValidationProblem(
+                    path, "each cannot be combined with on or case: it follows only the items that succeeded"
+                )
+            )
+        return Dependency(need.task, ON_EACH)
+    if need.case is None:
+        return Dependency(need.task, None if need.on in (None, "succeeded") else EdgeCondition(need.on))
+    if need.on is not None:
+        problems.append(
+            ValidationProblem(
+                path, "on cannot be combined with case, which already implies that the switch succeeded; remove on"
+            )
+        )
+    return Dependency(need.task, EdgeCondition("case", need.case))
+
+
+FIRST_ITERATION_CONTEXT = {"iteration": 1, "previous_output": None}
+"""The extra variables of a `repeat` task in its first iteration."""
+
+
+class RepeatSpec(SpecModel):
+    """The settings of a task that runs in a loop."""
+
+    max: int = Field(ge=1, le=100_000, strict=True)
+    """The maximum number of iterations."""
+    until: str | None = None
+    """An expression that ends the loop successfully when it is true, such as `output.error < 0.01`."""
+    delay: Duration = timedelta()
+    """The delay between iterations."""
+
+    def to_dict(self) -> dict[str, int | float | str | None]:
+        """Return the settings in the form in which they are stored with the task."""
+        return {"max": self.max, "until": self.until, "delay_s": self.delay.total_seconds()}

@@ -1,0 +1,70 @@
+"""The `external` field of a task, which runs a job in an external system.
+
+The field is shorthand for a deferred call of `NAME.launch`. It has the same meaning on every host.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from warrener.core.json_utils import Json
+from warrener.core.validation_messages import JsonPath, ValidationProblem
+from warrener.core.yaml_shorthands import OneOrMany
+from warrener.messages.base import NameText
+from warrener.workflows.spec.base import SpecModel
+from warrener.workflows.spec.data_fields import validate_to_dict
+
+EXTERNAL_FIELD, LAUNCH_FUNCTION = "external", "launch"
+TOKEN_ARGUMENT = "warrener-token"  # noqa: S105 - an argument name, not a secret
+_FormatList = Annotated[tuple[NameText, ...], Field(max_length=20), OneOrMany()]
+
+
+class ExternalJobSpec(SpecModel):
+    """A job that an external system runs."""
+
+    name: NameText
+    """The name of the external system."""
+    args: dict[str, Any] = Field(default={})
+    """The arguments for the system's adapter."""
+    reads: _FormatList | None = None
+    """The data formats that the job reads. The default is what the adapter declares."""
+    writes: _FormatList | None = None
+    """The data formats that the job writes. The default is what the adapter declares."""
+
+
+def convert_to_call(
+    fields: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]
+) -> dict[str, Json] | None:
+    """Translate a task's `external` section to the `call` section that launches the job, or return None if invalid."""
+    problem_count, defer, retry = len(problems), fields.get("defer", True), fields.get("retry")
+    external_spec = validate_to_dict(ExternalJobSpec, fields[EXTERNAL_FIELD], (*path, EXTERNAL_FIELD), problems)
+    if defer is not True and (not isinstance(defer, dict) or "timeout" in defer):
+        message = "an external task always defers until the task's timeout; only {every: …} is allowed here"
+        problems.append(ValidationProblem((*path, "defer"), message))
+    conflicts: list[JsonPath] = [(name,) for name in ("repeat", "generates_tasks", "abort_on") if fields.get(name)]
+    if isinstance(retry, dict) and "grow" in retry:
+        conflicts.append(("retry", "grow"))
+    problems.extend(
+        ValidationProblem((*path, *subpath), "cannot be combined with external; remove it") for subpath in conflicts
+    )
+    if len(problems) > problem_count:
+        return None
+    return {
+        "function": f"{external_spec['name']}.{LAUNCH_FUNCTION}",
+        "args": {**external_spec["args"], TOKEN_ARGUMENT: "{{ defer_token }}"},
+    }
+
+
+def has_external_jobs(definition: Mapping[str, Json]) -> bool:
+    """Return whether an unvalidated definition or one of its sub-workflows has an external job."""
+    inner = definition.get("workflows")
+    workflows = [definition, *(inner.values() if isinstance(inner, dict) else ())]
+    return any(
+        isinstance(task, dict) and EXTERNAL_FIELD in task
+        for workflow in workflows
+        if isinstance(workflow, Mapping) and isinstance(workflow.get("tasks"), dict)
+        for task in workflow["tasks"].values()
+    )

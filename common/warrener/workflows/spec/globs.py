@@ -1,0 +1,116 @@
+"""The globs that `for_each` accepts, such as `data/*.fastq` and `data/{sample}.fastq`.
+
+`*` matches any text within one name, and `{sample}` matches at least one character and binds it to a variable. As in a
+shell, neither matches a leading dot. If a name can be split in several ways, the earlier wildcard takes as much as it
+can. Matching never backtracks, so no pattern or file name can make it slow.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+
+from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import normalize_path
+from warrener.workflows.templates.compiler import compile_expression
+from warrener.workflows.templates.filters import TemplateError
+
+_WILDCARD_PATTERN = re.compile(r"(\*|\{[A-Za-z_][A-Za-z0-9_]{0,63}\})")
+_TEMPLATE_PATTERN = re.compile(r"(\{\{(?:(?!\}\}|\{\{).)*\}\})", re.DOTALL)
+MAX_GLOB_LENGTH = 4_096
+
+
+def is_glob(text: str) -> bool:
+    """Return whether a string in `for_each` is a glob. Otherwise it is an expression, which may also contain `*`."""
+    if text.lstrip().startswith(("[", "(")) or not list_wildcards(text):
+        return False
+    try:
+        return bool(compile_expression(text).references.names)
+    except TemplateError:
+        return True
+
+
+def list_wildcards(glob: str) -> list[str]:
+    """Return the wildcards of a glob as they are written, leaving out anything inside its templates."""
+    return [found for text in _TEMPLATE_PATTERN.split(glob)[::2] for found in _WILDCARD_PATTERN.findall(text)]
+
+
+def list_glob_variables(glob: str) -> tuple[str, ...]:
+    """Return the distinct names in braces, in order."""
+    return tuple(dict.fromkeys(wildcard[1:-1] for wildcard in list_wildcards(glob) if wildcard != "*"))
+
+
+def to_star_pattern(glob: str) -> str:
+    """Replace each `{name}` with `*`. Templates are kept."""
+    parts = _TEMPLATE_PATTERN.split(glob)
+    return "".join(part if n % 2 else _WILDCARD_PATTERN.sub("*", part) for n, part in enumerate(parts))
+
+
+def get_glob_error(glob: str) -> str | None:
+    """Return why a glob is invalid, or None if it is valid."""
+    text = _TEMPLATE_PATTERN.sub("_", glob)
+    if len(glob) > MAX_GLOB_LENGTH or not text.isprintable():
+        return f"a glob must be one line of at most {MAX_GLOB_LENGTH:,} printable characters"
+    if "**" in text:
+        return "** is not supported; write one * for each level of directories, as in data/*/*.fastq"
+    if {"{", "}"} & {*_WILDCARD_PATTERN.sub("", text)}:
+        return "braces in a glob must enclose the name of a variable, as in data/{sample}.fastq"
+    for component in text.split("/"):
+        names = [wildcard for wildcard in _WILDCARD_PATTERN.findall(component) if wildcard != "*"]
+        if len(names) != len({*names}):
+            return "a variable can occur only once between two slashes"
+    return None
+
+
+def match_glob(glob: str, paths: Iterable[str]) -> dict[str, Json]:
+    """Return the items that a glob finds among some paths.
+
+    Args:
+        glob: A valid glob whose templates have been rendered.
+        paths: Normalized paths, in any order. They are data, and never act as patterns.
+
+    Returns:
+        The items by path, sorted by path. An item is the path itself if the glob has no variables, the matched text if
+        it has one, and a mapping by variable if it has several. If several paths give the same item, as they can for
+        `{sample}_R*.fastq`, only the first one is listed.
+    """
+    components = [_WILDCARD_PATTERN.split(component) for component in normalize_path(glob).split("/")]
+    variables = list_glob_variables(glob)
+    items: dict[str, Json] = {}
+    seen: set[tuple[str, ...]] = set()
+    for path in sorted(paths):
+        names, values = path.split("/"), dict[str, str]()
+        if len(names) != len(components) or not all(
+            _match_name(pieces, name, values) for pieces, name in zip(components, names, strict=True)
+        ):
+            continue
+        matched = tuple(values[f"{{{variable}}}"] for variable in variables) or (path,)
+        if matched not in seen:
+            seen.add(matched)
+            items[path] = matched[0] if len(matched) == 1 else dict(zip(variables, matched, strict=True))
+    return items
+
+
+def _match_name(pieces: Sequence[str], name: str, values: dict[str, str]) -> bool:
+    """Match one name against alternating texts and wildcards, and add the text of each variable to `values`."""
+    texts, wildcards = [pieces[0]], list[str]()
+    for wildcard, text in zip(pieces[1::2], pieces[2::2], strict=True):
+        if wildcard in values:  # A directory further up has already bound this variable.
+            texts[-1] += values[wildcard] + text
+        else:
+            wildcards.append(wildcard)
+            texts.append(text)
+    if not wildcards:
+        return name == texts[0]
+    if not name.startswith(texts[0]) or not name.endswith(texts[-1]) or (name.startswith(".") and not texts[0]):
+        return False
+    start, end = len(texts[0]), len(name) - len(texts[-1])
+    for n, wildcard in reversed([*enumerate(wildcards)]):
+        latest = end - (wildcard != "*")
+        before = texts[n] if n else ""
+        if latest < start or (found := name.rfind(before, start, latest) if n else start) < 0:
+            return False
+        if wildcard != "*":
+            values[wildcard] = name[found + len(before) : end]
+        end = found
+    return True

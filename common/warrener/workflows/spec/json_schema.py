@@ -1,0 +1,114 @@
+"""Generates the JSON Schema of workflow files, for editors, from the models that validate them.
+
+`WorkflowDefinition.parse` remains authoritative, because a schema cannot check that dependencies exist or that
+templates are valid.
+
+The description of a property is the docstring of its field. The docstrings are read from the source code here, and not
+by pydantic's `use_attribute_docstrings`, which would read it whenever a process imports the models.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import sys
+from collections.abc import Iterator
+from datetime import timedelta
+from functools import cache
+from itertools import pairwise
+from typing import Any
+
+from pydantic import BaseModel, TypeAdapter
+from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
+from pydantic_core import core_schema
+
+from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ShortFormModel
+from warrener.scheduling.retries import format_duration
+from warrener.workflows.spec.workflow import WorkflowFieldsSpec
+
+_JSON_TYPES: dict[type, str] = {str: "string", int: "integer", list: "array"}
+
+
+@cache
+def build_json_schema() -> JsonSchemaValue:
+    """Return the JSON Schema (draft 2020-12) of a workflow file. The result is cached, so do not modify it."""
+    schema = WorkflowFieldsSpec.model_json_schema(schema_generator=_WorkflowSchemaGenerator)
+    definitions = schema.pop("$defs")
+    _add_short_form(definitions["TaskFieldsSpec"], definitions["JobSpec"])
+    # A sub-workflow is a workflow that takes its name from its key, or the name of a file that contains one.
+    definitions["SubWorkflow"] = {**schema, "type": ["object", "string"], "required": ["tasks"]}
+    schema["properties"]["workflows"]["additionalProperties"] = {"$ref": "#/$defs/SubWorkflow"}
+    return {"$schema": GenerateJsonSchema.schema_dialect, **schema, "title": "Warrener workflow", "$defs": definitions}
+
+
+def _add_short_form(task: JsonSchemaValue, job: JsonSchemaValue) -> None:
+    """Change the schema of a task so that a task with a command can have the job fields directly on it."""
+    properties, job_properties = task["properties"], job["properties"]
+    has_command = {"anyOf": job["oneOf"]}
+    job_only = {name: field for name, field in job_properties.items() if name not in properties}
+    environment, variables = properties["env"], job_properties["env"]
+    description = f"{environment['description']} Next to a command: {variables['description']}"
+    properties |= job_only | {"env": {"anyOf": [environment, variables], "description": description}}
+    kinds = [{**kind, "not": has_command} if kind["required"] == ["env"] else kind for kind in task["oneOf"]]
+    task |= {
+        "oneOf": [*kinds, *job["oneOf"]],
+        "if": has_command,
+        "then": {"properties": {"env": variables}},
+        "else": {"properties": {"env": environment, **dict.fromkeys(job_only, False)}},
+    }
+
+
+class _WorkflowSchemaGenerator(GenerateJsonSchema):
+    """Generates a JSON Schema for the YAML that users write: with descriptions, short forms and durations as text."""
+
+    def model_schema(self, schema: core_schema.ModelSchema) -> JsonSchemaValue:
+        model, result = schema["cls"], super().model_schema(schema)
+        del result["title"]
+        result["description"] = result["description"].partition("\n\n")[0]  # The rest is written for developers.
+        properties, docstrings = result["properties"], _get_field_docstrings(model)
+        for name, field in model.model_fields.items():
+            if (key := field.alias or name) not in properties:
+                continue
+            for parsed_as in (item for item in field.metadata if isinstance(item, JsonSchemaTypeHint)):
+                properties[key] = self.generate_inner(TypeAdapter(parsed_as.input_type).core_schema)
+            properties[key] = {**properties[key], "description": docstrings.get(name, "")}
+        if not issubclass(model, ShortFormModel):
+            return result
+        field_name, types, _ = model.short_form
+        return {"anyOf": [{**properties[field_name], "type": [_JSON_TYPES[type_] for type_ in types]}, result]}
+
+    def default_schema(self, schema: core_schema.WithDefaultSchema) -> JsonSchemaValue:
+        """Return the JSON Schema of a field that has a default value.
+
+        The default is listed only if a user could write it, and not if it merely means "not set".
+        """
+        result, default = self.generate_inner(schema["schema"]), schema.get("default")
+        if isinstance(default, timedelta):
+            default = format_duration(default.total_seconds())
+        return {**result, "default": default} if isinstance(default, (int, float, str)) and default != "" else result
+
+    def field_title_should_be_set(self, schema: Any) -> bool:  # noqa: ARG002 - a title would only repeat the name
+        return False
+
+
+def _get_field_docstrings(model: type[BaseModel]) -> dict[str, str]:
+    """Return the docstrings of a model's fields, including the inherited fields."""
+    return {
+        name: docstring
+        for base in reversed(model.__mro__)
+        if issubclass(base, BaseModel) and base is not BaseModel
+        for name, docstring in _iter_attribute_docstrings(_parse_classes(base.__module__)[base.__name__])
+    }
+
+
+@cache
+def _parse_classes(module: str) -> dict[str, ast.ClassDef]:
+    tree = ast.parse(inspect.getsource(sys.modules[module]))
+    return {node.name: node for node in tree.body if isinstance(node, ast.ClassDef)}
+
+
+def _iter_attribute_docstrings(definition: ast.ClassDef) -> Iterator[tuple[str, str]]:
+    for statements in pairwise(definition.body):
+        match statements:
+            case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str(docstring))):
+                yield name, " ".join(docstring.split())

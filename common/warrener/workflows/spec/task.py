@@ -1,0 +1,501 @@
+"""The fields that all tasks share, the parsed `TaskSpec`, and the settings that a child run inherits.
+
+Moving tasks into a sub-workflow must not change the settings that apply to them. The scheduler therefore starts a child
+run from a definition that already contains the settings inherited from the calling task and the enclosing workflow.
+Everything that later reads that definition, such as generated tasks, revisions and nested sub-workflows, sees these
+settings without knowing where they came from.
+
+Most settings become `defaults` of the sub-workflow, which its own defaults and tasks can override. The constraints that
+the calling task sets itself (`limits` and `requires`) cannot be overridden, and go into the `inherited` field.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Annotated, Any, Literal
+
+from pydantic import AfterValidator, ConfigDict, Field, PlainValidator, field_validator
+
+from warrener.core.errors import FailureCause
+from warrener.core.ids import is_valid_name
+from warrener.core.json_utils import Json
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
+from warrener.core.timezones import validate_wall_time
+from warrener.core.validation_messages import JsonPath, describe_value, format_name
+from warrener.core.yaml_shorthands import (
+    JsonSchemaTypeHint,
+    OneOrMany,
+    ShortForm,
+    ShortFormModel,
+    accept_boolean,
+    ensure_list,
+)
+from warrener.messages.base import NameText
+from warrener.scheduling.joins import JoinMode
+from warrener.scheduling.limits import (
+    KEEP_FOR_TASK,
+    LIMIT_FAMILY_PATTERN,
+    LIMIT_NAME_PATTERN,
+    MAX_LIMIT_VALUE,
+    MAX_LIMITS_PER_TASK,
+    QUOTA_PREFIX,
+    LimitUse,
+    merge_limit_uses,
+)
+from warrener.scheduling.ordering import DEFAULT_PRIORITY
+from warrener.scheduling.retries import Duration, LeaseDuration, PositiveDuration, RetryPolicy
+from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import (
+    AbortOnSpec,
+    ApprovalPolicy,
+    OnLost,
+    OnSiteLost,
+    StartTimeoutBase,
+    TaskPolicy,
+)
+from warrener.workflows.spec.base import SpecModel
+from warrener.workflows.spec.control_flow import Dependency, DependencySpec, ForEachSpec, RepeatSpec
+from warrener.workflows.spec.data_fields import CacheField, TaskDataFieldsSpec
+from warrener.workflows.spec.external_jobs import EXTERNAL_FIELD, TOKEN_ARGUMENT, ExternalJobSpec
+from warrener.workflows.spec.params import ParamDeclarations
+from warrener.workflows.spec.placement import AffinitySpec, PreferenceList, RequirementList, SpreadSpec
+from warrener.workflows.spec.task_kinds import (
+    EnvironmentTaskSpec,
+    FunctionCallSpec,
+    JobSpec,
+    StageItemSpec,
+    SwitchSpec,
+    TemplateText,
+)
+from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.templates.compiler import compile_template
+
+
+def get_limit_family(name: str) -> str:
+    """Replace the templated part of a limit's name with `*`, so that `writer:{{ … }}` becomes `writer:*`.
+
+    A name without a template is returned unchanged.
+    """
+    return f"{name.partition(TEMPLATE_OPEN)[0]}*" if TEMPLATE_OPEN in name else name
+
+
+def validate_submit_time_template(text: str) -> str:
+    """Raise `ValueError` unless all templates in `text` can be rendered at submission."""
+    references = compile_template(text).references
+    if references.is_deferred or references.attempt or references.names:
+        raise ValueError("this is rendered at submission, so its templates can use only params and run")
+    return text
+
+
+def format_invalid_limit_name(name: str) -> str:
+    """Return the error message for a name that a limit cannot have."""
+    return (
+        f"{describe_value(name)} is not a valid limit name; use up to 64 letters and digits, with . _ : - between them"
+    )
+
+
+def _validate_limit_name(name: str) -> str:
+    if TEMPLATE_OPEN in name:
+        validate_submit_time_template(name)
+        if not LIMIT_FAMILY_PATTERN.fullmatch(get_limit_family(name)):
+            raise ValueError("a templated limit name must begin with a fixed prefix, as in writer:{{ … }}")
+    elif not LIMIT_NAME_PATTERN.fullmatch(name):
+        raise ValueError(format_invalid_limit_name(name))
+    if name.startswith(QUOTA_PREFIX):
+        raise ValueError(f"limits named {QUOTA_PREFIX}… are reserved for the quotas of owners")
+    return name
+
+
+class LimitUseSpec(ShortFormModel):
+    """A task's use of a named concurrency limit that all runs share."""
+
+    short_form = ShortForm("name", (str,), "names such as licence, or {name: tape, units: 2, keep: task}")
+
+    name: Annotated[str, AfterValidator(_validate_limit_name)]
+    """The name of the limit. After a fixed prefix, it can contain templates that use `params` and `run`."""
+    units: int = Field(default=1, ge=1, le=MAX_LIMIT_VALUE, strict=True)
+    """How many units of the limit the task uses."""
+    keep: Literal["attempt", "task"] = "attempt"
+    """Whether the limit is held until the attempt or the whole task ends."""
+
+    def to_use(self) -> LimitUse:
+        return LimitUse(self.name, self.units, self.keep)
+
+
+def _reject_duplicate_limits(limits: tuple[LimitUseSpec, ...]) -> tuple[LimitUseSpec, ...]:
+    for name, count in Counter(limit.name for limit in limits).items():
+        if count > 1:
+            raise ValueError(f"{format_name(name)} is listed twice")
+    return limits
+
+
+LimitList = Annotated[
+    tuple[LimitUseSpec, ...],
+    Field(max_length=MAX_LIMITS_PER_TASK),
+    OneOrMany(),
+    AfterValidator(_reject_duplicate_limits),
+]
+
+
+def _validate_name(label: str, value: Json) -> str:
+    if not isinstance(value, str) or not is_valid_name(value):
+        raise ValueError(f"expected the name of {label} (a-z, 0-9 and -), got {describe_value(value)}")
+    return value
+
+
+SiteName = Annotated[str, PlainValidator(partial(_validate_name, "a site"), json_schema_input_type=NameText)]
+ClassName = Annotated[str, PlainValidator(partial(_validate_name, "a class"), json_schema_input_type=NameText)]
+Priority = Annotated[int, Field(ge=0, le=9, strict=True)]
+
+
+class TaskDefaultsSpec(SpecModel):
+    """The task fields that can also be set in the workflow's `defaults`."""
+
+    priority: Priority = DEFAULT_PRIORITY
+    """Tasks with a higher priority start first."""
+    slots: int = Field(default=1, ge=1, le=10_000, strict=True)
+    """How many worker slots the task uses."""
+    timeout: PositiveDuration | None = None
+    """How long one attempt may run."""
+    lease: LeaseDuration | None = None
+    """How long an attempt may go without a heartbeat. Use several minutes for work that should survive outages."""
+    start_timeout: Duration | None = None
+    """How long the task may wait to start. It expires if it has not started by then."""
+    start_timeout_from: StartTimeoutBase = "ready"
+    """The time from which `start_timeout` is counted."""
+    deadline: Duration | None = None
+    """When the result is due, counted from the start of the run."""
+    deadline_at: Annotated[str, AfterValidator(validate_wall_time)] | None = None
+    """The time of day at which the result is due: `06:00`, or `06:00 Europe/Berlin`."""
+    expected_duration: Duration | None = None
+    """The expected run time. By default, it is estimated from earlier runs."""
+    retry: RetryPolicy = RetryPolicy()
+    """How often, when and for which causes a failed task is retried."""
+    on_lost: OnLost = "retry"
+    """What happens if the task's worker is lost: the task is requeued, held for an operator, or failed."""
+    on_site_lost: OnSiteLost = "wait"
+    """Whether the task waits or fails if its run's site becomes unavailable."""
+    limits: LimitList = ()
+    """Named concurrency limits that all runs share. Set their values with `warrener admin limits set`."""
+    task_class: ClassName = Field(default="", alias="class")
+    """The task class, such as `urgent` or `batch`. It provides defaults for fields that are not set."""
+    requires: RequirementList = ()
+    """Conditions that the worker must meet, such as `memory >= 64GiB`."""
+    prefer: PreferenceList = ()
+    """Conditions that the worker should preferably meet."""
+    spread: SpreadSpec | None = None
+    """Anti-affinity: spreads the tasks of a run that have this field across locations."""
+    together: AffinitySpec | None = None
+    """Affinity: runs the task where other tasks of its run ran."""
+
+
+class WorkflowDefaultsSpec(TaskDefaultsSpec):
+    """Default values for the fields of all tasks."""
+
+    cache: CacheField = None
+    """`false` turns caching off. `true`, or options without `key`, cache every job and call that can be cached."""
+
+    @field_validator("cache")
+    @classmethod
+    def _reject_key(cls, cache: CacheField) -> CacheField:
+        if cache is not None and cache.key != "auto":
+            raise ValueError("a key identifies the work of one task; move it to that task")
+        return cache
+
+
+def _validate_condition(value: Json) -> str | bool:
+    if not isinstance(value, (str, bool)):
+        raise ValueError(f"expected an expression such as params.size > 10, got {describe_value(value)}")  # noqa: TRY004
+    return value
+
+
+WhenCondition = Annotated[str | bool, PlainValidator(_validate_condition, json_schema_input_type=str | bool)]
+
+
+class CleanupTaskSpec(SpecModel):
+    """The `cleanup` field of a task."""
+
+    of: str = Field(min_length=1, max_length=128)
+    """The name of the task to clean up after."""
+
+
+class ApprovalGateSpec(ApprovalPolicy):
+    """The `approve` field of a task."""
+
+    fields: Annotated[Any, JsonSchemaTypeHint(ParamDeclarations)] = None
+    """The values to request, declared like parameters. The response becomes the task's output."""
+
+    def to_policy(self) -> ApprovalPolicy:
+        return ApprovalPolicy(timeout=self.timeout, default=self.default)
+
+
+KIND_FIELDS = (*(kind.value for kind in TaskKind if kind is not TaskKind.APPROVE), EXTERNAL_FIELD)
+"""The fields that say what a task does. A task has exactly one of them, unless it has `approve.fields`."""
+
+
+def _require_one_kind(schema: dict[str, Any]) -> None:
+    requests_values = {"required": ["approve"], "properties": {"approve": {"type": "object", "required": ["fields"]}}}
+    schema["oneOf"] = [*({"required": [name]} for name in KIND_FIELDS), requests_values]
+
+
+class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
+    """A task.
+
+    `needs` and the `KIND_FIELDS` are validated separately, so that tasks that differ only in those share one instance.
+    """
+
+    model_config = ConfigDict(json_schema_extra=_require_one_kind)
+
+    needs: Annotated[Any, JsonSchemaTypeHint(list[DependencySpec])] = ()
+    """The tasks that must succeed first. Those that write its inputs or that it refers to are added automatically."""
+    site: SiteName = ""
+    """The site where the task runs, if it differs from the run's site."""
+    join: JoinMode = JoinMode.ALL_SUCCEEDED
+    """Which dependencies must be met: all, at least one with none failed, any one, or all with any outcome."""
+    when: WhenCondition = True
+    """An expression such as `params.year > 2000`. If it is false, the task is skipped."""
+    handles_failure: bool = Field(default=False, strict=True)
+    """Whether the task handles the upstream failures that it follows, so that the run can still succeed."""
+    allow_failure: bool = Field(default=False, strict=True)
+    """Whether the run can succeed even if this task fails."""
+    for_each: ForEachSpec | None = None
+    """Runs the task once for each item of a list, of an expression that gives a list, or for each match of a glob."""
+    delay: Duration | None = None
+    """How long the task waits after it could otherwise start."""
+    approve: Annotated[ApprovalGateSpec | None, accept_boolean(ApprovalGateSpec, "{timeout: 2h}")] = None
+    """Requires manual approval before the task starts. With `fields`, the task only collects the response."""
+    abort_on: AbortOnSpec | None = None
+    """An exit code that immediately ends the whole run."""
+    sets_result: bool = Field(default=False, strict=True)
+    """Whether the task's outcome becomes the run's outcome. Allowed only for `finally` tasks."""
+    generates_tasks: bool = Field(default=False, strict=True)
+    """Whether the task's output contains tasks to add to the run, as `{tasks: {…}}`."""
+    generated_by: str | None = None
+    """The name of the task that added this one. Warrener sets this field."""
+    repeat: RepeatSpec | None = None
+    """Runs the task in a loop. Templates can use `iteration` and `previous_output`."""
+    cleanup: CleanupTaskSpec | None = None
+    """Makes this a cleanup task, which runs after the named task and all its direct dependents have finished."""
+    group: str | None = Field(default=None, min_length=1, max_length=128)
+    """The task's group. The top-level `groups` limits how many of its tasks run concurrently."""
+    description: str = ""
+    """A description of the task."""
+    env: Annotated[Any, JsonSchemaTypeHint(EnvironmentTaskSpec)] = None
+    """An environment to build, or to reuse if it already exists."""
+    stage: Annotated[Any, JsonSchemaTypeHint(Annotated[list[StageItemSpec | TemplateText], Field(min_length=1)])] = None
+    """The files to stage in or out, in order."""
+    job: Annotated[Any, JsonSchemaTypeHint(JobSpec)] = None
+    """A command to run in the run directory. Its fields can also be written directly on the task."""
+    call: Annotated[Any, JsonSchemaTypeHint(FunctionCallSpec)] = None
+    """A call of a Python function in your own worker."""
+    external: Annotated[Any, JsonSchemaTypeHint(ExternalJobSpec)] = None
+    """A job that an external system runs."""
+    switch: Annotated[Any, JsonSchemaTypeHint(SwitchSpec)] = None
+    """Selects one case and does no other work. Tasks depend on a case with `needs: [{task: …, case: …}]`."""
+    workflow: Annotated[Any, JsonSchemaTypeHint(str)] = None
+    """The sub-workflow to run, from the top-level `workflows`."""
+    params: dict[str, Any] | None = None
+    """The parameters for the sub-workflow."""
+
+
+@dataclass(frozen=True, slots=True)
+class TaskSpec:
+    """A parsed task with the defaults applied. `spec` is its kind-specific spec, with templates unrendered.
+
+    Tasks that share the same `spec` object differ only in their names and dependencies.
+    """
+
+    name: str
+    kind: TaskKind
+    scheduling_key: SchedulingKey
+    spec: dict[str, Json]
+    needs: tuple[Dependency, ...] = ()
+    priority: int = 0
+    slots: int = 1
+    policy: TaskPolicy = field(default_factory=TaskPolicy)
+    when: str | None = None
+    """The expression that decides whether the task runs."""
+    for_each: ForEachSpec | None = None
+    """The items that the task runs for."""
+    cleanup_of: str | None = None
+    """The name of the task that this task cleans up after."""
+    repeat: RepeatSpec | None = None
+    inherits_items: bool = False
+    """Whether the task has no `for_each` of its own, but a copy of that of a map which it follows item by item."""
+    explicit_fields: frozenset[str] = frozenset()
+    """Which of `priority` and `retry` the workflow sets explicitly. A task class does not override them."""
+    templated_limits: tuple[LimitUse, ...] = ()
+    """The task's limits whose names contain templates. The other limits are in `scheduling_key`."""
+    data: dict[str, Json] = field(default_factory=dict)
+    """The task's data fields, as returned by `parse_task_data`."""
+    generated_by: str | None = None
+    """The name of the task that generated this task."""
+    uncached_reason: str = ""
+    """Why the task is not cached, if the default would otherwise apply to it or to the tasks of its sub-workflow."""
+    is_short_form: bool = False
+    """Whether the task is a job whose fields are written directly on the task."""
+
+    @property
+    def task_path(self) -> JsonPath:
+        return ("publish",) if self.name == PUBLISH_TASK_NAME else ("tasks", self.name)
+
+    @property
+    def spec_path(self) -> JsonPath:
+        """The location of the kind-specific fields in the definition as written."""
+        if self.is_short_form or self.name == PUBLISH_TASK_NAME:
+            return self.task_path
+        args = self.spec.get("args")
+        return (
+            "tasks",
+            self.name,
+            EXTERNAL_FIELD if isinstance(args, dict) and TOKEN_ARGUMENT in args else self.kind.value,
+        )
+
+
+INHERITED_FIELD = "inherited"
+"""The top-level field that the scheduler adds to the definition of a child run."""
+_WORKER_FIELDS = (
+    "slots",
+    "lease",
+    "start_timeout",
+    "start_timeout_from",
+    "on_lost",
+    "on_site_lost",
+    "prefer",
+    "spread",
+    "together",
+)
+"""The fields that apply only to tasks that run on a worker."""
+_DEFAULTS_ONLY_FIELDS = ("timeout", "expected_duration")
+"""The fields that a sub-workflow inherits only from the outer workflow's `defaults`.
+
+If the calling task sets them itself, they apply to the child run as a whole.
+"""
+
+
+class InheritedSettingsSpec(SpecModel):
+    """The settings that a sub-workflow inherits from its calling task and workflow, and cannot override."""
+
+    workflows: tuple[str, ...] = Field(default=(), max_length=100)
+    """The names of the enclosing workflows, outermost first."""
+    limits: LimitList = ()
+    requires: RequirementList = ()
+    zone: str | None = Field(default=None, max_length=100)
+    """The time zone of the outermost workflow's schedule."""
+    is_uncached: bool = False
+    """Whether only the tasks that request it are cached, because the calling task is not cacheable."""
+
+
+def apply_inheritance(
+    outer: Mapping[str, Any],
+    task: Mapping[str, Any],
+    inner: Mapping[str, Any],
+    resolve: Callable[[LimitUse], LimitUse],
+    *,
+    is_uncached: bool = False,
+) -> dict[str, Json]:
+    """Return the definition of a child run, including the inherited settings.
+
+    Args:
+        outer: The validated definition of the parent run.
+        task: The calling task, as written.
+        inner: The validated definition of the sub-workflow.
+        resolve: Renders the templates in a limit name with the parameters of the parent run.
+        is_uncached: Whether the calling task is not cacheable.
+    """
+    outer_defaults, outer_inherited = outer.get("defaults", {}), outer.get(INHERITED_FIELD, {})
+
+    def resolve_limits(*sources: Mapping[str, Any]) -> list[dict[str, Json]]:
+        specs = (TaskDefaultsSpec.model_validate({"limits": fields.get("limits", [])}) for fields in sources)
+        uses = merge_limit_uses(resolve(limit.to_use()) for spec in specs for limit in spec.limits)
+        return [use._asdict() for use in uses]
+
+    defaults = {
+        name: outer_defaults[name]
+        for name in (*_WORKER_FIELDS, *_DEFAULTS_ONLY_FIELDS, "cache")
+        if name in outer_defaults
+    }
+    defaults |= {name: task[name] for name in _WORKER_FIELDS if name in task}
+    if "limits" in outer_defaults and "limits" not in task:
+        defaults["limits"] = resolve_limits(outer_defaults)
+    if "requires" in outer_defaults and "requires" not in task:
+        defaults["requires"] = outer_defaults["requires"]
+    if should_retry_whole_run(outer_defaults, task):
+        # This also disables the retries of a task class. Otherwise the two retry counts would multiply.
+        defaults["retry"] = 0
+    elif "retry" in outer_defaults:
+        defaults["retry"] = outer_defaults["retry"]
+    schedule = outer.get("schedule")
+    inherited = {
+        "workflows": [*outer_inherited.get("workflows", ()), outer["workflow"]],
+        "limits": resolve_limits(outer_inherited, task),
+        "requires": [
+            *dict.fromkeys((*ensure_list(outer_inherited.get("requires", [])), *ensure_list(task.get("requires", []))))
+        ],
+        "zone": schedule.get("zone") if isinstance(schedule, dict) else outer_inherited.get("zone"),
+        "is_uncached": is_uncached,
+    }
+    result = {**inner, INHERITED_FIELD: {name: value for name, value in inherited.items() if value}}
+    if defaults:
+        result["defaults"] = merge_defaults(defaults, inner.get("defaults", {}))
+    if "on_failure" in outer:
+        result.setdefault("on_failure", outer["on_failure"])
+    if outer.get("site") and not any(
+        "stage" in inner_task and inner_task.get("site") for inner_task in inner["tasks"].values()
+    ):
+        result.setdefault("site", outer["site"])
+    if (maximum := outer.get("max_parallel")) is not None:  # The throttles of the two runs then share their slots.
+        result["max_parallel"] = min(maximum, inner.get("max_parallel") or maximum)
+    return result
+
+
+def should_retry_whole_run(defaults: Mapping[str, Json], task: Mapping[str, Json]) -> bool:
+    """Return whether `retry` applies to a sub-workflow task itself, rather than to each task of its child run."""
+    default_retry = defaults.get("retry")
+    return "retry" in task or (
+        isinstance(default_retry, dict) and not default_retry.keys().isdisjoint(("child", "change"))
+    )
+
+
+def find_unsupported_fields(task: TaskFieldsSpec, raw_fields: Mapping[str, Json]) -> Iterator[tuple[str, str]]:
+    """Yield the fields that cannot take effect on a sub-workflow task, each with its error message."""
+    advice = "move it to a task of the sub-workflow"
+    if "limits" in raw_fields and any(use.keep == KEEP_FOR_TASK for use in task.limits):
+        message = (
+            "each task of the sub-workflow acquires the limit separately, so it cannot be kept for the whole child run"
+        )
+        yield (
+            "limits",
+            f"{message}; remove keep, or limit the number of child runs with a group or for_each.max_parallel",
+        )
+    if task.generates_tasks:
+        yield "generates_tasks", f"the output of a sub-workflow cannot add tasks; {advice}, or use a downstream task"
+    if task.abort_on is not None:
+        yield "abort_on", f"a sub-workflow has no exit code; {advice}, or abort from a downstream task with on: failed"
+    if task.together is not None and task.together.tasks:
+        yield "together", "the tasks of a sub-workflow cannot be placed with tasks outside it; remove `with`"
+    retry = raw_fields.get("retry")
+    if (
+        isinstance(retry, dict)
+        and retry.get("on")
+        and not any(map(task.retry.should_retry, (FailureCause.ERROR, FailureCause.TIMEOUT)))
+    ):
+        yield "retry", f"a sub-workflow fails only with the causes error and timeout; list these in `on`, or {advice}"
+
+
+def merge_defaults(defaults: Mapping[str, Json], fields: Mapping[str, Json]) -> dict[str, Json]:
+    """Return `fields` with the defaults applied. The defaults for `retry` are merged field by field."""
+    merged = {**defaults, **fields}
+    default_retry, task_retry = (_normalize_retry(part.get("retry")) for part in (defaults, fields))
+    if default_retry is not None and task_retry is not None:
+        merged["retry"] = {**default_retry, **task_retry}
+    return merged
+
+
+def _normalize_retry(retry: Json) -> dict[str, Json] | None:
+    if isinstance(retry, int) and not isinstance(retry, bool):
+        return {"count": retry}
+    return retry if isinstance(retry, dict) else None

@@ -1,0 +1,820 @@
+"""The models for the kind-specific section of a task, such as `env`, `stage`, `job`, `call` and `switch`.
+
+A worker validates the payload of a dispatch with the same model that validated the definition. In a definition, strings
+may still contain templates, so the validation context `UNRENDERED_CONTEXT` skips the checks of those values. The
+rendered spec is validated again without that context.
+
+This module also defines what a job can request from its target, such as `resources: {cpus: 4, memory: 8GiB, time: 2h}`
+and `options: {partition: gpu}`.
+"""
+
+from __future__ import annotations
+
+import re
+from datetime import timedelta
+from pathlib import PurePosixPath
+from typing import Annotated, Any, Final, Literal, Self
+
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    PlainSerializer,
+    PlainValidator,
+    StringConstraints,
+    TypeAdapter,
+    ValidationInfo,
+    WithJsonSchema,
+    field_validator,
+    model_validator,
+)
+from pydantic.json_schema import SkipJsonSchema
+
+from warrener.core.json_utils import Json
+from warrener.core.redaction import SecretReference
+from warrener.core.shell_and_paths import build_script_command, normalize_path
+from warrener.core.sizes import SIZE_REGEX, parse_size
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_queues import is_target_name
+from warrener.core.validation_messages import describe_value, format_name, has_scheme, suggest_name
+from warrener.core.yaml_shorthands import JsonSchemaTypeHint, OneOrMany
+from warrener.environments.base import ENVIRONMENT_BUILDERS
+from warrener.messages.base import DigestText
+from warrener.plugins import PluginError
+from warrener.scheduling.retries import PositiveDuration
+from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
+from warrener.transfers.base import DirectoryCapableTransfer, WritableTransfer, load_transfer_class
+from warrener.workflows.spec.base import SpecModel
+from warrener.workflows.templates import TEMPLATE_OPEN
+
+NON_TEMPLATE_FIELDS = frozenset(
+    {
+        "function",
+        "once",
+        "manager",
+        "lock",
+        "time",
+        "application",
+        "target",
+        "options",
+        "files",
+        "cases",
+        "kwargs",
+        "temporary",
+    }
+)
+"""The fields that cannot be given as a template. In other fields, a template is validated once it is rendered."""
+
+
+TemplateText = Annotated[str, StringConstraints(pattern=r"\{\{")]
+"""A string that contains a template."""
+
+
+def _allow_templates(schema: dict[str, Any]) -> None:
+    """Change the JSON Schema of a model so that a template can stand for the value of a field."""
+    for name, field in schema["properties"].items():
+        if name not in NON_TEMPLATE_FIELDS:
+            default = {"default": field.pop("default")} if "default" in field else {}
+            schema["properties"][name] = {"anyOf": [field, TypeAdapter(TemplateText).json_schema()], **default}
+
+
+class TaskKindSpec(SpecModel):
+    """The base class for the section that says what a task does, such as `job` or `call`, and for its parts."""
+
+    model_config = ConfigDict(populate_by_name=True, json_schema_extra=_allow_templates)
+
+    def to_payload(self) -> dict[str, Json]:
+        """Return the spec in the JSON form that is sent to a worker, omitting fields with default values."""
+        return self.model_dump(mode="json", by_alias=True, exclude_defaults=True)
+
+
+MIN_RESOURCE_BYTES: Final = 1024**2
+"""A memory or disk request below this size is assumed to be missing its unit."""
+MAX_RESOURCE_BYTES: Final = 1024**5
+
+BATCH_OPTION_PATTERNS: Final = {
+    "partition": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,63}"),
+    "qos": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,63}"),
+    "account": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}"),
+    "gpu": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,63}"),
+}
+"""The batch system options that a job may set, each with the pattern for its value.
+
+The values become part of a command line, so they cannot start with `-` or contain spaces or commas.
+"""
+
+
+def validate_batch_option(name: str, value: str) -> None:
+    """Raise `ValueError` unless `name` is a known batch system option and `value` is valid for it."""
+    if name not in BATCH_OPTION_PATTERNS:
+        suggestion = suggest_name(name, BATCH_OPTION_PATTERNS)
+        raise ValueError(
+            f"there is no option '{format_name(name)}'; valid options: {', '.join(BATCH_OPTION_PATTERNS)}{suggestion}"
+        )
+    if not BATCH_OPTION_PATTERNS[name].fullmatch(value):
+        raise ValueError(
+            f"{format_name(value)!r} is not a valid {name}: use 1 to 64 letters, digits, _ and -, without templates"
+        )
+
+
+def _validate_batch_options(value: dict[str, str]) -> dict[str, str]:
+    for name, chosen in value.items():
+        validate_batch_option(name, chosen)
+    return value
+
+
+_BATCH_OPTIONS_SCHEMA = {
+    "type": "object",
+    "properties": {
+        name: {
+            "type": "string",
+            "pattern": f"^{option.pattern}$",
+            "description": f"The batch system's `{name}` option.",
+        }
+        for name, option in BATCH_OPTION_PATTERNS.items()
+    },
+    "additionalProperties": False,
+}
+BatchOptions = Annotated[dict[str, str], AfterValidator(_validate_batch_options), WithJsonSchema(_BATCH_OPTIONS_SCHEMA)]
+"""A job's options for its batch system."""
+
+
+def _parse_size(value: Any) -> Any:
+    if isinstance(value, str):
+        return parse_size(value)
+    if isinstance(value, bool) or not isinstance(value, int):
+        raise ValueError("expected a size, such as 500MB or 4GiB")  # noqa: TRY004 - pydantic collects ValueErrors
+    return value
+
+
+def _reject_auto(value: Any) -> Any:
+    if value == "auto":
+        raise ValueError("'auto' is not supported yet; write a size such as 4GiB, and use retry.grow to increase it")
+    return value
+
+
+def _require_gpu_count(value: Any) -> Any:
+    if isinstance(value, dict):
+        raise ValueError("expected the number of GPUs; set the GPU type in options: {gpu: a100}")  # noqa: TRY004
+    return value
+
+
+def _validate_size_range(value: int) -> int:
+    if value < MIN_RESOURCE_BYTES:
+        raise ValueError(f"{value} bytes is too small; add a unit, as in 500MB or 4GiB")
+    if value > MAX_RESOURCE_BYTES:
+        raise ValueError("must be at most 1024 TiB")
+    return value
+
+
+def _reject_template(value: Any) -> Any:
+    if isinstance(value, str) and TEMPLATE_OPEN in value:
+        raise ValueError("this sets the task's timeout, which cannot be a template; write a duration such as 2h")
+    return value
+
+
+ByteSize = Annotated[
+    int,
+    AfterValidator(_validate_size_range),
+    BeforeValidator(_parse_size),
+    WithJsonSchema({"type": ["string", "integer"], "pattern": SIZE_REGEX, "minimum": MIN_RESOURCE_BYTES}),
+]
+"""A size in bytes, which users write with a unit."""
+
+
+class ResourcesSpec(TaskKindSpec):
+    """The resources that one attempt requests. The target's defaults apply to those that are not set."""
+
+    cpus: Annotated[float, Field(ge=0.01, le=100_000, allow_inf_nan=False)] | None = None
+    """The number of CPU cores. 0.5 means half the time of one core."""
+    memory: Annotated[ByteSize, BeforeValidator(_reject_auto)] | None = None
+    """The total memory for all of the job's processes, such as `500MB` or `8GiB`."""
+    gpus: Annotated[int, Field(ge=0, le=1_000), BeforeValidator(_require_gpu_count)] | None = None
+    """The number of GPUs."""
+    disk: ByteSize | None = None
+    """The disk space for the files that the job writes."""
+    nodes: Annotated[int, Field(ge=1, le=100_000)] | None = None
+    """The number of cluster nodes. `memory`, `gpus` and `disk` apply per node."""
+    tasks: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
+    """The number of processes that `srun` or `mpirun` starts, each with `cpus` cores. The default is one per node."""
+    time: Annotated[PositiveDuration, BeforeValidator(_reject_template)] | None = None
+    """The batch system term for the task's `timeout`. Set only one of the two."""
+
+    @model_validator(mode="after")
+    def _validate_task_count(self) -> Self:
+        if self.tasks is not None and self.tasks < (self.nodes or 1):
+            raise ValueError(f"{self.nodes} nodes need at least {self.nodes} tasks, got {self.tasks}")
+        return self
+
+    def to_resources(self) -> JobResources:
+        """Return the resources in the form that a target accepts. `time` is passed separately, as the timeout."""
+        return JobResources(self.cpus, self.memory, self.gpus, self.disk, self.nodes, self.tasks)
+
+
+UNRENDERED_CONTEXT = {"unrendered": True}
+"""The validation context for a spec whose templates have not been rendered yet."""
+
+DIRECTORY_FIELDS = frozenset({"directory", "directory_inode", "needs_directory", "results_dir"})
+"""The fields of job and stage specs that say where the workflow's files are. They do not change what a task does."""
+
+LITERAL_FIELDS = {
+    TaskKind.ENV: {"lock"},
+    TaskKind.STAGE: {*DIRECTORY_FIELDS},
+    TaskKind.JOB: {
+        "files",
+        "target",
+        "application",
+        "options",
+        "file_layout",
+        "function",
+        "python",
+        *DIRECTORY_FIELDS,
+    },
+    TaskKind.CALL: set[str](),
+    TaskKind.SWITCH: {"on", "cases", "default"},  # These hold expressions without braces.
+    TaskKind.WORKFLOW: {"name"},
+    TaskKind.APPROVE: {"fields"},
+}
+"""The fields of each kind that are never rendered as templates, mostly because source code is full of braces."""
+
+MAX_FILES_BYTES = 256 * 1024
+"""The maximum total size of a job's `files`. Larger data must be staged."""
+_MAX_GLOB_PATTERNS = 20
+"""The maximum number of a job's inputs, or outputs, with a `*`. The worker matches each against a whole directory."""
+_MAX_PATH_DEPTH = 100
+_MAX_DECLARED_FILES = 1_000
+COMMAND_FIELDS: Final = ("argv", "shell", "application", "function")
+"""The fields that give the command of a job. A job has exactly one of them."""
+JOB_VARIABLES: Final = ("inputs", "outputs", "resources")
+"""The fields of a job that the templates in its commands and environment variables can refer to."""
+
+_PYTHON_MINOR_VERSIONS = range(7, 31)
+_FUNCTION_PATTERN = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){1,8}")
+_JOB_FUNCTION_REGEX = r"^[^:/\x00-\x1f{]{1,255}:[\w.]+$"
+_ENV_NAME_REGEX = r"^[A-Za-z_][A-Za-z0-9_]{0,254}$"
+APPLICATION_NAME_REGEX = r"^[A-Za-z0-9][A-Za-z0-9._+-]{0,63}$"
+"""The pattern for the names of the applications in the targets file."""
+
+
+def _coerce_to_string(value: Any) -> Any:
+    """Convert a number or boolean to a string for the command line. A template can produce such values."""
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    return str(value) if isinstance(value, (int, float)) else value
+
+
+def _reject_nul(value: str) -> str:
+    if "\0" in value:
+        raise ValueError("arguments and environment variables cannot contain the character NUL")
+    return value
+
+
+def validate_relative_path(value: str, info: ValidationInfo) -> str:
+    """Check that a relative path stays inside its base directory, and return it normalized."""
+    return value if _is_unrendered(info, value) else _check_relative_path(value)
+
+
+def _check_relative_path(value: str) -> str:
+    """Return a rendered path normalized. Raise `ValueError` unless it names a file inside its base directory."""
+    parts = value.split("/")
+    if "\n" in value:
+        raise ValueError(f"{value[:80]!r} contains a newline, which a file name cannot have here; rename the file")
+    if not value or PurePosixPath(value).is_absolute() or ".." in parts or "\0" in value:
+        raise ValueError(f"{value[:80]!r} must be a relative path inside the run directory, without '..'")
+    if PurePosixPath(value) == PurePosixPath() or value.endswith(("/", "/.")):
+        raise ValueError(f"{value[:80]!r} is a directory; add the file name")
+    return normalize_path(value)
+
+
+def _validate_declared_path(value: str, info: ValidationInfo) -> str:
+    """Check a job's input or output, and return it normalized. Only an input may be absolute or start with `../`."""
+    is_input = bool(info.context and info.context.get("is_input"))
+    return value if _is_unrendered(info, value) else check_declared_path(value, is_input=is_input)
+
+
+def check_declared_path(value: str, *, is_input: bool) -> str:
+    """Return a rendered input or output of a job normalized. Raise `ValueError` if it is not a valid path."""
+    if not is_input or "\n" in value:
+        return _check_relative_path(value.rstrip("/") or value)
+    name = normalize_path(value)
+    rest = re.sub(r"^(?:/|(?:\.\./)+)", "", name)
+    if not rest or ".." in rest.split("/") or "\0" in rest:
+        raise ValueError(f"{value[:80]!r} must name a file or directory, with '..' only at its start")
+    return name
+
+
+def _is_unrendered(info: ValidationInfo, *values: str | None) -> bool:
+    unrendered = bool(info.context and info.context.get("unrendered"))
+    return unrendered and any(value is not None and TEMPLATE_OPEN in value for value in values)
+
+
+ProcessText = Annotated[
+    str, BeforeValidator(_coerce_to_string, json_schema_input_type=str | float | bool), AfterValidator(_reject_nul)
+]
+RelativePath = Annotated[str, AfterValidator(validate_relative_path)]
+_DeclaredPath = Annotated[str, AfterValidator(_validate_declared_path)]
+EnvName = Annotated[str, StringConstraints(pattern=_ENV_NAME_REGEX)]
+CaseName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9]([A-Za-z0-9_-]{0,126}[A-Za-z0-9])?$")]
+"""The name of a switch case. It may contain letters, digits, `_` and `-`."""
+
+
+_PATH_ADAPTER: TypeAdapter[str] = TypeAdapter(_DeclaredPath)
+_PATHS_ADAPTER: TypeAdapter[tuple[str, ...]] = TypeAdapter(tuple[_DeclaredPath, ...])
+
+
+def _validate_path_group(value: Any, info: ValidationInfo) -> tuple[str, ...]:
+    if isinstance(value, (list, tuple)):
+        return _PATHS_ADAPTER.validate_python(value, context=info.context)
+    return (_PATH_ADAPTER.validate_python(value, context=info.context),)
+
+
+_PathGroup = Annotated[tuple[str, ...], PlainValidator(_validate_path_group)]
+_PATH_GROUP_ADAPTER: TypeAdapter[tuple[str, ...]] = TypeAdapter(_PathGroup)
+_NAMED_PATHS_ADAPTER: TypeAdapter[dict[str, tuple[str, ...]]] = TypeAdapter(dict[str, _PathGroup])
+
+
+def _validate_declared_files(value: Any, info: ValidationInfo) -> tuple[str, ...]:
+    """Validate `inputs` or `outputs` in the form in which they are written, so that errors point to that form."""
+    context = {**(info.context or {}), "is_input": info.field_name == "inputs"}
+    if isinstance(value, dict):
+        groups = _NAMED_PATHS_ADAPTER.validate_python(value, context=context)
+        paths = tuple(path for group in groups.values() for path in group)
+    elif isinstance(value, (str, list, tuple)):
+        paths = _PATH_GROUP_ADAPTER.validate_python(value, context=context)
+    else:
+        message = f"expected a path, a list of paths, or a mapping of names to paths, got {describe_value(value)}"
+        raise ValueError(message)  # noqa: TRY004 - pydantic reports only ValueError
+    if len(paths) > _MAX_DECLARED_FILES:
+        raise ValueError(f"must have at most {_MAX_DECLARED_FILES:,} items")
+    return paths
+
+
+DeclaredFiles = Annotated[
+    tuple[str, ...],
+    PlainValidator(_validate_declared_files, json_schema_input_type=str | list[str] | dict[str, str | list[str]]),
+    PlainSerializer(list),
+]
+"""The `inputs` or `outputs` of a job: a path, a list of paths, or a mapping of names to either. The result is flat."""
+
+
+def _validate_temporary(value: Any, info: ValidationInfo) -> tuple[str, ...]:
+    """Check the form of `temporary`. In a definition, `resolve_temporary` then looks its entries up in `outputs`."""
+    if isinstance(value, bool):
+        return info.data.get("outputs", ()) if value else ()
+    entries = [value] if isinstance(value, str) else value
+    if not isinstance(entries, (list, tuple)) or not all(isinstance(entry, str) for entry in entries):
+        raise ValueError(f"expected true, or a list of names or paths of outputs, got {describe_value(value)}")
+    return tuple(map(normalize_path, entries))
+
+
+def _validate_manager(name: str) -> str:
+    try:
+        ENVIRONMENT_BUILDERS.load(name)
+    except PluginError as error:
+        raise ValueError(str(error)) from error
+    return name
+
+
+def _validate_requirement(value: str, info: ValidationInfo) -> str:
+    if _is_unrendered(info, value) or "manager" not in info.data:  # An invalid manager has its own error.
+        return value
+    ENVIRONMENT_BUILDERS.load(info.data["manager"]).validate_requirement(value.strip())
+    return value.strip()
+
+
+def _validate_python_version(value: str, info: ValidationInfo) -> str:
+    if _is_unrendered(info, value):
+        return value
+    found = re.fullmatch(r"3(?:\.([0-9]{1,3})(?:\.[0-9]{1,3})?)?", value)
+    if found is None or (found[1] and int(found[1]) not in _PYTHON_MINOR_VERSIONS):
+        raise ValueError(f"{value[:40]!r} is not a Python version such as '3.11'")
+    return value
+
+
+class EnvironmentTaskSpec(TaskKindSpec):
+    """An environment to build or reuse, defined by a list of packages or by a lock file."""
+
+    manager: Annotated[str, StringConstraints(max_length=64), AfterValidator(_validate_manager)] = Field(
+        default="venv",
+        validate_default=True,
+        json_schema_extra=lambda schema: schema.update(enum=[*ENVIRONMENT_BUILDERS.list_names()]),
+    )
+    """The environment builder. Plug-ins can add others."""
+    requirements: tuple[Annotated[str, AfterValidator(_validate_requirement)], ...] = Field(
+        default=(), max_length=10_000
+    )
+    """The packages to install, such as `numpy==2.1.3`."""
+    lock: str | None = Field(default=None, max_length=MAX_FILES_BYTES)
+    """The text of a lock file (requirements with hashes). It overrides `requirements`, and is never a template."""
+    python: Annotated[str, AfterValidator(_validate_python_version)] | None = None
+    """The Python version in quotes, such as "3.11". The default is the worker's own version."""
+
+    def to_payload(self) -> dict[str, Json]:
+        # `manager` is always included, because it selects the builder.
+        return {"manager": self.manager, **super().to_payload()}
+
+
+class StageItemSpec(TaskKindSpec):
+    """A file or directory to transfer.
+
+    At least one side must be a URL. The other side may be a path inside the run directory. If `to` ends with a slash,
+    it is a directory, and `from` must either end with a slash too or contain a `*` wildcard.
+    """
+
+    source: str = Field(alias="from", min_length=1, max_length=8192)
+    """A URL, or a path in the run directory. A trailing `/` means a directory."""
+    to: str = Field(min_length=1, max_length=8192)
+    """A path in the run directory, or a URL. A trailing `/` means a directory."""
+    sha256: str | None = None
+    """The expected checksum of an incoming file."""
+
+    @property
+    def is_incoming(self) -> bool:
+        return not has_scheme(self.to)
+
+    @property
+    def is_directory(self) -> bool:
+        return self.to.endswith("/")
+
+    @model_validator(mode="after")
+    def _validate_locations(self, info: ValidationInfo) -> Self:
+        if not _is_unrendered(info, self.sha256) and self.sha256 and not re.fullmatch("[0-9a-f]{64}", self.sha256):
+            raise ValueError("sha256 must be 64 characters of 0-9 and a-f, as printed by sha256sum")
+        if _is_unrendered(info, self.source, self.to):
+            for location, is_source in ((self.source, True), (self.to, False)):
+                if has_scheme(location):  # The scheme comes before the first template, so it is already known.
+                    _validate_url(location, is_source=is_source, is_complete=TEMPLATE_OPEN not in location)
+            return self
+        if not has_scheme(self.source) and not has_scheme(self.to):
+            raise ValueError(
+                "from or to must be a URL (https:, file:, …); only one of them can be a path in the run directory"
+            )
+        for location in (self.source, self.to):
+            if has_scheme(location):
+                _validate_url(location, is_source=location is self.source)
+            else:
+                validate_relative_path(location.removesuffix("/") if self.is_directory else location, info)
+        if self.is_directory:
+            self._validate_directory()
+        elif self.source.endswith("/"):
+            raise ValueError(f"`from` is a directory, so `to` must be one too: {self.to[:80]}/")
+        elif self.sha256 and not has_scheme(self.source):
+            raise ValueError("sha256 is checked only for incoming files; remove it for outgoing ones")
+        return self
+
+    def _validate_directory(self) -> None:
+        """Raise `ValueError` unless `from` refers to multiple files and the transfers support that."""
+        if not (self.source.endswith("/") or "*" in self.source):
+            raise ValueError(f"{self.to[:80]!r} is a directory; add the file name")
+        for url in filter(has_scheme, (self.source, self.to)):
+            if not issubclass(load_transfer_class(url), DirectoryCapableTransfer):
+                raise ValueError(  # noqa: TRY004 - pydantic reports only ValueError
+                    f"{url.partition(':')[0]}: can stage only single files; "
+                    "list each file with its name, or use a scheme such as sftp: for a directory"
+                )
+        if self.sha256:
+            raise ValueError("sha256 applies to a single file; remove it for a directory")
+
+
+def _validate_url(url: str, *, is_source: bool, is_complete: bool = True) -> None:
+    transfer = load_transfer_class(url)
+    if not is_source and not issubclass(transfer, WritableTransfer):
+        raise ValueError(
+            f"{url.partition(':')[0]}: supports only downloads; upload with a scheme such as file: or sftp:"
+        )
+    if is_complete:
+        transfer.validate_url(url)
+
+
+class WorkflowDirectorySpec(TaskKindSpec):
+    """The fields that tell a worker about the workflow's directory. They are copied from the workflow's top level."""
+
+    directory: SkipJsonSchema[str | None] = None
+    directory_inode: SkipJsonSchema[int | None] = None
+    needs_directory: SkipJsonSchema[bool] = False
+    """Whether the task is known to read files from the directory; see `directory.py`."""
+    results_dir: SkipJsonSchema[str] = "results"
+    """The directory that the workflow publishes to, relative to its own, or empty if it is somewhere else."""
+
+
+def _validate_published_path(value: str, info: ValidationInfo) -> str:
+    return validate_relative_path(value.rstrip("/") or value, info)
+
+
+def _validate_destination(value: str) -> str:
+    if has_scheme(value) or not value.isprintable():
+        raise ValueError(f"expected the path of a directory, got {value[:80]!r}; use a stage task to deliver to a URL")
+    return value
+
+
+class PublishSpec(TaskKindSpec):
+    """The results to deliver. A list or a single path is short for `files`."""
+
+    to: Annotated[str, Field(min_length=1, max_length=4096), AfterValidator(_validate_destination)] = "results"
+    """The directory to deliver to, relative to the workflow's directory."""
+    files: Annotated[
+        tuple[Annotated[str, AfterValidator(_validate_published_path)], ...],
+        Field(min_length=1, max_length=_MAX_DECLARED_FILES),
+        OneOrMany(),
+    ]
+    """The outputs to deliver: files, directories, or patterns with `*`. They keep their relative paths."""
+
+
+class StageTaskSpec(WorkflowDirectorySpec):
+    """The files to transfer, in order. In a workflow file, the list is written directly under `stage`."""
+
+    items: tuple[StageItemSpec, ...] = Field(default=(), min_length=1, max_length=10_000)
+    publish: SkipJsonSchema[PublishSpec | None] = None
+    """What the task that is added for the workflow's `publish` field delivers, instead of `items`."""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _accept_list(cls, value: Any) -> Any:
+        return {"items": value} if isinstance(value, (list, tuple)) else value
+
+    @model_validator(mode="after")
+    def _require_work(self) -> Self:
+        if not self.items and self.publish is None:
+            raise ValueError("items is missing")
+        return self
+
+
+class EnvironmentTaskOutput(BaseModel):
+    """The output of an env task, which a job receives as input."""
+
+    model_config = ConfigDict(frozen=True, extra="ignore")
+
+    path: str
+    python: str | None = None
+    site_packages: str | None = None
+    digest: str
+
+
+def _expand_shell(value: Any) -> Any:
+    """Replace the `shell` field with the `argv` that runs the script."""
+    if not isinstance(value, dict) or "shell" not in value:
+        return value
+    script = value["shell"]
+    if "argv" in value:
+        raise ValueError("has both argv and shell; keep one of them")
+    if not isinstance(script, str) or not script.strip():
+        raise ValueError("shell: expected the text of a script")
+    return {name: field for name, field in value.items() if name != "shell"} | {"argv": build_script_command(script)}
+
+
+def _require_one_command(schema: dict[str, Any]) -> None:
+    """Change the JSON Schema of a command so that it requires exactly one of the ways to write the command."""
+    _allow_templates(schema)
+    del schema["required"]
+    schema["oneOf"] = [{"required": [name]} for name in COMMAND_FIELDS if name in schema["properties"]]
+
+
+class JobCommandSpec(TaskKindSpec):
+    """A command of a job. All commands of a job run in the same directory and with the same environment variables."""
+
+    model_config = ConfigDict(json_schema_extra=_require_one_command)
+
+    argv: tuple[ProcessText, ...] = Field(min_length=1, max_length=10_000)
+    """The command and its arguments. They are not interpreted by a shell."""
+    shell: Annotated[None, JsonSchemaTypeHint(str)] = None
+    """A script, which is converted to the `argv` that runs it.
+
+    bash runs it with `-e`, `-u` and `pipefail`, unless a first line such as `#!/bin/sh` chooses another shell. The
+    values of templates are quoted automatically.
+    """
+
+    @model_validator(mode="before")
+    @classmethod
+    def _accept_shell(cls, value: Any) -> Any:
+        return _expand_shell(value)
+
+
+class BeforeHookSpec(JobCommandSpec):
+    """A command that runs before the main command. If it fails, the main command does not run."""
+
+    skip_exit: int | None = Field(default=None, ge=1, le=255, strict=True)
+    """If the command exits with this code, the task succeeds and no further command runs."""
+
+
+class AfterHookSpec(JobCommandSpec):
+    """A command that runs after the main command."""
+
+    always: bool = Field(default=False, strict=True)
+    """Whether the command also runs if `before` has failed."""
+    sets_result: bool = Field(default=False, strict=True)
+    """Whether the command's exit code becomes the attempt's exit code, regardless of the main command's result."""
+    timeout: PositiveDuration = timedelta(seconds=DEFAULT_AFTER_TIMEOUT_S)
+    """How long the command may run."""
+
+
+class CheckpointSpec(TaskKindSpec):
+    """How a job saves its state, so that its next attempt can resume from it."""
+
+    signal: Literal["USR1", "USR2", "INT", "TERM", "HUP"] = "USR1"
+    """The signal that requests the main command to save its state."""
+    stop_grace_period: PositiveDuration = timedelta(minutes=1)
+    """How long the job may take to save its state after its timeout has expired."""
+    every: PositiveDuration | None = None
+    """The interval at which the signal is also sent while the job runs."""
+    exit: int | None = Field(default=None, ge=1, le=255, strict=True)
+    """The exit code with which the job requests another attempt. It does not count as a failure."""
+
+
+def _validate_target_name(value: str) -> str:
+    if not is_target_name(value):
+        raise ValueError(
+            f"{value[:80]!r} is not a valid target name: use 1 to 64 characters of a-z, 0-9 and single -, "
+            "without templates"
+        )
+    return value
+
+
+class TargetSetupSpec(TaskKindSpec):
+    """The shell setup and plug-in settings of a job, which administrators define in the targets file."""
+
+    init: tuple[str, ...] = ()
+    """Shell lines that run before each command of the job."""
+    modules: tuple[str, ...] = ()
+    """Environment modules that are loaded after `init`."""
+    config: dict[str, Any] = Field(default={})
+    """The settings for the target's plug-in."""
+
+
+class JobSpec(WorkflowDirectorySpec, JobCommandSpec):
+    """A command to run in the run directory.
+
+    Some fields differ between a workflow file and a dispatch. In a workflow, `environment` is the name of an env task,
+    and in a dispatch it is that task's output. A workflow may name an `application` from the targets file instead of a
+    command. `argv` then holds the application's name until the run is planned, and the dispatch has the application's
+    `argv` and `setup`. Only a dispatch has `secrets`, `setup` and `code`.
+    """
+
+    application: Annotated[str, StringConstraints(pattern=APPLICATION_NAME_REGEX)] | None = None
+    """An application from the targets file, instead of a command. See `warrener admin targets list`."""
+    args: tuple[ProcessText, ...] = Field(default=(), max_length=10_000)
+    """The arguments for `application`."""
+    function: Annotated[str, StringConstraints(pattern=_JOB_FUNCTION_REGEX, max_length=512)] | None = None
+    """A Python function as `module:name`, instead of a command. It is imported from the workflow's code package."""
+    kwargs: dict[str, Json] = Field(default={})
+    """The keyword arguments for `function`."""
+    fingerprint: SkipJsonSchema[DigestText | None] = None
+    """A digest of the code that `function` uses. It replaces the digest of the whole package in the cache key."""
+    python: SkipJsonSchema[str] = ""
+    """See `CodePackageSpec.python`."""
+    env: dict[EnvName, ProcessText] = Field(default_factory=dict)
+    """Environment variables. The worker fills a variable that the workflow sets to `secret://NAME` from its secrets."""
+    secrets: SkipJsonSchema[dict[EnvName, SecretReference]] = Field(default_factory=dict)
+    """The variables from `env` that refer to secrets. A worker resolves only these; see `secrets.py`."""
+    environment: Annotated[EnvironmentTaskOutput | None, WithJsonSchema({"type": "string"})] = None
+    """The env task whose Python environment the job uses."""
+    files: dict[RelativePath, str] = Field(default_factory=dict)
+    """Small text files that are written before the job starts. Templates in them are not rendered."""
+    before: BeforeHookSpec | None = None
+    """A command that runs before the main command. If it fails, the main command does not run."""
+    after: AfterHookSpec | None = None
+    """A command that runs after the main command. It receives `WARRENER_MAIN_STATE` and `WARRENER_MAIN_EXIT`."""
+    checkpoint: CheckpointSpec | None = None
+    """How the job saves its state in `$WARRENER_CHECKPOINT`, so that its next attempt can resume."""
+    resources: ResourcesSpec = ResourcesSpec()
+    """The resources that one attempt may use."""
+    inputs: DeclaredFiles = ()
+    """The files and directories that the job needs, from other tasks or from the workflow's directory.
+
+    `*` matches any characters except `/`.
+    """
+    produced: SkipJsonSchema[tuple[Annotated[str, AfterValidator(normalize_path)], ...]] = ()
+    """The inputs and named files that another task writes. They are never looked up in the workflow's directory."""
+    outputs: DeclaredFiles = ()
+    """The files and directories that appear in the run directory when the job has succeeded."""
+    temporary: Annotated[
+        tuple[str, ...],
+        PlainValidator(_validate_temporary, json_schema_input_type=bool | str | list[str]),
+        PlainSerializer(list),
+    ] = ()
+    """The outputs to delete when all tasks that read them have succeeded: their names or paths, or `true` for all."""
+    file_layout: SkipJsonSchema[dict[str, Json]] = Field(default={}, exclude=True)
+    """How `inputs` and `outputs` were written; see `job_forms.py`. It is not part of a dispatch."""
+    target: Annotated[str, AfterValidator(_validate_target_name)] | None = None
+    """The target to run on, such as a cluster. The default is any job worker that does not serve a named target."""
+    options: BatchOptions = Field(default={})
+    """Options for the target's batch system. The targets file lists the allowed values."""
+    setup: SkipJsonSchema[TargetSetupSpec | None] = None
+    code: SkipJsonSchema[DigestText | None] = None
+    """The digest of the workflow's code package."""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _accept_shell(cls, value: Any) -> Any:
+        if isinstance(value, dict) and not {"argv", "shell"} & value.keys():
+            for field in ("application", "function"):
+                if field in value:
+                    return {**value, "argv": [value[field]]}
+        return _expand_shell(value)
+
+    @field_validator("files", mode="before")
+    @classmethod
+    def _validate_distinct_files(cls, value: Any) -> Any:
+        seen: dict[str, object] = {}
+        for name in value if isinstance(value, dict) else ():
+            if (first := seen.setdefault(normalize_path(str(name)), name)) != name:
+                raise ValueError(f"{str(first)[:80]!r} and {str(name)[:80]!r} are the same file; keep one of them")
+        return value
+
+    @model_validator(mode="after")
+    def _validate_single_command(self) -> Self:
+        if self.application is not None and self.argv != (self.application,):
+            raise ValueError("has both application and a command (argv or shell); keep one of them")
+        if self.function is not None and self.argv != (self.function,):
+            raise ValueError("has both function and a command (argv, shell or application); keep one of them")
+        if self.function is None and self.kwargs:
+            raise ValueError("kwargs requires function; otherwise put the arguments in argv")
+        if self.application is None and self.args:
+            raise ValueError("args requires application; otherwise put the arguments in argv")
+        return self
+
+    @property
+    def declares_files(self) -> bool:
+        """Whether the job declares inputs or outputs, and therefore runs in its own directory."""
+        return bool(self.inputs or self.outputs)
+
+    @model_validator(mode="after")
+    def _validate_path_limits(self) -> Self:
+        if any(sum("*" in name for name in names) > _MAX_GLOB_PATTERNS for names in (self.inputs, self.outputs)):
+            raise ValueError(
+                f"has more than {_MAX_GLOB_PATTERNS} inputs or outputs with a *; group the files in directories"
+            )
+        if any(name.count("/") > _MAX_PATH_DEPTH for name in (*self.inputs, *self.outputs)):
+            raise ValueError(f"has an input or output that is more than {_MAX_PATH_DEPTH} directories deep")
+        return self
+
+    @model_validator(mode="after")
+    def _validate_files_size(self) -> Self:
+        if sum(len(text.encode("utf-8", "replace")) for text in self.files.values()) > MAX_FILES_BYTES:
+            raise ValueError(f"files: more than {MAX_FILES_BYTES // 1024} KiB in total; stage larger files")
+        return self
+
+
+def _validate_function_name(value: str) -> str:
+    if not _FUNCTION_PATTERN.fullmatch(value):
+        raise ValueError(
+            f"{value[:80]!r} is not a valid function name; write APP.NAME, such as images.thumbnail (APP: a-z, 0-9, -)"
+        )
+    return value
+
+
+class FunctionCallSpec(TaskKindSpec):
+    """A call of a Python function in a user's own worker."""
+
+    function: Annotated[str, AfterValidator(_validate_function_name)]
+    """The function as `app.function`. A worker of that app must register it."""
+    args: dict[str, Json] = Field(default_factory=dict)
+    """The function's keyword arguments."""
+    once: bool = Field(default=False, strict=True)
+    """Whether the worker gets the scheduler's permission before it starts an attempt, so that none starts twice.
+
+    A lost attempt is still followed by another attempt, unless `on_lost` says otherwise.
+    """
+
+    @property
+    def app(self) -> str:
+        return self.function.partition(".")[0]
+
+
+class SwitchSpec(TaskKindSpec):
+    """A task that selects exactly one case and does no other work."""
+
+    on: str | None = Field(default=None, min_length=1)
+    """An expression whose value is converted to a string and looked up in `cases`."""
+    cases: dict[str, CaseName] = Field(min_length=1, max_length=1_000)
+    """Maps each value to a case name. Without `on`, the keys are conditions, and the first true one is selected."""
+    default: CaseName | None = None
+    """The case to select if no other case matches. Without it, the switch then fails."""
+
+
+class SubWorkflowSpec(TaskKindSpec):
+    """A run of a sub-workflow. In a workflow file, it is written as `workflow: name`, with `params` next to it."""
+
+    name: str = Field(min_length=1, max_length=64)
+    params: dict[str, Json] = Field(default_factory=dict)
+    digest: str = ""
+    """The sub-workflow's digest. It is included so that the task's spec changes when the sub-workflow is revised."""
+
+
+class ApprovalInputSpec(TaskKindSpec):
+    """The values that an approval task asks a person for. They are declared like parameters, and become its output."""
+
+    fields: dict[str, Json] = Field(min_length=1, max_length=100)
+
+
+KIND_SPECS: dict[TaskKind, type[TaskKindSpec]] = {
+    TaskKind.ENV: EnvironmentTaskSpec,
+    TaskKind.STAGE: StageTaskSpec,
+    TaskKind.JOB: JobSpec,
+    TaskKind.CALL: FunctionCallSpec,
+    TaskKind.SWITCH: SwitchSpec,
+    TaskKind.WORKFLOW: SubWorkflowSpec,
+    TaskKind.APPROVE: ApprovalInputSpec,
+}
+"""The spec model for each task kind. In a workflow file, the section is named after the kind."""

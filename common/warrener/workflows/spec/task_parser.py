@@ -1,0 +1,599 @@
+"""Parses the tasks of a workflow and applies the workflow's defaults.
+
+The kind-specific section of each task is validated as far as that is possible before its templates are rendered. This
+module also assigns tasks to sites, based on the site of the run directory and the sites of individual tasks.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from typing import Any
+
+from pydantic import ValidationError
+
+from warrener.core import task_queues
+from warrener.core.json_utils import Json
+from warrener.core.task_kinds import MAP_GROUP_SUFFIX, SITE_BOUND_KINDS, TaskKind
+from warrener.core.task_queues import SITE_BOUND_QUEUES
+from warrener.core.validation_messages import (
+    MAX_PROBLEMS,
+    JsonPath,
+    ValidationProblem,
+    convert_validation_error,
+    describe_value,
+    format_name,
+    suggest_name,
+)
+from warrener.scheduling.joins import FAILURE_CONDITIONS, JoinMode
+from warrener.scheduling.limits import merge_limit_uses
+from warrener.scheduling.retries import RetryPolicy
+from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import TaskPolicy
+from warrener.workflows.spec.base import NameSyntaxRule, reject_unsupported_fields, validate_model, validate_name
+from warrener.workflows.spec.control_flow import (
+    Dependency,
+    parse_dependencies,
+    validate_item_source,
+)
+from warrener.workflows.spec.data_fields import DeferredCompletionSpec, apply_data_settings, parse_task_data
+from warrener.workflows.spec.external_jobs import EXTERNAL_FIELD, convert_to_call
+from warrener.workflows.spec.job_forms import (
+    JOB_FIELDS,
+    flatten_files,
+    get_job_section,
+    is_short_form,
+    resolve_temporary,
+    to_long_form,
+)
+from warrener.workflows.spec.params import parse_params
+from warrener.workflows.spec.task import (
+    KIND_FIELDS,
+    InheritedSettingsSpec,
+    TaskFieldsSpec,
+    TaskSpec,
+    WorkflowDefaultsSpec,
+    find_unsupported_fields,
+    merge_defaults,
+    should_retry_whole_run,
+)
+from warrener.workflows.spec.task_kinds import (
+    COMMAND_FIELDS,
+    KIND_SPECS,
+    NON_TEMPLATE_FIELDS,
+    UNRENDERED_CONTEXT,
+    ResourcesSpec,
+)
+from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.templates.filters import check_cpu_limit
+
+
+@dataclass(frozen=True, slots=True)
+class TaskKindSpecParser:
+    """Parses the sections that say what tasks do, such as `job` or `call`, and collects their problems."""
+
+    raw_tasks: Mapping[str, Json]
+    """The tasks as written in the definition."""
+    problems: list[ValidationProblem]
+
+    def parse(self, kind: TaskKind, raw: Json, path: JsonPath) -> dict[str, Json] | None:
+        """Validate a task's `job`, `call` or similar section, and return it unrendered, or None if it is invalid.
+
+        Values that contain templates are checked only after they are rendered.
+        """
+        if kind is TaskKind.STAGE and isinstance(raw, list):
+            spec: dict[str, Json] = {"items": raw}
+        elif kind is not TaskKind.STAGE and isinstance(raw, dict):
+            spec = reject_unsupported_fields(raw, kind.value, path, self.problems)
+        else:
+            expected = "a list of {from: …, to: …}" if kind is TaskKind.STAGE else "a mapping"
+            self.problems.append(
+                ValidationProblem(
+                    path, f"expected {expected}, got {describe_value(raw)}{_suggest_long_form(kind, raw)}"
+                )
+            )
+            return None
+        if kind is TaskKind.JOB and "environment" in spec:
+            spec = self._resolve_environment(spec, (*path, "environment"))
+        if kind is TaskKind.JOB and _is_task_list(spec.get("after"), self.raw_tasks):
+            message = "after is a command that runs after the job's own; to wait for a task, write needs: [TASK, …]"
+            self.problems.append(ValidationProblem((*path, "after"), message))
+            return None
+        if not self._validate(kind, spec, path):
+            return None
+        return flatten_files(resolve_temporary(spec, path, self.problems)) if kind is TaskKind.JOB else spec
+
+    def validate_retry_growth(
+        self, task: TaskFieldsSpec, spec: Mapping[str, Json], retry: Json, path: JsonPath
+    ) -> None:
+        """Check that the task sets each resource that its `retry.grow` increases.
+
+        A `grow` in the workflow's defaults is not checked, because it applies only to the tasks that set the resource.
+        """
+        if task.retry.grow is None or not isinstance(retry, dict) or "grow" not in retry:
+            return
+        resources = spec.get("resources")
+        has_memory = isinstance(resources, dict) and "memory" in resources
+        missing = {
+            "timeout": task.retry.grow.timeout and task.timeout is None and "add timeout: 10m to the task",
+            "memory": task.retry.grow.memory
+            and not has_memory
+            and "write resources: {memory: 4GiB} next to the command",
+        }
+        self.problems.extend(
+            ValidationProblem((*path, "retry", "grow", resource), f"the task sets no {resource} to grow; {advice}")
+            for resource, advice in missing.items()
+            if advice
+        )
+        steps = task.retry.grow.timeout
+        if task.timeout and isinstance(steps, tuple) and steps[0] <= task.timeout.total_seconds():
+            message = "the first step must be longer than the task's timeout, which applies to the first attempt"
+            self.problems.append(ValidationProblem((*path, "retry", "grow", "timeout"), message))
+
+    def apply_time_resource(
+        self, spec: dict[str, Json], task: TaskFieldsSpec, path: JsonPath, *, has_explicit_timeout: bool
+    ) -> tuple[dict[str, Json], TaskFieldsSpec]:
+        """Move `resources.time` of the job at `path` to the task's timeout. If both are set, they must be equal."""
+        if not isinstance(spec["resources"], dict):
+            message = "expected a mapping such as {cpus: 4, memory: 8GiB}; each of its values may be a template"
+            self.problems.append(ValidationProblem((*path, "resources"), message))
+            return spec, task
+        resources = dict(spec["resources"])
+        time = ResourcesSpec.model_validate({"time": resources.pop("time", None)}).time
+        others = {name: value for name, value in spec.items() if name != "resources"}
+        spec = others | ({"resources": resources} if resources else {})
+        if time is None:
+            return spec, task
+        if has_explicit_timeout and task.timeout not in (None, time):
+            message = "conflicts with the task's timeout, which means the same; set only one of the two"
+            self.problems.append(ValidationProblem((*path, "resources", "time"), message))
+        return spec, task.model_copy(update={"timeout": time})
+
+    def _resolve_environment(self, spec: dict[str, Json], path: JsonPath) -> dict[str, Json]:
+        """Replace the name of an env task with a template for its output, which makes the job depend on that task."""
+        name = spec["environment"]
+        other = self.raw_tasks.get(name) if isinstance(name, str) else None
+        if _is_env_task(other):
+            return {**spec, "environment": f"{{{{ tasks['{name}'].output }}}}"}
+        suggestion = suggest_name(name, (task for task, raw in self.raw_tasks.items() if _is_env_task(raw)))
+        is_task = isinstance(name, str) and name in self.raw_tasks
+        if is_task:
+            message = f"the task '{name}' is not an env task"
+        elif isinstance(name, str):
+            message = f"there is no task '{format_name(name)}'; environment must be the name of an env task"
+        else:
+            message = f"expected an env task's name, got {describe_value(name)}"
+        self.problems.append(ValidationProblem(path, message + suggestion))
+        return {field: value for field, value in spec.items() if field != "environment"}
+
+    def _validate(self, kind: TaskKind, spec: dict[str, Json], path: JsonPath) -> bool:
+        """Validate a section except for its templated values, and return whether it is valid."""
+        try:
+            KIND_SPECS[kind].model_validate(spec, context=UNRENDERED_CONTEXT)
+        except ValidationError as error:
+            found = [
+                problem
+                for problem, value in convert_validation_error(error, KIND_SPECS[kind], path)
+                if not (
+                    isinstance(value, str) and TEMPLATE_OPEN in value and problem.path[-1] not in NON_TEMPLATE_FIELDS
+                )
+            ]
+            self.problems.extend(found)
+            return not found
+        return True
+
+
+def _is_env_task(raw: Json) -> bool:
+    return isinstance(raw, dict) and "env" in raw and not is_short_form(raw)
+
+
+def _is_task_list(value: Json, raw_tasks: Mapping[str, Json]) -> bool:
+    """Return whether a value is the name of a task, or a list of such names."""
+    names = value if isinstance(value, list) else [value]
+    return all(isinstance(name, str) and name in raw_tasks for name in names)
+
+
+def _suggest_long_form(kind: TaskKind, raw: Json) -> str:
+    """Return a hint with the correct syntax for an unsupported short form, or an empty string if there is none."""
+    if kind is TaskKind.JOB and isinstance(raw, str):
+        return f"; write {{shell: {json.dumps(raw[:60], ensure_ascii=False)}}}"
+    if kind is TaskKind.JOB and isinstance(raw, list):
+        return "; write {argv: […]}"
+    if kind is TaskKind.CALL and isinstance(raw, str):
+        return f"; write {{function: {format_name(raw)}}}"
+    if kind is TaskKind.ENV and isinstance(raw, (str, list)):
+        return "; write {requirements: […]}"
+    return ""
+
+
+TASK_NAME_RULE = NameSyntaxRule(
+    re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,126}[A-Za-z0-9])?"),
+    "a task name must have 1 to 128 letters, digits, dots, - and _, and begin and end with a letter or digit",
+)
+_SINGLE_SHOT_KINDS = {TaskKind.SWITCH: "a switch", TaskKind.APPROVE: "an approval task"}
+_KIND_CHOICES = ", ".join(("shell", "argv", *KIND_FIELDS))
+_JOB_ONLY_FIELDS = tuple(sorted(JOB_FIELDS - TaskFieldsSpec.model_fields.keys()))
+_MAX_GROUP_COMPARISONS = 10
+"""The maximum number of group names that are checked for typos. Comparing one with hundreds takes about 20 ms."""
+
+
+def parse_defaults(fields: Mapping[str, Json], problems: list[ValidationProblem]) -> dict[str, Json]:
+    """Parse the workflow's `defaults` for its tasks."""
+    supported = reject_unsupported_fields(fields, "task", ("defaults",), problems)
+    if supported.pop("site", None) is not None:
+        problems.append(ValidationProblem(("defaults", "site"), "set the run's site at the top level, next to tasks:"))
+    return supported if validate_model(WorkflowDefaultsSpec, supported, ("defaults",), problems) else {}
+
+
+@dataclass(frozen=True, slots=True)
+class TaskParser:
+    """Parses the tasks of one definition, and collects their problems."""
+
+    defaults: Mapping[str, Json]
+    raw_tasks: Mapping[str, Json]
+    problems: list[ValidationProblem]
+    finally_tasks: Collection[str] = ()
+    """The names of the `finally` tasks, which start after all other tasks have finished."""
+    groups: Mapping[str, int] = field(default_factory=dict)
+    """The limits of the workflow's groups. The group "" contains every task."""
+    map_groups: dict[str, int] = field(default_factory=dict, init=False)
+    """The limits of the implicit groups for the maps with `max_parallel` that have been parsed so far."""
+    inherited: InheritedSettingsSpec = field(default_factory=InheritedSettingsSpec)
+    _task_cache: dict[str, TaskSpec] = field(default_factory=dict)
+    """Valid tasks, keyed by their text without `needs`. Large workflows contain many nearly identical tasks."""
+    _fields_cache: dict[str, TaskFieldsSpec] = field(default_factory=dict)
+    """Validated task fields, keyed by their text without `needs` and the kind-specific section."""
+    _misspelled_groups: dict[str, bool] = field(default_factory=dict)
+    """Maps each undeclared group name to whether it resembles a declared one."""
+
+    def parse(self, name: str) -> TaskSpec:
+        """Parse a task. An invalid task becomes a placeholder, so that dependencies can still be checked."""
+        check_cpu_limit()
+        path: JsonPath = ("tasks", name)
+        validate_name(name, TASK_NAME_RULE, path, self.problems)
+        raw = self.raw_tasks[name]
+        if len(self.problems) > MAX_PROBLEMS:
+            return TaskSpec(name, TaskKind.CALL, SchedulingKey(task_queues.TaskQueue("")), {})
+        needs = self._parse_needs(raw, path)
+        text = f"{name in self.finally_tasks}{_get_cache_key(raw)}"
+        shared = self._task_cache.get(text)
+        if shared is None:
+            problem_count = len(self.problems)
+            shared = self._parse_task(name, raw, path)
+            if shared is None:
+                return TaskSpec(name, TaskKind.CALL, SchedulingKey(task_queues.TaskQueue("")), {}, needs)
+            # A task with its own implicit group cannot be shared.
+            if len(self.problems) == problem_count and name + MAP_GROUP_SUFFIX not in self.map_groups:
+                self._task_cache[text] = shared
+        if shared.policy.handles_failure and all(need.condition not in FAILURE_CONDITIONS for need in needs):
+            text = "handles_failure: the task does not depend on a failure; add needs: [{task: …, on: failed}]"
+            self.problems.append(ValidationProblem(path, text))
+        for other in shared.policy.together.tasks if shared.policy.together else ():
+            if all(need.task != other for need in needs):
+                text = f"'{format_name(other)}' must run first; add it to needs as well"
+                self.problems.append(ValidationProblem((*path, "together", "with"), text))
+        return replace(shared, name=name, needs=needs)
+
+    def _parse_needs(self, raw: Json, path: JsonPath) -> tuple[Dependency, ...]:
+        if not isinstance(raw, dict) or "needs" not in raw:
+            return ()
+        return parse_dependencies(raw["needs"], (*path, "needs"), self.problems)
+
+    def _parse_task(self, name: str, raw: Json, path: JsonPath) -> TaskSpec | None:
+        if not isinstance(raw, dict):
+            hint = "; write {shell: …} for a command" if isinstance(raw, str) else ""
+            message = f"expected a mapping with one of {_KIND_CHOICES}, got {describe_value(raw)}{hint}"
+            self.problems.append(ValidationProblem(path, message))
+            return None
+        fields = self._reject_job_fields(
+            reject_unsupported_fields(to_long_form(raw), "task", path, self.problems), path
+        )
+        input_fields = approve.get("fields") if isinstance(approve := fields.get("approve"), dict) else None
+        task = self._validate_fields(fields, path)
+        kind = (
+            self._get_kind(fields, path)
+            if input_fields is None
+            else self._validate_approval_fields(fields, input_fields, path)
+        )
+        if input_fields is not None:
+            fields = {**fields, TaskKind.APPROVE.value: {"fields": input_fields}}
+        if kind is TaskKind.WORKFLOW:
+            fields = {**fields, kind.value: {"name": fields[kind], "params": fields.get("params") or {}}}
+        elif "params" in fields:
+            self.problems.append(ValidationProblem((*path, "params"), "only a task with workflow: can have params"))
+        if kind is TaskKind.CALL and EXTERNAL_FIELD in fields:
+            call = convert_to_call(fields, path, self.problems)
+            if call is None or task is None:
+                return None
+            # The timeout applies to the external job, not to the call that launches it.
+            defer = (task.defer or DeferredCompletionSpec()).model_copy(update={"timeout": task.timeout})
+            fields, task = {**fields, "call": call}, task.model_copy(update={"timeout": None, "defer": defer})
+        return self._build_task(name, task, kind, fields)
+
+    def _reject_job_fields(self, fields: dict[str, Json], path: JsonPath) -> dict[str, Json]:
+        """Remove the job fields that are directly on a task that is not a job in the short form, and report them."""
+        misplaced = [name for name in fields if name in _JOB_ONLY_FIELDS]
+        for name in misplaced:
+            if name == "after" and _is_task_list(fields[name], self.raw_tasks):
+                message = "unknown field 'after'; write needs: [TASK, …]"
+            elif TaskKind.JOB in fields:
+                message = f"'{name}' belongs in the job; move it into job:, or write all job fields on the task itself"
+            else:
+                message = f"only a task with a command ({', '.join(COMMAND_FIELDS)}) can have '{name}'"
+            self.problems.append(ValidationProblem((*path, name), message))
+        return {name: value for name, value in fields.items() if name not in misplaced}
+
+    def _build_task(
+        self, name: str, task: TaskFieldsSpec | None, kind: TaskKind | None, fields: Mapping[str, Json]
+    ) -> TaskSpec | None:
+        path: JsonPath = ("tasks", name)
+        spec_parser = TaskKindSpecParser(self.raw_tasks, self.problems)
+        is_short = is_short_form(self.raw_tasks[name])
+        spec_path = path if is_short or kind is None else (*path, kind.value)
+        spec = spec_parser.parse(kind, fields[kind], spec_path) if kind else None
+        if task is None or kind is None or spec is None:
+            return None
+        data = parse_task_data(task, fields, kind, path, self.problems)
+        spec = apply_data_settings(spec, kind, data)
+        spec_parser.validate_retry_growth(task, spec, fields.get("retry"), path)
+        if kind is TaskKind.JOB and "resources" in spec:
+            spec, task = spec_parser.apply_time_resource(
+                spec, task, spec_path, has_explicit_timeout="timeout" in fields
+            )
+        if kind is TaskKind.WORKFLOW:
+            task = self._adapt_for_sub_workflow(task, fields, path)
+        limits = merge_limit_uses(limit.to_use() for limit in (*self.inherited.limits, *task.limits))
+        scheduling_key = SchedulingKey(
+            _get_task_queue(kind, spec),
+            tuple(sorted(use for use in limits if TEMPLATE_OPEN not in use.name)),
+            task.site,
+        )
+        is_finally = name in self.finally_tasks
+        if task.group is not None and self._is_misspelled_group(task.group):
+            message = f"there is no group '{task.group[:80]}' in groups:"
+            self.problems.append(ValidationProblem((*path, "group"), message, task.group, self.groups))
+        groups = tuple(group for group in ("", task.group) if group in self.groups)
+        if (for_each := task.for_each) is not None:
+            self.problems.extend(validate_item_source(for_each, (*path, "for_each")))
+            if for_each.max_parallel is not None:
+                self.map_groups[name + MAP_GROUP_SUFFIX] = for_each.max_parallel
+                groups += (name + MAP_GROUP_SUFFIX,)
+        updates = {
+            "groups": groups,
+            "group": None if task.group in groups else task.group,
+            "uses_events": bool(data),
+            "outer_workflows": self.inherited.workflows,
+            "requires": tuple(dict.fromkeys((*self.inherited.requires, *task.requires))),
+        }
+        policy = _build_policy(task, spec, is_finally=is_finally).model_copy(update=updates)
+        when = None if task.when is True else str(task.when).lower() if task.when is False else task.when
+        self.problems.extend(
+            ValidationProblem((*path, field), message)
+            for field, message in _find_conflicts(task, kind, is_finally=is_finally)
+        )
+        cleanup_of = None if task.cleanup is None else task.cleanup.of
+        return TaskSpec(
+            name,
+            kind,
+            scheduling_key,
+            spec,
+            (),
+            task.priority,
+            task.slots,
+            policy,
+            when,
+            for_each,
+            cleanup_of,
+            task.repeat,
+            explicit_fields=frozenset(task.model_fields_set & {"priority", "retry"}),
+            data=data,
+            generated_by=task.generated_by,
+            uncached_reason="it has cache: false" if fields.get("cache") is False else "",
+            templated_limits=tuple(use for use in limits if TEMPLATE_OPEN in use.name),
+            is_short_form=is_short,
+        )
+
+    def _adapt_for_sub_workflow(
+        self, task: TaskFieldsSpec, fields: Mapping[str, Json], path: JsonPath
+    ) -> TaskFieldsSpec:
+        """Validate the fields of a sub-workflow task, and drop the defaults that apply to its child tasks instead."""
+        self.problems.extend(
+            ValidationProblem((*path, name), message) for name, message in find_unsupported_fields(task, fields)
+        )
+        if "timeout" not in fields:
+            task = task.model_copy(update={"timeout": None})
+        # An update marks the field as explicitly set, and an explicit `retry` disables the retries of the task's class.
+        if "retry" not in task.model_fields_set or should_retry_whole_run(self.defaults, fields):
+            return task
+        return task.model_copy(update={"retry": RetryPolicy()})
+
+    def _is_misspelled_group(self, group: str) -> bool:
+        """Return whether an undeclared group name resembles a declared one. Only the first few names are checked."""
+        if (
+            group not in self.groups
+            and group not in self._misspelled_groups
+            and len(self._misspelled_groups) < _MAX_GROUP_COMPARISONS
+        ):
+            self._misspelled_groups[group] = bool(suggest_name(group, self.groups))
+        return self._misspelled_groups.get(group, False)
+
+    def _validate_fields(self, fields: Mapping[str, Json], path: JsonPath) -> TaskFieldsSpec | None:
+        """Validate the fields that all kinds of tasks share, except `needs`. The result is cached."""
+        common_fields = {name: value for name, value in fields.items() if name != "needs" and name not in KIND_FIELDS}
+        text = repr(common_fields)
+        validated = self._fields_cache.get(text) or validate_model(
+            TaskFieldsSpec, merge_defaults(self.defaults, common_fields), path, self.problems, _JOB_ONLY_FIELDS
+        )
+        if validated is not None:
+            self._fields_cache[text] = validated
+        return validated
+
+    def _get_kind(self, fields: Mapping[str, Json], path: JsonPath) -> TaskKind | None:
+        found = [name for name in KIND_FIELDS if name in fields]
+        if len(found) == 1:
+            return TaskKind.CALL if found[0] == EXTERNAL_FIELD else TaskKind(found[0])
+        if is_short_form(raw := self.raw_tasks[str(path[-1])]):
+            found[found.index(TaskKind.JOB)] = next(name for name in COMMAND_FIELDS if name in raw)
+        detail = f"has {' and '.join(found)}" if found else "has none"
+        if not found and "approve" in fields:
+            detail += "; put approve on the task that has to wait, or request values with approve: {fields: …}"
+        elif not found and "awaits" in fields:
+            detail += "; put awaits on the task that has to wait"
+        self.problems.append(
+            ValidationProblem(path, f"a task must have exactly one of {_KIND_CHOICES}; this one {detail}")
+        )
+        return None
+
+    def _validate_approval_fields(self, fields: Mapping[str, Json], input_fields: Json, path: JsonPath) -> TaskKind:
+        """Validate the input fields of an approval. The response is the task's output, so it can do no other work."""
+        fields_path = (*path, TaskKind.APPROVE.value, "fields")
+        if found := [name for name in KIND_FIELDS if name in fields]:
+            message = (
+                f"the response is the task's output, so the task cannot also have {found[0]}; move that to another task"
+            )
+            self.problems.append(ValidationProblem(fields_path, message))
+        if isinstance(input_fields, dict):
+            specs = parse_params(input_fields, self.problems, fields_path)
+            approve = fields[TaskKind.APPROVE]
+            if isinstance(approve, dict) and approve.get("default") == "approve":
+                self.problems.extend(
+                    ValidationProblem(
+                        (*fields_path, name),
+                        "the field would have no value if the approval times out; give it a default",
+                    )
+                    for name, spec in specs.items()
+                    if spec.required
+                )
+        return TaskKind.APPROVE
+
+
+def _find_conflicts(task: TaskFieldsSpec, kind: TaskKind, *, is_finally: bool) -> Iterator[tuple[str, str]]:
+    """Yield each field that conflicts with another field of the task, with an error message."""
+    if task.site and kind not in SITE_BOUND_KINDS:
+        yield "site", "allowed only for env, stage and job tasks; a sub-workflow sets its site at its own top level"
+    if task.sets_result and not is_finally:
+        yield "sets_result", "only a finally task can decide the outcome of the run"
+    if task.for_each is not None and kind in _SINGLE_SHOT_KINDS:
+        yield "for_each", f"{_SINGLE_SHOT_KINDS[kind]} runs only once; put for_each on a downstream task"
+    if task.repeat is not None and (task.for_each is not None or kind in _SINGLE_SHOT_KINDS):
+        yield "repeat", "allowed only for env, stage, job, call and workflow tasks, and not together with for_each"
+    if task.generates_tasks and (task.for_each is not None or task.repeat is not None or kind in _SINGLE_SHOT_KINDS):
+        yield "generates_tasks", "cannot be combined with for_each, repeat, a switch or an approval task"
+    if task.cleanup and is_finally:
+        yield "cleanup", "a task cannot be both a cleanup task and a finally task"
+
+
+def _get_cache_key(raw: Json) -> str:
+    """Return the text of a task without its `needs`."""
+    return repr({name: value for name, value in raw.items() if name != "needs"} if isinstance(raw, dict) else raw)
+
+
+def _get_task_queue(kind: TaskKind, spec: Mapping[str, Json]) -> task_queues.TaskQueue:
+    if kind is TaskKind.CALL:
+        return task_queues.get_app_queue(spec["function"].partition(".")[0])
+    return task_queues.get_job_queue(spec.get("target")) if kind is TaskKind.JOB else task_queues.TaskQueue(kind.value)
+
+
+def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally: bool) -> TaskPolicy:
+    return TaskPolicy(
+        timeout_s=_to_seconds(task.timeout),
+        lease_s=_to_seconds(task.lease),
+        start_timeout_s=_to_seconds(task.start_timeout),
+        deadline_s=_to_seconds(task.deadline),
+        start_timeout_from=task.start_timeout_from,
+        deadline_at=task.deadline_at,
+        expected_duration_s=_to_seconds(task.expected_duration),
+        retry=task.retry,
+        on_lost=task.on_lost,
+        on_site_lost=task.on_site_lost,
+        allows_cross_site=bool((task.site or spec.get("target")) and (spec.get("inputs") or spec.get("outputs"))),
+        once=spec.get("once") is True,
+        join=JoinMode.NONE_FAILED if task.cleanup else task.join,
+        handles_failure=task.handles_failure,
+        allow_failure=task.allow_failure,
+        is_finally=is_finally,
+        is_cleanup=task.cleanup is not None,
+        repeats=task.repeat is not None,
+        generates_tasks=task.generates_tasks,
+        continue_exit=_get_continue_exit_code(spec),
+        sets_result=task.sets_result,
+        delay_s=_to_seconds(task.delay),
+        abort_on=task.abort_on,
+        approve=None if task.approve is None else task.approve.to_policy(),
+        task_class=task.task_class,
+        prefer=task.prefer,
+        spread=task.spread,
+        together=task.together,
+    )
+
+
+def _get_continue_exit_code(spec: Mapping[str, Any]) -> int | None:
+    checkpoint = spec.get("checkpoint")
+    code = checkpoint.get("exit") if isinstance(checkpoint, dict) else None
+    return code if isinstance(code, int) else None
+
+
+def _to_seconds(duration: timedelta | None) -> float | None:
+    return None if duration is None else duration.total_seconds()
+
+
+def assign_sites(
+    tasks: tuple[TaskSpec, ...], site: str, raw_tasks: Mapping[str, Json], problems: list[ValidationProblem]
+) -> tuple[TaskSpec, ...]:
+    """Return the tasks, with those that need the run directory pinned to the site that holds it.
+
+    That site is `site`, or otherwise the first site that a stage task specifies.
+    """
+    pinned = [task for task in tasks if task.scheduling_key.site]
+    if not site and not pinned:
+        return tasks
+    stages = [task for task in pinned if task.kind is TaskKind.STAGE]
+    site = site or next((task.scheduling_key.site for task in stages), "")
+    message = f"staging must run at site {site}, which holds the run directory; use sftp: for files on other hosts"
+    problems.extend(
+        ValidationProblem((*task.task_path, "site"), message) for task in stages if task.scheduling_key.site != site
+    )
+    tasks = tuple(_pin_to_site(site, tasks)) if site else tasks
+    problems.extend(_validate_environment_sites(tasks, raw_tasks))
+    return tasks
+
+
+def _pin_to_site(site: str, tasks: Sequence[TaskSpec]) -> Iterator[TaskSpec]:
+    policies: dict[int, TaskPolicy] = {}  # The tasks of large workflows share their policy objects.
+    for task in tasks:
+        if task.kind not in SITE_BOUND_KINDS:
+            yield task
+            continue
+        if id(task.policy) not in policies:
+            policies[id(task.policy)] = task.policy.model_copy(update={"run_site": site})
+        key = task.scheduling_key
+        if not key.site and key.task_queue in SITE_BOUND_QUEUES:
+            key = key._replace(site=site)
+        yield replace(task, scheduling_key=key, policy=policies[id(task.policy)])
+
+
+def _validate_environment_sites(
+    tasks: Sequence[TaskSpec], raw_tasks: Mapping[str, Json]
+) -> Iterator[ValidationProblem]:
+    """Yield a problem for each job whose environment may be built at another site.
+
+    The site of a named target is not known at this point.
+    """
+    built_at = {task.name: task.scheduling_key.site for task in tasks if task.kind is TaskKind.ENV}
+    for task in tasks:
+        site = task.scheduling_key.site
+        if (
+            task.kind is TaskKind.JOB
+            and "environment" in task.spec
+            and (site or task.scheduling_key.task_queue in SITE_BOUND_QUEUES)
+        ):
+            name = (get_job_section(raw_tasks[task.name]) or {})["environment"]
+            if built_at.get(name, site) != site:
+                message = (
+                    "an environment can be used only at the site where it is built; "
+                    f"give this job and '{name}' the same site"
+                )
+                yield ValidationProblem((*task.spec_path, "environment"), message)

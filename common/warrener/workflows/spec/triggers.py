@@ -1,0 +1,300 @@
+"""The settings that say how to react to events: a workflow's trigger (`on`), and administrators' event sources.
+
+This module also finds a workflow's links to data sets and to other workflows, as far as its definition shows them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Iterator, Mapping
+from datetime import timedelta
+from functools import partial
+from typing import Annotated, Any, Literal, NamedTuple, Self
+
+from pydantic import (
+    AfterValidator,
+    Field,
+    model_validator,
+)
+
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.ids import DEFAULT_PROJECT
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.redaction import SecretReference
+from warrener.core.validation_messages import (
+    JsonPath,
+    ValidationProblem,
+    describe_value,
+    find_non_json,
+    format_location,
+    format_problems,
+)
+from warrener.core.yaml_shorthands import OneOrMany, ensure_list
+from warrener.messages.base import NameText, ProjectText
+from warrener.scheduling.dataset_partitions import RequiredQuality, validate_partition_path
+from warrener.scheduling.retries import PositiveDuration
+from warrener.scheduling.timetables.relative_windows import parse_window
+from warrener.workflows.spec.base import SpecModel
+from warrener.workflows.spec.data_fields import (
+    SELF_WORKFLOW,
+    ProducedDatasetSpec,
+    RetainedDuration,
+    ShortText,
+    TopicName,
+    validate_to_dict,
+)
+from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.templates.compiler import (
+    Template,
+    TemplateReferences,
+    compile_expression,
+    compile_template,
+    iter_strings,
+)
+from warrener.workflows.templates.filters import TemplateError
+
+MAX_SOURCES = 200
+MAX_EVENT_BYTES = 256 * 1024
+_MAX_RULE_LENGTH = 16 * 1024
+_QUORUM_PATTERN = re.compile(r"([1-9][0-9]?) of ([1-9][0-9]?)")
+_ACTIONS = ("announce", "run", "signal", "external")
+_DatasetPattern = Annotated[str, AfterValidator(partial(validate_partition_path, allow_wildcards=True))]
+
+
+class RateLimitSpec(SpecModel):
+    """A rate limit."""
+
+    max: int = Field(ge=1, le=10_000, strict=True)
+    """The maximum number within any period."""
+    per: PositiveDuration
+    """The length of the period."""
+
+
+class EventBatchingSpec(SpecModel):
+    """Groups events into batches."""
+
+    max: int = Field(default=100, ge=1, le=1_000, strict=True)
+    """The maximum number of events in a batch."""
+    wait: PositiveDuration = timedelta(minutes=1)
+    """A smaller batch is released when its first event has waited this long."""
+    key: ShortText | None = None
+    """An expression. Events with different values go into different batches."""
+
+
+class DebounceSpec(SpecModel):
+    """Passes on only the last of a series of events."""
+
+    wait: PositiveDuration
+    """How long no new event must have arrived."""
+    max_wait: PositiveDuration
+    """The maximum delay after the first event."""
+    key: ShortText | None = None
+    """An expression. Events with different values are debounced separately."""
+
+
+class _EventConsumerSpec(SpecModel):
+    filter: ShortText | None = None
+    """An expression. Events for which it is false are ignored."""
+    key: ShortText | None = None
+    """An expression that identifies an event, so that duplicates are ignored."""
+    batch: EventBatchingSpec | None = None
+    """Groups events into batches."""
+    debounce: DebounceSpec | None = None
+    """Passes on only the last of a series of events."""
+    throttle: RateLimitSpec | None = None
+    """A rate above which events are delayed."""
+    drop_above: RateLimitSpec | None = None
+    """A rate above which events are dropped."""
+
+    @model_validator(mode="after")
+    def _reject_batch_with_debounce(self) -> Self:
+        if self.batch and self.debounce:
+            raise ValueError("batch and debounce cannot be combined; keep one of them")
+        return self
+
+
+class DatasetTriggerSpec(_EventConsumerSpec):
+    """The data set announcements that start a deployed workflow."""
+
+    datasets: Annotated[tuple[_DatasetPattern, ...], Field(min_length=1, max_length=20), OneOrMany()]
+    """The data sets, or patterns of their partitions."""
+    key: ShortText | None = None
+    """An expression that groups the announcements for one run. The default is the partition."""
+    when: str = "all"
+    """How many of the data sets must have been announced: `all`, `any`, or for example `2 of 3`."""
+    wait: PositiveDuration | None = None
+    """How long to wait for all of the data sets after the first announcement for a key."""
+    quality: RequiredQuality = "announced"
+    """Whether any announced version counts, or only one that has passed its checks."""
+    consume: Literal["each", "batch", "latest"] = "each"
+    """Whether a run starts for each announcement, for a batch of them, or only for the latest."""
+    params: dict[str, Any] = Field(default={})
+    """The parameters of the runs. Templates can use `announcement` and `partition`."""
+    logical_time: ShortText | None = None
+    """A template for the logical time of the runs."""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _fill_batch_defaults(cls, value: Any) -> Any:
+        if isinstance(value, dict) and (value.get("consume") == "batch" or value.get("batch") is not None):
+            return {"consume": "batch", **value, "batch": value.get("batch") or {}}
+        return value
+
+    @model_validator(mode="after")
+    def _validate_satisfiable(self) -> Self:
+        found, size = _QUORUM_PATTERN.fullmatch(self.when), len(self.datasets)
+        if self.when not in ("all", "any") and not (found and int(found[1]) <= int(found[2]) == size):
+            raise ValueError(f'when: expected all, any, or "N of {size}", got {describe_value(self.when)}')
+        if (self.batch and self.consume != "batch") or (self.debounce and self.consume != "each"):
+            raise ValueError(f"consume: {self.consume} cannot be combined with {'batch' if self.batch else 'debounce'}")
+        return self
+
+
+class EventActionSpec(SpecModel):
+    """The action for an event, such as announcing a partition, running a workflow or signalling waiting tasks."""
+
+    announce: ProducedDatasetSpec | None = None
+    run: NameText | None = None
+    params: dict[str, Any] = Field(default={})
+    logical_time: ShortText | None = None
+    signal: TopicName | None = None
+    key: ShortText | None = None
+    external: NameText | None = None
+
+    @model_validator(mode="after")
+    def _validate_single_action(self) -> Self:
+        if sum(getattr(self, name) is not None for name in _ACTIONS) != 1:
+            raise ValueError(f"must have exactly one of {', '.join(_ACTIONS)}")
+        if ((self.params or self.logical_time) and not self.run) or (self.key and not self.signal):
+            raise ValueError("params and logical_time require run, and key requires signal")
+        return self
+
+
+class EventSourceSpec(_EventConsumerSpec):
+    """A source of incoming events, and the action that they cause.
+
+    `rate` is the number of events per second that one gateway accepts.
+    """
+
+    map: EventActionSpec
+    project: ProjectText = DEFAULT_PROJECT
+    expire: RetainedDuration = timedelta(days=7)
+    secret: SecretReference | None = None
+    max_bytes: int = Field(default=64 * 1024, ge=1, le=MAX_EVENT_BYTES, strict=True)
+    rate: int = Field(default=5_000, ge=1, le=1_000_000, strict=True)
+    backlog: int = Field(default=10_000, ge=1, le=1_000_000, strict=True)
+
+
+class DatasetFreshnessSpec(SpecModel):
+    """The freshness requirement of a data set."""
+
+    max_age: PositiveDuration
+    """Administrators are alerted if the data set has had no usable version for longer than this."""
+
+
+class _EventSourcesFileSpec(SpecModel):
+    sources: dict[NameText, Any] = Field(min_length=1, max_length=MAX_SOURCES)
+
+
+def parse_trigger(definition: Mapping[str, Json], problems: list[ValidationProblem]) -> dict[str, Json]:
+    """Return a workflow's trigger with its defaults, or an empty dictionary if it has no trigger."""
+    rule = (
+        {}
+        if definition.get("on") is None
+        else validate_to_dict(DatasetTriggerSpec, definition["on"], ("on",), problems)
+    )
+    problems.extend(_validate_rule_templates(rule, ("on",), ("announcement", "partition"), "announcements"))
+    return rule
+
+
+def parse_sources(file: Json, locate: Callable[[JsonPath], str] = format_location) -> dict[str, dict[str, Json]]:
+    """Return the event sources in a file with their defaults. Raise `InvalidWorkflowError` with all problems."""
+    problems = [*find_non_json(file)]
+    raw_sources = {} if problems else validate_to_dict(_EventSourcesFileSpec, file, (), problems).get("sources", {})
+    rules = {
+        name: validate_to_dict(EventSourceSpec, raw, ("sources", name), problems) for name, raw in raw_sources.items()
+    }
+    for name, rule in rules.items():
+        problems.extend(_validate_rule_templates(rule, ("sources", name), ("event", "headers"), "events"))
+    if problems:
+        raise InvalidWorkflowError(format_problems(problems, locate))
+    return rules
+
+
+def get_quorum(rule: Mapping[str, Json]) -> int:
+    """Return how many of a trigger's data sets must be announced before it starts a run."""
+    return {"all": len(rule["datasets"]), "any": 1}.get(rule["when"]) or int(rule["when"].split()[0])
+
+
+def _validate_rule_templates(
+    rule: Mapping[str, Json], path: JsonPath, names: tuple[str, ...], list_name: str
+) -> Iterator[ValidationProblem]:
+    if len(dump_json(rule)) > _MAX_RULE_LENGTH:
+        yield ValidationProblem(
+            path, f"the rule is evaluated for every event, so it can have at most {_MAX_RULE_LENGTH:,} characters"
+        )
+        return
+    for subpath, text in iter_strings(rule, ()):
+        if subpath[0] in ("filter", "key", "batch", "debounce"):
+            yield from _validate_rule_template((*path, *subpath), text, compile_expression, names)
+        elif subpath[:3] in (("map", "announce", "checks"), ("map", "announce", "warn")):
+            yield from _validate_rule_template((*path, *subpath), text, compile_expression, (*names, list_name, "key"))
+        elif TEMPLATE_OPEN in text:
+            yield from _validate_rule_template((*path, *subpath), text, compile_template, (*names, list_name, "key"))
+
+
+def _validate_rule_template(
+    path: JsonPath, text: str, compile_text: Callable[[str], Template], names: Collection[str]
+) -> Iterator[ValidationProblem]:
+    allowed = TemplateReferences(names=frozenset(names))
+    try:
+        if compile_text(text).references | allowed != allowed:
+            yield ValidationProblem(path, f"only these names are available here: {', '.join(names)}")
+    except TemplateError as problem:
+        yield ValidationProblem(path, str(problem))
+
+
+class AwaitsOrProducesEntry(NamedTuple):
+    """An entry of `awaits` or `produces`, as written in the definition."""
+
+    path: JsonPath
+    fields: Mapping[str, Json]
+
+    @property
+    def dataset(self) -> str:
+        return str(self.fields.get("dataset", "")).partition("/")[0]
+
+    def is_self_reference(self, definition: Mapping[str, Json]) -> bool:
+        """Return whether the entry waits for runs of the workflow that contains it."""
+        return self.fields.get("workflow") in (SELF_WORKFLOW, definition["workflow"])
+
+
+def find_data_references(
+    definition: Mapping[str, Json], field: str, path: JsonPath = ()
+) -> Iterator[AwaitsOrProducesEntry]:
+    """Yield all `awaits` or all `produces` entries of a validated definition, including its sub-workflows."""
+    tasks = (((*path, "tasks", name), task) for name, task in definition["tasks"].items() if field in task)
+    for holder_path, holder in ((path, definition), *tasks):
+        for n, entry in enumerate(ensure_list(holder.get(field) or [])):
+            yield AwaitsOrProducesEntry(
+                (*holder_path, field, n), {"dataset": entry} if isinstance(entry, str) else entry
+            )
+    for name, inner in (definition.get("workflows") or {}).items():
+        yield from find_data_references(inner, field, ("workflows", name))
+
+
+def find_self_loops(definition: Mapping[str, Json], trigger: Mapping[str, Json]) -> Iterator[ValidationProblem]:
+    """Yield a problem wherever a validated workflow triggers itself or waits for its own future runs."""
+    consumed = {pattern.partition("/")[0] for pattern in trigger.get("datasets", ())}
+    for reference in find_data_references(definition, "produces") if consumed else ():
+        if reference.dataset in consumed:
+            loop = f"{reference.dataset} → {definition['workflow']} → {reference.dataset}"
+            yield ValidationProblem(
+                reference.path, f"each run would trigger the next in an endless loop: {loop}; produce another data set"
+            )
+    for reference in find_data_references(definition, "awaits"):
+        if reference.is_self_reference(definition) and parse_window(reference.fields["runs"]).last > 0:
+            yield ValidationProblem(
+                reference.path,
+                "the condition can never be met: each run would wait for a later run of the same workflow",
+            )

@@ -1,0 +1,362 @@
+"""The top-level fields of a workflow, and the parser that builds a `WorkflowSpec` from them.
+
+User input is validated strictly: an unknown field is an error that suggests the closest known field. All problems are
+collected, and none is raised here.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Annotated, Any, Literal
+
+from pydantic import AfterValidator, Field, ValidationError
+
+from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import is_external_path, normalize_path
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
+from warrener.core.task_queues import TaskQueue
+from warrener.core.validation_messages import ValidationProblem, convert_validation_error, format_name
+from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ensure_list
+from warrener.messages.base import DigestText, NameText
+from warrener.scheduling.joins import JoinMode
+from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.task_policy import TaskPolicy
+from warrener.sdk.encoding import wrap_templates
+from warrener.transfers.local_access import NO_DIRECTORY_MESSAGE
+from warrener.workflows.spec.base import (
+    NameSyntaxRule,
+    SpecModel,
+    reject_unsupported_fields,
+    validate_model,
+    validate_name,
+)
+from warrener.workflows.spec.control_flow import Dependency
+from warrener.workflows.spec.data_fields import AwaitsField, TopicName, parse_awaits
+from warrener.workflows.spec.directory import MAX_SOURCE_PATHS, DirectoryPath, iter_mentioned_paths, to_wildcards
+from warrener.workflows.spec.notify import NotifySpec
+from warrener.workflows.spec.params import ParamDeclarations, ParamSpec, apply_env_values, parse_params
+from warrener.workflows.spec.schedule import Calendars, ScheduleSpec
+from warrener.workflows.spec.task import (
+    INHERITED_FIELD,
+    ClassName,
+    InheritedSettingsSpec,
+    SiteName,
+    TaskFieldsSpec,
+    TaskSpec,
+    WorkflowDefaultsSpec,
+    validate_submit_time_template,
+)
+from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, PublishSpec
+from warrener.workflows.spec.task_parser import TASK_NAME_RULE, TaskParser, assign_sites, parse_defaults
+from warrener.workflows.spec.triggers import DatasetFreshnessSpec, DatasetTriggerSpec
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+MAX_WORKFLOW_BYTES = 64 * 1024 * 1024
+"""The maximum size of a definition in UTF-8, whether it is YAML or JSON."""
+MAX_TASKS = 100_000
+"""The maximum number of tasks in a definition."""
+MAX_SUB_WORKFLOWS = 100
+"""The maximum number of sub-workflows in a definition."""
+MAX_GENERATOR_TASKS = 100
+"""The maximum number of tasks that generate other tasks."""
+MAX_READY_QUEUES = 1_000
+"""The maximum number of different combinations of limits, requirements, site and app among a workflow's tasks.
+
+Each combination needs its own queue of ready tasks, and schedulers visit every queue in every tick.
+"""
+
+
+_WORKFLOW_NAME_RULE = NameSyntaxRule(
+    re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?"),
+    "a workflow name must have 1 to 64 characters of a-z, 0-9 and -, and must not begin or end with -",
+)
+
+
+def get_size_error(text: str) -> str | None:
+    """Return an error message if the YAML or JSON text of a definition is too large, and otherwise None."""
+    size_bytes = len(text.encode(errors="replace"))
+    return (
+        f"has {size_bytes:,} bytes, and the maximum is {MAX_WORKFLOW_BYTES:,}"
+        if size_bytes > MAX_WORKFLOW_BYTES
+        else None
+    )
+
+
+class TaskGroupLimitSpec(SpecModel):
+    """A task group."""
+
+    max: int = Field(ge=1, le=1_000_000, strict=True)
+    """The maximum number of its tasks that are active at the same time in one run."""
+
+
+class RunConcurrencySpec(SpecModel):
+    """Limits how many runs with the same key are active in a project."""
+
+    key: Annotated[str, AfterValidator(validate_submit_time_template)] = Field(min_length=1, max_length=1_000)
+    """The concurrency key. Its templates can use `params` and `run`."""
+    max: int = Field(default=1, ge=1, le=1_000, strict=True)
+    """The maximum number of active runs."""
+    when_full: Literal["queue", "reject", "replace_waiting", "cancel_running"] = "queue"
+    """What happens to a new run when the maximum is reached."""
+
+
+class CodePackageSpec(SpecModel):
+    """The code package with the files of all jobs."""
+
+    digest: DigestText
+    """The SHA-256 digest of the package."""
+    source: str = Field(default="", max_length=2_000)
+    """The origin of the package, for display only."""
+    python: str = Field(default="", max_length=4_400)
+    """For a Python workflow, the interpreter that packaged it, as `HOST:PATH`. Only functions get such a package."""
+
+
+_TaskDeclarations = Annotated[
+    dict[str, TaskFieldsSpec],
+    Field(min_length=1, json_schema_extra={"propertyNames": {"pattern": f"^{TASK_NAME_RULE.pattern.pattern}$"}}),
+]
+
+
+class WorkflowFieldsSpec(SpecModel):
+    """A set of tasks and the dependencies between them."""
+
+    workflow: Annotated[str, JsonSchemaTypeHint(NameText)]
+    """The workflow's name."""
+    version: str = Field(default="", max_length=64)
+    """A label for this version, in quotes."""
+    description: str = ""
+    """A description of the workflow."""
+    params: Annotated[dict[str, Any], JsonSchemaTypeHint(ParamDeclarations)] = Field(default={})
+    """The parameters by name. Each is a default value, or a mapping such as `{type: integer, min: 1}`."""
+    values: dict[str, dict[str, Any]] = Field(default={}, max_length=20)
+    """Named sets of parameter defaults, such as `prod`."""
+    values_for: str | None = None
+    """The name of the set in `values` to use. `--env` sets this field."""
+    code: CodePackageSpec | None = None
+    """The code package with the files of all jobs. `--dir` sets this field."""
+    directory: DirectoryPath | None = None
+    """The directory that relative inputs and `file:` URLs refer to. The default is that of the workflow's file."""
+    directory_inode: int | None = Field(default=None, ge=0, strict=True)
+    """Lets workers verify that they see the same directory as the client. The client sets this field."""
+    source_paths: tuple[str, ...] = Field(default=(), max_length=MAX_SOURCE_PATHS)
+    """The paths in the directory that the jobs are known to read. The client sets this field."""
+    publish: Annotated[Any, JsonSchemaTypeHint(PublishSpec | list[str] | str | None)] = None
+    """The outputs to deliver to `results/` in the workflow's directory, or `{to: DIRECTORY, files: […]}`."""
+    returns: Any = None
+    """The result of a Python workflow. The client renders its templates when the run has succeeded."""
+    notify: NotifySpec | None = None
+    """The email addresses and webhooks that are notified when a run fails, ends or is late."""
+    site: SiteName = ""
+    """The site that holds the run directory. Defaults to the site of the first task."""
+    task_class: ClassName = Field(default="", alias="class")
+    """The default class of the workflow's tasks."""
+    concurrency: RunConcurrencySpec | None = None
+    """Limits the number of active runs with the same key."""
+    schedule: Annotated[Any, JsonSchemaTypeHint(ScheduleSpec | str | None)] = None
+    """When the workflow runs after it has been deployed. A string is short for `cron`."""
+    on: Annotated[Any, JsonSchemaTypeHint(DatasetTriggerSpec | None)] = None
+    """The data set announcements that start the workflow after it has been deployed."""
+    awaits: AwaitsField = None
+    """Wait conditions that are added to every task without `needs`."""
+    datasets: dict[TopicName, DatasetFreshnessSpec] = Field(default={}, max_length=100)
+    """Freshness requirements for data sets, by name."""
+    calendars: Annotated[dict[str, Any], JsonSchemaTypeHint(Calendars)] = Field(default={})
+    """Named sets of days, for use in the schedule's `except`."""
+    defaults: Annotated[dict[str, Any], JsonSchemaTypeHint(WorkflowDefaultsSpec)] = Field(default={})
+    """Default values for all tasks."""
+    tasks: Annotated[dict[str, Any], JsonSchemaTypeHint(_TaskDeclarations)]
+    """The tasks by name."""
+    finally_tasks: tuple[str, ...] = Field(default=(), alias="finally", max_length=1_000)
+    """Tasks that start after all other tasks have finished, regardless of their outcome."""
+    on_failure: Literal["continue", "stop", "fail_fast"] = "continue"
+    """What happens after a task fails: other tasks continue, no new tasks start, or all tasks are cancelled."""
+    workflows: dict[str, Any] = Field(default={}, max_length=MAX_SUB_WORKFLOWS)
+    """Sub-workflows by name, each a definition or a file name. A task runs one with `workflow: NAME`."""
+    max_parallel: int | None = Field(default=None, ge=1, le=1_000_000, strict=True)
+    """The maximum number of concurrent tasks in a run."""
+    groups: dict[str, TaskGroupLimitSpec] = Field(default={}, max_length=1_000)
+    """Task groups, each with a concurrency limit that applies per run."""
+
+
+@dataclass(frozen=True, slots=True)
+class WorkflowSpec:
+    """A parsed workflow whose task dependencies have not been validated yet."""
+
+    name: str
+    version: str
+    params: Mapping[str, ParamSpec]
+    tasks: tuple[TaskSpec, ...]
+    finally_tasks: tuple[str, ...] = ()
+    """The names of the `finally` tasks, which start after all other tasks have finished."""
+    on_failure: str | None = None
+    groups: Mapping[str, int] = field(default_factory=dict)
+    concurrency: RunConcurrencySpec | None = None
+    default_cache: Json = None
+    """The value of `defaults.cache`, as written."""
+    is_caller_uncached: bool = False
+    """Whether this is the sub-workflow of a task that is not cacheable."""
+
+
+def parse_workflow_spec(definition: Mapping[str, Json], problems: list[ValidationProblem]) -> WorkflowSpec | None:
+    """Parse a definition given as JSON. Return None if its problems prevent parsing the tasks."""
+    raw_fields = reject_unsupported_fields(definition, "workflow", (), problems)
+    inherited = (
+        validate_model(InheritedSettingsSpec, raw_fields.pop(INHERITED_FIELD, {}), (INHERITED_FIELD,), problems)
+        or InheritedSettingsSpec()
+    )
+    header = _parse_header(raw_fields, problems)
+    if header is None:
+        return None
+    if not header.tasks:
+        problems.append(ValidationProblem(("tasks",), "a workflow needs at least one task"))
+    if len(header.tasks) > MAX_TASKS:
+        problems.append(
+            ValidationProblem(("tasks",), f"{len(header.tasks)} tasks; a workflow can have at most {MAX_TASKS}")
+        )
+        return None
+    params = apply_env_values(parse_params(header.params, problems), header.values, header.values_for, problems)
+    problems.extend(
+        ValidationProblem(("params", name, "default"), f"the path is relative, but {NO_DIRECTORY_MESSAGE}")
+        for name, param in (params.items() if header.directory is None else ())
+        if param.type == "file" and isinstance(param.default, str) and not param.default.startswith("/")
+    )
+    for n, name in enumerate(header.finally_tasks):
+        if name not in header.tasks:
+            problems.append(ValidationProblem(("finally", n), f"there is no task '{name[:80]}'", name, header.tasks))
+    groups = {name: group.max for name, group in header.groups.items()}
+    if header.max_parallel is not None:
+        groups[""] = header.max_parallel
+    defaults = parse_defaults(({"class": header.task_class} if header.task_class else {}) | header.defaults, problems)
+    default_cache = defaults.pop("cache", None)  # It applies only to some tasks; see `default_cache.py`.
+    parser = TaskParser(defaults, header.tasks, problems, frozenset(header.finally_tasks), groups, inherited)
+    tasks = (*map(parser.parse, header.tasks), *_build_publish_task(header, problems))
+    tasks = assign_sites(tasks, header.site, header.tasks, problems)
+    tasks = _apply_workflow_settings(header, tasks, inherited.zone, problems)
+    if sum(task.policy.generates_tasks for task in tasks) > MAX_GENERATOR_TASKS:
+        message = (
+            f"more than {MAX_GENERATOR_TASKS} tasks add other tasks, and each addition parses the whole workflow again"
+        )
+        problems.append(ValidationProblem(("tasks",), f"{message}; add them all from one task"))
+    if len({(task.scheduling_key, task.templated_limits, task.policy.requires) for task in tasks}) > MAX_READY_QUEUES:
+        message = (
+            f"the tasks use more than {MAX_READY_QUEUES:,} different combinations of limits, requires, "
+            "site and app; use fewer"
+        )
+        problems.append(ValidationProblem(("tasks",), message))
+    on_failure = None if header.on_failure == "continue" else header.on_failure
+    groups = groups | parser.map_groups
+    return WorkflowSpec(
+        header.workflow, header.version, params, tasks, header.finally_tasks, on_failure, groups, header.concurrency,
+        default_cache=default_cache, is_caller_uncached=inherited.is_uncached,
+    )  # fmt: skip
+
+
+def _apply_workflow_settings(
+    header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...], outer_zone: str | None, problems: list[ValidationProblem]
+) -> tuple[TaskSpec, ...]:
+    """Apply the workflow's wait conditions, code package, directory and time zone to its tasks."""
+    if awaits := parse_awaits(header.awaits, (), problems):
+        tasks = tuple(_add_workflow_awaits(task, awaits) for task in tasks)
+    for job in (task for task in tasks if task.kind is TaskKind.JOB):
+        _attach_code(job, header.code)
+    if header.directory is not None:
+        tasks = _apply_directory(header, tasks)
+    zone = header.schedule.get("zone") if isinstance(header.schedule, dict) else outer_zone
+    if isinstance(zone, str):
+        tasks = tuple(_apply_timezone(task, zone) for task in tasks)
+    return tasks
+
+
+def _attach_code(job: TaskSpec, code: CodePackageSpec | None) -> None:
+    """Give a job the workflow's code package, and mark the templates in a function's arguments as plain data."""
+    is_function = "function" in job.spec
+    if "kwargs" in job.spec:
+        job.spec["kwargs"] = {name: wrap_templates(value) for name, value in job.spec["kwargs"].items()}
+    if code is not None and (is_function or not code.python):
+        job.spec.update({"code": code.digest} | ({"python": code.python} if code.python else {}))
+
+
+def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) -> tuple[TaskSpec, ...]:
+    """Pass the workflow's directory on to its jobs, stage tasks and file sensors."""
+    fields = header.model_dump(include={"directory", "directory_inode"}, exclude_none=True)
+    job_fields, sources = dict(fields), frozenset(header.source_paths)
+    if publish := next((task.spec["publish"] for task in tasks if task.name == PUBLISH_TASK_NAME), None):
+        to = normalize_path(to_wildcards(publish.get("to", "results"))).removeprefix(f"{header.directory}/")
+        # A name that starts with a template could be any directory, including those with the sources.
+        job_fields["results_dir"] = "" if is_external_path(to) or to.startswith("*") else to
+    for task in {id(task.spec): task for task in tasks}.values():
+        if task.kind is TaskKind.STAGE:
+            task.spec.update(fields)
+        elif task.kind is TaskKind.JOB:
+            if sources and any(word.text in sources for word in iter_mentioned_paths(task.spec)):
+                task.spec["needs_directory"] = True
+            task.spec.update(job_fields)
+
+    def apply_to_sensors(task: TaskSpec) -> TaskSpec:
+        awaits = [condition | fields if "file" in condition else condition for condition in task.data["awaits"]]
+        return replace(task, data={**task.data, "awaits": awaits})
+
+    return tuple(apply_to_sensors(task) if "awaits" in task.data else task for task in tasks)
+
+
+def _build_publish_task(header: WorkflowFieldsSpec, problems: list[ValidationProblem]) -> tuple[TaskSpec, ...]:
+    """Return the stage task that delivers the workflow's `publish` entries, if it has any."""
+    if PUBLISH_TASK_NAME in header.tasks:
+        problems.append(ValidationProblem(("tasks", PUBLISH_TASK_NAME), "this name is reserved; choose another"))
+    if header.publish is None or PUBLISH_TASK_NAME in header.tasks:
+        return ()
+    is_long = isinstance(header.publish, dict)
+    publish = header.publish if is_long else {"files": header.publish}
+    try:
+        PublishSpec.model_validate(publish, context=UNRENDERED_CONTEXT)
+    except ValidationError as error:
+        problems.extend(
+            replace(problem, path=problem.path if is_long else ("publish", *problem.path[2:]))
+            for problem, _ in convert_validation_error(error, PublishSpec, ("publish",))
+        )
+        return ()
+    spec = {"publish": {**publish, "files": ensure_list(publish["files"])}}
+    # A branch that was not taken has no results, which must not keep the others from being delivered.
+    policy = TaskPolicy(join=JoinMode.NONE_FAILED, task_class=header.task_class)
+    key = SchedulingKey(TaskQueue(TaskKind.STAGE.value))
+    # Generated tasks may produce results too. All other dependencies follow from the files.
+    generators = (name for name, task in header.tasks.items() if isinstance(task, dict) and task.get("generates_tasks"))
+    return (TaskSpec(PUBLISH_TASK_NAME, TaskKind.STAGE, key, spec, tuple(map(Dependency, generators)), policy=policy),)
+
+
+def _add_workflow_awaits(task: TaskSpec, awaits: list[Json]) -> TaskSpec:
+    """Append the workflow's top-level `awaits` conditions to those of a task, unless it depends on other tasks."""
+    if task.needs or task.policy.is_finally or task.cleanup_of is not None or task.name == PUBLISH_TASK_NAME:
+        return task
+    data = {**task.data, "awaits": [*task.data.get("awaits", ()), *awaits]}
+    return replace(task, spec=dict(task.spec), data=data, policy=task.policy.model_copy(update={"uses_events": True}))
+
+
+def _apply_timezone(task: TaskSpec, zone: str) -> TaskSpec:
+    """Apply the schedule's time zone to a task's wait windows and `deadline_at`, unless they specify their own."""
+    if "awaits" in task.data:
+        task = replace(
+            task, data={**task.data, "awaits": [{"zone": zone, **condition} for condition in task.data["awaits"]]}
+        )
+    wall_time = task.policy.deadline_at
+    if wall_time is None or " " in wall_time:
+        return task
+    return replace(task, policy=task.policy.model_copy(update={"deadline_at": f"{wall_time} {format_name(zone)}"}))
+
+
+def _parse_header(fields: Mapping[str, Json], problems: list[ValidationProblem]) -> WorkflowFieldsSpec | None:
+    """Parse the top-level fields. Invalid fields are reported and dropped, so that the tasks can still be checked."""
+    found: list[ValidationProblem] = []
+    header = validate_model(WorkflowFieldsSpec, fields, (), found)
+    problems.extend(found)
+    if header is None:
+        invalid_fields = {problem.path[0] for problem in found if problem.path}
+        if "tasks" in invalid_fields or "tasks" not in fields:
+            return None
+        valid_fields = {name: value for name, value in fields.items() if name not in invalid_fields}
+        return validate_model(WorkflowFieldsSpec, {"workflow": "unnamed", **valid_fields}, (), problems)
+    validate_name(header.workflow, _WORKFLOW_NAME_RULE, ("workflow",), problems)
+    return header

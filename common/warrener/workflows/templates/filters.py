@@ -1,0 +1,440 @@
+"""Template filters (`{{ value | filter }}`), and the budgets that limit evaluation cost and output size."""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+
+from warrener.core.cpu_limit import get_cpu_limit_error
+from warrener.core.timezones import get_timezone
+from warrener.core.validation_messages import describe_value, format_name
+from warrener.sdk.encoding import SerializationError, get_elements, select_part, to_plain
+from warrener.workflows.templates import time_filters
+
+if TYPE_CHECKING:
+    from warrener.core.json_utils import Json
+
+MAX_RENDERED_CHARS = 1024 * 1024
+"""The maximum number of characters that the templates of one task spec may produce, including intermediate values."""
+MAX_EVALUATION_COST = 32 * 1024 * 1024
+"""The maximum number of characters and items that a run's templates may scan in comparisons, `in` and filters."""
+ITEM_COST = 50
+"""The cost of processing one list item, in `TemplateCostBudget` units."""
+NODE_COST = 300
+"""The cost of evaluating one node or measuring one value. It is added to `cost`, but does not use up the limit."""
+MAX_VALUE_DEPTH = 64
+_VALUES_PER_POLL = 1_000
+_MAX_NUMBER_LENGTH = 40
+_MAX_ROUND_DIGITS = 15
+
+_DATE_FORMAT_PATTERN = re.compile(r"(?:%[YmdeHIMSfjyUWVGuwabABpZz%]|[^%])*")
+_MAX_DATE_FORMAT_LENGTH = 500
+_TIME_COST = 2_000
+"""The cost of computing one timestamp, in `TemplateCostBudget` units."""
+
+
+class TemplateError(ValueError):
+    """A template is invalid or cannot be rendered. The message gives the reason."""
+
+
+@dataclass(frozen=True, slots=True)
+class FilePattern:
+    """An input or output of a job in which the workflow's author wrote a `*`.
+
+    It is not a string, so that no operation can turn it into a path with a literal `*` unnoticed.
+    """
+
+    parts: tuple[str, ...]
+    """The text before, between and after the wildcards. A `*` inside a part comes from data, and is not a wildcard."""
+    is_input: bool
+
+    @property
+    def text(self) -> str:
+        return "*".join(self.parts)
+
+    def build_error(self) -> TemplateError:
+        """Return the error for a use of the pattern at a place where it cannot become the matching files."""
+        if not self.is_input:
+            return TemplateError(
+                f"the output '{format_name(self.text)}' is a pattern for files that do not exist yet; "
+                "write the path that the command needs, or apply a filter such as dirname"
+            )
+        return TemplateError(
+            f"the input '{format_name(self.text)}' is a pattern, which becomes the matching files only as a separate "
+            "argument in shell; write for example shell: cat {{ inputs }}, or loop with: for file in {{ inputs }}"
+        )
+
+
+class FileList(list["str | FilePattern"]):
+    """The inputs or outputs of a job in templates: a list of paths, whose entries may also have names."""
+
+    def __init__(self, files: Iterable[str | FilePattern], names: Mapping[str, Json] | None = None) -> None:
+        super().__init__(files)
+        self.names = names or {}
+
+
+def reject_file_patterns(value: Json) -> None:
+    """Raise `TemplateError` if a value is a `FilePattern`, or a list of files that contains one."""
+    for item in value if isinstance(value, FileList) else [value]:
+        if isinstance(item, FilePattern):
+            raise item.build_error()
+
+
+def check_cpu_limit() -> None:
+    """Raise `TemplateError` if the caller is running inside a `CpuTimeLimit` that has been exceeded."""
+    if (error := get_cpu_limit_error()) is not None:
+        raise TemplateError(error)
+
+
+class TemplateCostBudget:
+    """Limits how much data templates may scan. All task specs of a run share one budget.
+
+    The unit of cost is the time that it takes to scan one character. `cost` accumulates the total cost of planning the
+    run, including work that does not count against the limit.
+    """
+
+    def __init__(self, limit: int = MAX_EVALUATION_COST) -> None:
+        self._remaining = limit
+        self.cost = 0
+
+    def consume(self, size: int) -> None:
+        """Deduct `size` scanned characters from the remaining budget. Raise `TemplateError` if it is exceeded."""
+        self.cost += size
+        self._remaining -= size
+        if self._remaining < 0:
+            raise TemplateError(
+                f"the templates of a run may scan at most {MAX_EVALUATION_COST:,} characters in total; "
+                "use smaller values or fewer templates"
+            )
+
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether the budget has been exceeded. Every further template would fail with the same message."""
+        return self._remaining < 0
+
+    def add_cost(self, cost: int) -> None:
+        """Add to the total `cost` without reducing the remaining budget. This is for work that has its own limit."""
+        self.cost += cost
+
+    def consume_values(self, *values: Json) -> None:
+        """Deduct the cost of scanning JSON values, including all nested items, from the remaining budget."""
+        pending, visited = list(values), 0
+        while pending:
+            if not (visited := visited + 1) % _VALUES_PER_POLL:
+                check_cpu_limit()
+            item = pending.pop()
+            self.cost += NODE_COST
+            if isinstance(item, str):
+                self.consume(len(item))
+            elif isinstance(item, (list, tuple)):
+                self.consume(ITEM_COST * len(item))
+                pending.extend(item)
+            elif isinstance(item, Mapping):
+                self.consume(2 * ITEM_COST * len(item))
+                pending.extend(item)
+                pending.extend(item.values())
+
+
+class TemplateOutputBudget:
+    """Limits how many characters the templates of one task spec may produce. `eval_budget` limits what they scan."""
+
+    def __init__(self, eval_budget: TemplateCostBudget, characters: int = MAX_RENDERED_CHARS) -> None:
+        """Create a budget. `eval_budget` is required, so that no template escapes the budget of the whole input."""
+        self._remaining_chars = characters
+        self.eval_budget = eval_budget
+
+    def consume(self, characters: int) -> None:
+        """Deduct a number of output characters from the remaining budget. Raise `TemplateError` if it is exceeded."""
+        self._remaining_chars -= characters
+        if self._remaining_chars < 0:
+            raise TemplateError(
+                f"the templates of one task may produce at most {MAX_RENDERED_CHARS} characters in total"
+            )
+
+    def consume_text(self, text: str) -> str:
+        self.consume(len(text))
+        return text
+
+
+def charge_value_size(value: Json, budget: TemplateOutputBudget) -> None:
+    """Deduct the size of a value from the output budget. Raise `TemplateError` if it is not JSON or is too deep."""
+    pending, visited = [(value, 0)], 0
+    while pending:
+        if not (visited := visited + 1) % _VALUES_PER_POLL:
+            check_cpu_limit()
+        item, depth = pending.pop()
+        budget.eval_budget.cost += NODE_COST
+        if depth > MAX_VALUE_DEPTH:
+            raise TemplateError(f"a value is nested more than {MAX_VALUE_DEPTH} levels deep")
+        if isinstance(item, str):
+            budget.consume(len(item) + 1)
+        elif isinstance(item, Mapping):
+            budget.consume(sum(len(str(key)) + 1 for key in item) + 1)
+            pending.extend((inner, depth + 1) for inner in item.values())
+        elif isinstance(item, (list, tuple)):
+            budget.consume(len(item) + 1)
+            pending.extend((inner, depth + 1) for inner in item)
+        elif isinstance(item, float) and not math.isfinite(item):
+            raise TemplateError("a number is infinite or NaN")
+        elif isinstance(item, int):
+            budget.consume(item.bit_length() // 3 + 1)
+        elif item is not None and not isinstance(item, float):
+            reject_file_patterns(item)
+            raise TemplateError(f"a {type(item).__name__} is not a JSON value")
+
+
+def to_text(value: Json, budget: TemplateOutputBudget) -> str:
+    """Convert a value for use inside a string.
+
+    Strings are unchanged, the files of a job are separated by spaces, null is an error, and the rest become JSON.
+    """
+    if isinstance(value, str):
+        return value
+    if isinstance(value, FileList):
+        paths = [to_text(path, budget) for path in value]
+        if len(paths) > 1 and (ambiguous := next((path for path in paths if len(path.split()) != 1), None)):
+            raise TemplateError(
+                f"the file name '{format_name(ambiguous)}' contains a space, so the names cannot be separated by "
+                "spaces; make the template a separate argument, or choose a separator with | join(',')"
+            )
+        return budget.consume_text(" ".join(paths))
+    if value is None:
+        raise TemplateError("null cannot be inserted into text; provide a default: {{ … | default('x') }}")
+    return _filter_tojson(budget, value)
+
+
+def _filter_tojson(budget: TemplateOutputBudget, value: Json) -> str:
+    charge_value_size(value, budget)
+    return budget.consume_text(json.dumps(value, ensure_ascii=False))
+
+
+def _filter_join(budget: TemplateOutputBudget, value: Json, separator: Json = "") -> str:
+    separator_text = to_text(separator, budget)
+    items = [to_text(item, budget) for item in _require_list(value, "join")]
+    budget.eval_budget.cost += ITEM_COST * len(items)
+    budget.consume(sum(map(len, items)) + len(separator_text) * len(items))
+    return separator_text.join(items)
+
+
+def _filter_replace(budget: TemplateOutputBudget, value: Json, old: Json, new: Json) -> str:
+    text, old_text, new_text = (
+        _require_string(value, "replace"),
+        _require_string(old, "replace"),
+        _require_string(new, "replace"),
+    )
+    budget.consume(len(text) + len(new_text) * text.count(old_text))
+    return text.replace(old_text, new_text)
+
+
+def _format_date(budget: TemplateOutputBudget, value: Json, format_spec: Json = "%Y-%m-%d", zone: Json = None) -> str:
+    pattern = validate_date_format(format_spec)
+    if value is None:
+        hint = "run.logical_time is null unless a schedule, or `warrener workflows trigger`, has started the run"
+        raise TemplateError(f"{_build_type_error('date', 'a date such as 2026-11-21', value)}; {hint}")
+    try:
+        timestamp = datetime.fromisoformat(_require_string(value, "date"))
+    except ValueError:
+        raise _build_type_error("date", "a date such as 2026-11-21", value) from None
+    if zone is not None:
+        try:
+            timezone = get_timezone(_require_string(zone, "date"))
+            timestamp = timestamp.astimezone(timezone) if timestamp.tzinfo else timestamp.replace(tzinfo=timezone)
+        except (ValueError, OverflowError) as problem:
+            raise TemplateError(f"the filter 'date': {problem}") from problem
+    elif isinstance(value, time_filters.ZonedTime):
+        timestamp = timestamp.astimezone(value.zone)  # %Z needs the time zone, not just the offset.
+    return budget.consume_text(timestamp.strftime(pattern))
+
+
+def _filter_date(budget: TemplateOutputBudget, value: Json, *format_spec: Json) -> Json:
+    if not isinstance(value, (list, tuple)):
+        return _format_date(budget, value, *format_spec)
+    budget.eval_budget.consume(_TIME_COST * len(value))
+    return [_format_date(budget, item, *format_spec) for item in value]
+
+
+def _wrap_time_filter(compute: Callable[..., Json]) -> Callable[..., Json]:
+    def wrapper(budget: TemplateOutputBudget, *arguments: Json) -> Json:
+        try:
+            found = compute(*arguments)
+        except ValueError as problem:
+            raise TemplateError(f"the filter '{compute.__name__}': {problem}") from problem
+        budget.eval_budget.consume(_TIME_COST * (1 + len(found) if isinstance(found, list) else 1))
+        charge_value_size(found, budget)
+        return found
+
+    return wrapper
+
+
+def validate_date_format(format_spec: Json) -> str:
+    """Return the format if the `date` filter supports it, and otherwise raise `TemplateError`."""
+    pattern = _require_string(format_spec, "date")
+    if len(pattern) > _MAX_DATE_FORMAT_LENGTH:
+        raise TemplateError(f"the format of 'date' can have at most {_MAX_DATE_FORMAT_LENGTH} characters")
+    if not _DATE_FORMAT_PATTERN.fullmatch(pattern):
+        raise TemplateError(
+            f"'date' does not support the format {pattern!r}; "
+            "it supports %Y %m %d %e %H %I %M %S %f %j %y %a %A %b %B %p %u %w %U %W %V %G %z %Z and %%"
+        )
+    return pattern
+
+
+def _require_string(value: Json, name: str) -> str:
+    if isinstance(value, FileList) and len(value) == 1:
+        value = value[0]
+    if not isinstance(value, str):
+        raise TemplateError(f"the filter '{name}' needs text")
+    return value
+
+
+def _require_list(value: Json, name: str) -> Sequence[Json]:
+    if not isinstance(value, (list, tuple)):
+        raise TemplateError(f"the filter '{name}' needs a list")
+    return value
+
+
+def _get_list_end(value: Json, name: str, index: int) -> Json:
+    items = _require_list(value, name)
+    if not items:
+        raise TemplateError(f"the filter '{name}' got an empty list")
+    return items[index]
+
+
+def _convert_number(number: type[int | float], expected: str, value: Json) -> int | float:
+    if isinstance(value, str) and len(value) > _MAX_NUMBER_LENGTH:
+        raise TemplateError("the text is too long for a number")
+    try:
+        return number(value)
+    except (TypeError, ValueError):
+        raise _build_type_error(number.__name__, expected, value) from None
+
+
+def _filter_abs(value: Json) -> Json:
+    if not isinstance(value, (int, float)):
+        raise _build_type_error("abs", "a number", value)
+    return abs(value)
+
+
+def _filter_length(value: Json) -> int:
+    if not isinstance(value, (str, list, tuple, Mapping)):
+        raise _build_type_error("length", "text, a list or an object", value)
+    return len(value)
+
+
+def _build_type_error(name: str, expected: str, value: Json) -> TemplateError:
+    return TemplateError(f"the filter '{name}' needs {expected}, not {describe_value(value)}")
+
+
+def _filter_round(value: Json, digits: Json = 0) -> Json:
+    if not isinstance(value, (int, float)) or not isinstance(digits, int) or not 0 <= digits <= _MAX_ROUND_DIGITS:
+        raise TemplateError("the filter 'round' needs a number, and 0 to 15 digits")
+    return round(value, digits) if digits else round(value)
+
+
+def _get_basename(path: str) -> str:
+    return path.rstrip("/").rpartition("/")[2]
+
+
+def _get_dirname(path: str) -> str:
+    return path.rstrip("/").rpartition("/")[0].rstrip("/") or ("/" if path.startswith("/") else ".")
+
+
+def _get_suffix(path: str) -> str:
+    stem, _, extension = _get_basename(path).rpartition(".")
+    return f".{extension}" if stem and extension else ""
+
+
+def _get_stem(path: str) -> str:
+    return _get_basename(path).removesuffix(_get_suffix(path))
+
+
+def _build_path_filter(name: str, compute: Callable[[str], str]) -> TemplateFilter:
+    """Return a filter that takes a part of a path, or of each path in a list."""
+
+    def apply(budget: TemplateOutputBudget, path: Json) -> str:
+        if not isinstance(path, FilePattern):
+            return budget.consume_text(compute(_require_string(path, name)))
+        if "*" in (part := compute(path.text)):
+            raise path.build_error()
+        return budget.consume_text(part)
+
+    def apply_to_all(budget: TemplateOutputBudget, value: Json) -> Json:
+        if not isinstance(value, (list, tuple)):
+            return apply(budget, value)
+        budget.eval_budget.consume(ITEM_COST * len(value))
+        parts = [apply(budget, path) for path in value]
+        return FileList(parts) if isinstance(value, FileList) else parts
+
+    return TemplateFilter(name, range(1), apply_to_all, accepts_patterns=True)
+
+
+class StoredList(dict[str, Any]):
+    """A reference to a function's result that is a list in a file. Unlike a plain mapping, data cannot imitate it."""
+
+
+def _filter_elements(value: Json) -> Json:
+    found = get_elements(value)
+    return found if isinstance(found, list) else StoredList(found)
+
+
+def _wrap_result_filter(compute: Callable[..., Json]) -> Callable[..., Json]:
+    def wrapper(budget: TemplateOutputBudget, value: Json, *arguments: Json) -> Json:
+        if compute is to_plain:
+            budget.eval_budget.consume_values(value)
+        try:
+            return compute(value, *arguments)
+        except SerializationError as problem:
+            raise TemplateError(str(problem)) from problem
+        except LookupError:
+            raise TemplateError("the value is not the result of a Python function") from None
+
+    return wrapper
+
+
+@dataclass(frozen=True, slots=True)
+class TemplateFilter:
+    """A template filter: its usage text, the allowed numbers of arguments, and its implementation."""
+
+    usage: str
+    arguments: range
+    compute: Callable[..., Json]
+    accepts_patterns: bool = False
+    """Whether the value can be a `FilePattern`."""
+
+
+FILTERS: dict[str, TemplateFilter] = {
+    "default": TemplateFilter("default(value)", range(1, 2), lambda _, v, d: d if v is None else v),
+    "tojson": TemplateFilter("tojson", range(1), _filter_tojson),
+    "string": TemplateFilter("string", range(1), lambda b, v: to_text(v, b)),
+    "int": TemplateFilter("int", range(1), lambda _, v: _convert_number(int, "a whole number", v)),
+    "float": TemplateFilter("float", range(1), lambda _, v: _convert_number(float, "a number", v)),
+    "round": TemplateFilter("round or round(digits)", range(2), lambda _, v, *a: _filter_round(v, *a)),
+    "abs": TemplateFilter("abs", range(1), lambda _, v: _filter_abs(v)),
+    "length": TemplateFilter("length", range(1), lambda _, v: _filter_length(v)),
+    "first": TemplateFilter("first", range(1), lambda _, v: _get_list_end(v, "first", 0)),
+    "last": TemplateFilter("last", range(1), lambda _, v: _get_list_end(v, "last", -1)),
+    "join": TemplateFilter("join or join(', ')", range(2), _filter_join),
+    "lower": TemplateFilter("lower", range(1), lambda b, v: b.consume_text(_require_string(v, "lower").lower())),
+    "upper": TemplateFilter("upper", range(1), lambda b, v: b.consume_text(_require_string(v, "upper").upper())),
+    "trim": TemplateFilter("trim", range(1), lambda b, v: b.consume_text(_require_string(v, "trim").strip())),
+    "replace": TemplateFilter("replace(old, new)", range(2, 3), _filter_replace),
+    "basename": _build_path_filter("basename", _get_basename),
+    "dirname": _build_path_filter("dirname", _get_dirname),
+    "stem": _build_path_filter("stem", _get_stem),
+    "suffix": _build_path_filter("suffix", _get_suffix),
+    "plain": TemplateFilter("plain", range(1), _wrap_result_filter(to_plain)),
+    "part": TemplateFilter("part(key)", range(1, 2), _wrap_result_filter(select_part)),
+    "elements": TemplateFilter("elements", range(1), _wrap_result_filter(_filter_elements)),
+    "date": TemplateFilter("date, date('%Y-%m-%d') or date('%Y-%m-%d', zone)", range(3), _filter_date),
+    "shift": TemplateFilter(
+        "shift(-1, 'days') or shift(-1, 'days', zone)", range(2, 4), _wrap_time_filter(time_filters.shift)
+    ),
+    "step": TemplateFilter("step(number, grid)", range(2, 3), _wrap_time_filter(time_filters.step)),
+    "back_to": TemplateFilter("back_to(time, grid)", range(2, 3), _wrap_time_filter(time_filters.back_to)),
+}
+"""All template filters, by name."""

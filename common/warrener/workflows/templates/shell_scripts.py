@@ -1,0 +1,127 @@
+"""Compiles and renders the templates in a shell script. Every value is quoted, so it is never run as code.
+
+A value is always put in single quotes, even if it looks harmless: an unquoted `2` before `>` would be a file
+descriptor, and an unquoted `done` a keyword. `shell_scanner.py` ensures that the quotes take effect where they stand.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from jinja2 import nodes
+
+from warrener.core.caches import cache_by_text
+from warrener.core.json_utils import Json
+from warrener.core.validation_messages import format_name
+from warrener.workflows.templates.compiler import compile_template
+from warrener.workflows.templates.evaluator import evaluate
+from warrener.workflows.templates.filters import (
+    FilePattern,
+    TemplateError,
+    TemplateOutputBudget,
+    check_cpu_limit,
+    to_text,
+)
+from warrener.workflows.templates.shell_scanner import PLACEHOLDER, UnsafeTemplateError, scan_script
+
+_SUPPORTED_SHELLS = frozenset({"sh", "bash", "dash", "ash"})
+_ESCAPED_TEXTS = ("{{", "}}", "{%")
+"""A string constant that contains one of these, as in `{{ '{{' }}`, is part of the script and not a value."""
+_SORT_BY_CODE_POINT = "LC_COLLATE=C; "
+"""Makes the order of the files that match a pattern independent of the host's language. It is not exported."""
+
+
+@dataclass(frozen=True, slots=True)
+class ScriptTemplate:
+    """A shell script whose templates are all at places where a quoted value is safe."""
+
+    texts: tuple[str, ...]
+    """The script text before, between and after the templates."""
+    expressions: tuple[nodes.Expr, ...]
+    is_argument: tuple[bool, ...]
+    """For each template, whether it is a whole argument of a command, and so can become any number of words."""
+
+    def render(self, context: Mapping[str, Json], budget: TemplateOutputBudget) -> str:
+        """Return the script with quoted values. Raise `TemplateError` if a value cannot be computed or inserted."""
+        parts, has_patterns = [budget.consume_text(self.texts[0])], False
+        for expression, is_argument, text in zip(self.expressions, self.is_argument, self.texts[1:], strict=True):
+            check_cpu_limit()
+            value = evaluate(expression, context, budget)
+            values = value if isinstance(value, (list, tuple)) else [value]
+            if len(values) != 1 and not is_argument:
+                raise TemplateError(
+                    f"{_describe_template(self.texts, self.expressions, expression)} gives {len(values)} values "
+                    "where the shell needs exactly one; "
+                    "make it a separate argument, select one value, or combine them with | join(',')"
+                )
+            has_patterns = has_patterns or any(isinstance(item, FilePattern) for item in values)
+            words = (budget.consume_text(_quote_value(item, budget, is_argument=is_argument)) for item in values)
+            parts += [" ".join(words), budget.consume_text(text)]
+        script = "".join(parts)
+        start = script.find("\n") + 1 if script.startswith("#!") else 0
+        return script[:start] + _SORT_BY_CODE_POINT + script[start:] if has_patterns else script
+
+
+def _describe_template(texts: Sequence[str], expressions: Sequence[nodes.Expr], expression: nodes.Expr) -> str:
+    """Return the words that identify one template of a script in an error message."""
+    on_line = [other for other in expressions if other.lineno == expression.lineno]
+    number = next(n for n, other in enumerate(on_line, 1) if other is expression)
+    name = f"template number {number}" if len(on_line) > 1 else "the template"
+    is_multiline = "\n" in PLACEHOLDER.join(texts).strip()
+    return f"{name} on line {expression.lineno} of the script" if is_multiline else name
+
+
+def compile_script(text: str) -> ScriptTemplate:
+    """Compile a shell script with templates. Raise `TemplateError` if a template is invalid or at an unsafe place."""
+    return _compile_cached(text)
+
+
+def _compile(text: str) -> ScriptTemplate:
+    texts, expressions = [""], list[nodes.Expr]()
+    for piece in _unescape(compile_template(text).pieces):
+        if isinstance(piece, str):
+            texts[-1] += piece
+        else:
+            expressions.append(piece)
+            texts.append("")
+    if any(PLACEHOLDER in part for part in texts):
+        raise TemplateError("a script cannot contain the character NUL")
+    if expressions and (interpreter := _get_interpreter(texts[0])) not in _SUPPORTED_SHELLS:
+        raise TemplateError(
+            f"templates can be quoted only for sh and bash, and this script is for '{format_name(interpreter)}'; "
+            'pass the value as env: {NAME: "{{ … }}"}, and read that variable in the script'
+        )
+    try:
+        is_argument = scan_script(PLACEHOLDER.join(texts))
+    except UnsafeTemplateError as error:
+        raise TemplateError(f"{_describe_template(texts, expressions, expressions[error.index])} {error}") from error
+    return ScriptTemplate(tuple(texts), tuple(expressions), tuple(is_argument))
+
+
+_compile_cached = cache_by_text(_compile, capacity_chars=256 * 1024)
+
+
+def _unescape(pieces: tuple[str | nodes.Expr, ...]) -> Iterator[str | nodes.Expr]:
+    for piece in pieces:
+        constant = piece.value if isinstance(piece, nodes.Const) else None
+        is_escape = isinstance(constant, str) and any(text in constant for text in _ESCAPED_TEXTS)
+        yield str(constant) if is_escape else piece
+
+
+def _get_interpreter(script: str) -> str:
+    """Return the name of the program that runs a script, without its directory."""
+    if not script.startswith("#!"):
+        return "bash"
+    names = [word.rpartition("/")[2] for word in script[2:].partition("\n")[0].split()]
+    return next((name for name in names if name not in ("env", "-S")), "")
+
+
+def _quote_value(value: Json, budget: TemplateOutputBudget, *, is_argument: bool) -> str:
+    if isinstance(value, FilePattern) and is_argument and value.is_input:
+        return "*".join(_quote(part) if part else "" for part in value.parts)
+    return _quote(to_text(value, budget))
+
+
+def _quote(text: str) -> str:
+    return "'" + text.replace("'", "'\\''") + "'"
