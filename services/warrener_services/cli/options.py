@@ -18,7 +18,6 @@ from warrener_services.cli.formatting.terminal import print_stderr
 
 if TYPE_CHECKING:
     from warrener.client.sync_client import Client
-    from warrener.config.settings import Settings
 
 RunArgument = Annotated[str, typer.Argument(metavar="RUN", help="A run ID, a unique prefix of one, or `last`.")]
 RunsArgument = Annotated[list[str], typer.Argument(metavar="RUN", help="Run IDs, unique prefixes of them, or `last`.")]
@@ -60,7 +59,6 @@ _INTERRUPTED_NOTE = (
 )
 
 T = TypeVar("T")
-S = TypeVar("S", bound="Settings")
 
 
 def select_profile(profile: str | None) -> None:
@@ -86,32 +84,6 @@ def open_client(directory: Path | str | None = None, *, submits: bool = False, *
         if submits:
             address.session.require_full_server()
     return Client(address, **options)
-
-
-def read_settings(settings_class: type[S], *, opens_state: bool = True) -> S:
-    """Read the settings for a command that works on this host's files. In a project, they refer to its state.
-
-    Args:
-        settings_class: `Settings` or a subclass.
-        opens_state: Whether the command uses the state directory, which then must not be in use on another host.
-
-    Raises:
-        InvalidSettingsError: If a setting is invalid, or if the state directory is in use on another host.
-    """
-    from warrener.client import state_directory as states
-    from warrener.client.local_server import find_state_dir, is_gateway_configured
-    from warrener.config.config_file import load_configuration
-
-    configuration = load_configuration()
-    state = None if is_gateway_configured(configuration) else find_state_dir(configuration)
-    settings = configuration.read_settings(settings_class, **({"state": state} if state else {}))
-    if not opens_state or not os.access(settings.state / states.SERVER_LOCK, os.W_OK):
-        return settings
-    with states.hold_start_lock(settings.state):
-        record, _ = states.connect_to_server(settings.state) or (None, None)
-    sockets = {"listen": states.GATEWAY_SOCKET, "health": states.HEALTH_SOCKET}
-    found = {name: Path(record.socket_dir, file) for name, file in sockets.items()} if record else {}
-    return settings.model_copy(update={name: f"unix:{path}" for name, path in found.items() if path.exists()})
 
 
 def parse_duration_option(option: str, text: str) -> timedelta:

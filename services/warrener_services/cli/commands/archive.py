@@ -22,7 +22,8 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
     print_table,
 )
-from warrener_services.cli.options import JsonOption, read_settings
+from warrener_services.cli.local_settings import read_settings
+from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.core.ids import RunId

@@ -9,7 +9,8 @@ import typer
 
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_json, print_line, print_result
-from warrener_services.cli.options import JsonOption, read_settings
+from warrener_services.cli.local_settings import read_settings
+from warrener_services.cli.options import JsonOption
 
 _BACKUP_EPILOG = """
 [bold]Example[/bold]

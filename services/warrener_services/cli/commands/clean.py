@@ -17,7 +17,8 @@ from warrener.core.errors import InvalidRequestError
 from warrener.core.sizes import format_size, parse_size
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import format_one_line, print_line, print_stderr, print_table
-from warrener_services.cli.options import JsonOption, open_client, read_settings
+from warrener_services.cli.local_settings import read_settings
+from warrener_services.cli.options import JsonOption, open_client
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings

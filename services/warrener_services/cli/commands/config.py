@@ -19,7 +19,8 @@ from warrener_services.cli.formatting.terminal import (
     print_result,
     print_table,
 )
-from warrener_services.cli.options import JsonOption, open_client, read_settings
+from warrener_services.cli.local_settings import read_settings
+from warrener_services.cli.options import JsonOption, open_client
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings

@@ -11,7 +11,8 @@ import typer
 from warrener.core.errors import UnavailableError
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_json, print_line
-from warrener_services.cli.options import JsonOption, read_settings
+from warrener_services.cli.local_settings import read_settings
+from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings

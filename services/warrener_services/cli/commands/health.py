@@ -12,7 +12,8 @@ from warrener.core.durations import format_duration
 from warrener.core.errors import InvalidRequestError, UnavailableError
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import now, print_json, print_table, render_state
-from warrener_services.cli.options import JsonOption, read_settings
+from warrener_services.cli.local_settings import read_settings
+from warrener_services.cli.options import JsonOption
 
 if TYPE_CHECKING:
     from rich.text import Text

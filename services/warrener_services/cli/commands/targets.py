@@ -27,13 +27,13 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
     print_table,
 )
+from warrener_services.cli.local_settings import read_settings
 from warrener_services.cli.options import (
     JsonOption,
     PreviewChangesOption,
     PublicReasonOption,
     open_client,
     parse_duration_option,
-    read_settings,
 )
 
 if TYPE_CHECKING:

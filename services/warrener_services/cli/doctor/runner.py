@@ -26,7 +26,7 @@ from warrener.targets.provider import HOST_SUBJECT
 from warrener_services.cli.doctor import broker_and_database, gateway_and_mail, host, membership, targets
 from warrener_services.cli.doctor.host import DoctorCheck
 from warrener_services.cli.formatting.terminal import print_line, print_rendered_table
-from warrener_services.cli.options import read_settings
+from warrener_services.cli.local_settings import read_settings
 
 _CHECK_TIMEOUT_S = 30.0
 _MAX_MESSAGE_CHARS = 300

@@ -49,7 +49,7 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
     render_state,
 )
-from warrener_services.cli.options import read_settings
+from warrener_services.cli.local_settings import read_settings
 
 EXIT_RUN_FAILED, EXIT_INTERRUPTED = 1, 130
 """The exit codes for a run that did not succeed, and for a command that was interrupted with Ctrl-C."""

@@ -1,0 +1,38 @@
+"""Reads the settings for the commands that work on this host's files instead of going through a gateway."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+if TYPE_CHECKING:
+    from warrener.config.settings import Settings
+
+S = TypeVar("S", bound="Settings")
+
+
+def read_settings(settings_class: type[S], *, opens_state: bool = True) -> S:
+    """Read the settings for a command that works on this host's files. In a project, they refer to its state.
+
+    Args:
+        settings_class: `Settings` or a subclass.
+        opens_state: Whether the command uses the state directory, which then must not be in use on another host.
+
+    Raises:
+        InvalidSettingsError: If a setting is invalid, or if the state directory is in use on another host.
+    """
+    from warrener.client import state_directory as states
+    from warrener.client.local_server import find_state_dir, is_gateway_configured
+    from warrener.config.config_file import load_configuration
+
+    configuration = load_configuration()
+    state = None if is_gateway_configured(configuration) else find_state_dir(configuration)
+    settings = configuration.read_settings(settings_class, **({"state": state} if state else {}))
+    if not opens_state or not os.access(settings.state / states.SERVER_LOCK, os.W_OK):
+        return settings
+    with states.hold_start_lock(settings.state):
+        record, _ = states.connect_to_server(settings.state) or (None, None)
+    sockets = {"listen": states.GATEWAY_SOCKET, "health": states.HEALTH_SOCKET}
+    found = {name: Path(record.socket_dir, file) for name, file in sockets.items()} if record else {}
+    return settings.model_copy(update={name: f"unix:{path}" for name, path in found.items() if path.exists()})
