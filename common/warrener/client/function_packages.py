@@ -69,6 +69,15 @@ _SECRET_PATTERNS = (
 _DYNAMIC_LOOKUPS = frozenset({"globals", "vars", "eval", "exec", "modules", "__globals__", "import_module"})
 """Code that uses one of these names may call any function of its module."""
 _DYNAMIC_IMPORT_PATTERN = re.compile(rb"import_module|__import__|pkgutil|entry_points")
+_INERT_MODULES = frozenset(
+    {
+        "base64", "bisect", "calendar", "collections", "contextlib", "copy", "csv", "dataclasses", "datetime",
+        "decimal", "enum", "fnmatch", "fractions", "functools", "glob", "gzip", "hashlib", "heapq", "io", "itertools",
+        "json", "math", "operator", "os", "pathlib", "pprint", "random", "re", "shlex", "shutil", "statistics",
+        "string", "struct", "subprocess", "sys", "tempfile", "textwrap", "time", "typing", "uuid",
+    }
+)  # fmt: skip
+"""Standard modules whose import only binds a name. Importing any other module may change how unrelated code behaves."""
 _CLOCK_SKEW_S = 60.0
 """How far the clock of a file server may lag behind."""
 _FUNCTION_NODES = (ast.FunctionDef, ast.AsyncFunctionDef)
@@ -366,9 +375,10 @@ def _read_cloudpickle() -> dict[str, bytes]:
 class _Fingerprints:
     """Computes digests of the code that functions can reach.
 
-    Of the function's own module, the digest covers everything except the `__main__` block and the top-level functions
-    that the function never names. It covers the modules that this code imports entirely, and the classes of all other
-    modules, because an argument may be an instance of any of them. Comments and formatting do not count.
+    Of the function's own module, the digest covers everything except the `__main__` block, and the top-level functions
+    and imports of `_INERT_MODULES` that the function never names. It covers the modules that this code imports
+    entirely, and the classes of all other modules, because an argument may be an instance of any of them. Comments and
+    formatting do not count.
     """
 
     def __init__(self, modules: Mapping[str, LocalModule], data_files: Mapping[str, bytes]) -> None:
@@ -406,6 +416,8 @@ class _Fingerprints:
                 covered[name] = self._trees[name].body
                 pending += self._modules[name].imports
         self._check_globals(covered)
+        inert = _INERT_MODULES.difference(self._modules)  # A local module can have the name of a standard one.
+        covered |= {name: _drop_unused_imports(covered[name], inert) for name in covered.keys() - whole}
         code = [(name, [*map(self._dump, body)]) for name, body in sorted(covered.items())]
         return hashlib.sha256(json.dumps([code, self._data]).encode()).hexdigest()
 
@@ -440,6 +452,32 @@ def _select_statements(tree: ast.Module, function: str | None) -> list[ast.stmt]
         if not (new := [node for node in optional if node.name in names and node not in selected]):
             return [node for node in body if node in selected]
         selected.update(new)
+
+
+def _drop_unused_imports(body: list[ast.stmt], inert: frozenset[str]) -> list[ast.stmt]:
+    """Return a module's statements without the names that they import from the `inert` modules and never mention."""
+    words = set[str | None]()
+    for node in (node for statement in body for node in ast.walk(statement)):
+        words.add(getattr(node, "id", None) or getattr(node, "attr", None))
+        if isinstance(node, ast.Constant) and isinstance(node.value, str):  # It may be an annotation or an expression.
+            words.update(re.findall(r"\w+", node.value))
+    if not words.isdisjoint({*_DYNAMIC_LOOKUPS, "locals", "dir", "f_globals", "__dict__"}):
+        return body
+
+    def is_needed(module: str | None, alias: ast.alias) -> bool:
+        return module not in inert or alias.asname is not None or alias.name == "*" or alias.name in words
+
+    kept = list[ast.stmt]()
+    for statement in body:
+        if isinstance(statement, ast.Import):
+            names = [alias for alias in statement.names if is_needed(alias.name, alias)]
+            kept += [ast.Import(names)] if names else []
+        elif isinstance(statement, ast.ImportFrom) and not statement.level:
+            names = [alias for alias in statement.names if is_needed(statement.module, alias)]
+            kept += [ast.ImportFrom(statement.module, names, 0)] if names else []
+        else:
+            kept.append(statement)
+    return kept
 
 
 def _is_main_block(node: ast.stmt) -> bool:

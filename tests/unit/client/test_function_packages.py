@@ -20,9 +20,11 @@ ETL = """\
 import json, pytest
 from lab.model import fit
 LIMIT = 1
+from datetime import date
+from math import floor
 
-def scale(x):
-    return x * LIMIT
+def scale(x: "date"):
+    return floor(x * LIMIT)
 
 def used(x):
     import lazy
@@ -100,6 +102,13 @@ def test_package_has_the_local_imports_and_nothing_else(load: Loader) -> None:
         ("src/lab/maths.py", "return x", "return -x", True),
         ("lazy.py", "import importlib", "import importlib, os", True),
         ("src/lab/templates/report.html", "p", "b", True),
+        ("etl.py", "json, pytest", "json, pytest, warnings", True),
+        ("etl.py", "json, pytest", "json, pytest; from math import *", True),
+        ("etl.py", "json, pytest", "json, pytest; import math as fit", True),
+        ("etl.py", "import floor", "import floor, ceil", False),
+        ("etl.py", "from math import floor", "", True),
+        ("etl.py", "from datetime import date", "", True),
+        ("etl.py", "json, pytest", "time, json, pytest; from pathlib import Path", False),
         ("etl.py", "return 1", "return 2", False),
         ("etl.py", "print(1)", "print(2)", False),
         ("etl.py", "LIMIT = 1", "\n\nLIMIT = 1  # A comment.", False),
