@@ -147,6 +147,26 @@ def to_plain(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of tag
     raise SerializationError(f"{found} has no form as text or JSON; convert it in a task first")
 
 
+def to_readable(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of tag
+    """Return an output as plain JSON for display. A part without such a form becomes a description like `<bytes>`."""
+    tag = get_tag(node)
+    if tag is None:
+        if isinstance(node, dict):
+            return {key: to_readable(item) for key, item in node.items()}
+        return [to_readable(item) for item in node] if isinstance(node, list) else node
+    if tag == "stored":
+        return f"<a list of {node['length']} items>" if "length" in node else "<a large value>"
+    if tag in _TRANSPARENT_TAGS | _SEQUENCE_TAGS | _OBJECT_TAGS | {"float"}:
+        return to_readable(node[VALUE])
+    try:
+        if tag not in _MAPPING_TAGS:
+            return to_plain(node)
+        pairs = to_readable(node[VALUE])
+        return pairs if isinstance(pairs, str) else {k if isinstance(k, str) else json.dumps(k): v for k, v in pairs}
+    except (ValueError, TypeError, LookupError, AttributeError):  # Any job can write an output that looks like a tag.
+        return f"<{tag}>"
+
+
 def _describe_missing_part(node: dict[str, Any]) -> str:
     container = node[VALUE]
     if get_tag(container) in (None, "tuple", *_OBJECT_TAGS) and not any(iter_references(container)):

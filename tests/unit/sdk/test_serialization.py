@@ -22,7 +22,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from warrener.sdk.conversion import convert, describe_type
-from warrener.sdk.encoding import SerializationError, get_digest, select_part, to_plain, wrap_templates
+from warrener.sdk.encoding import SerializationError, get_digest, select_part, to_plain, to_readable, wrap_templates
 from warrener.sdk.serialization import INLINE_BYTES, Decoder, Encoder
 from warrener.sdk.storage import ValueStore, iter_all_references
 from warrener.sdk.values import ConstantStore, build_argument, to_parameter
@@ -299,3 +299,16 @@ def test_result_cannot_make_a_client_import_through_a_lazy_module(
     with pytest.raises(SerializationError, match="has no submodule"):
         Decoder(ValueStore(tmp_path), may_import=False).decode({"$type": "enum", "value": 1, "class": "lazy:submodule"})
     assert requested == []
+
+
+@given(value=VALUES, limit=st.sampled_from([200, INLINE_BYTES]))
+def test_readable_form_has_no_tags(value: Any, limit: int, store: ValueStore) -> None:
+    readable = json.dumps(to_readable(Encoder(store).encode(value, limit)))
+    assert "$type" not in readable or "$type" in repr(describe(value))
+
+
+def test_readable_form_describes_only_the_parts_that_json_lacks(store: ValueStore) -> None:
+    value = {"day": dt.date(2026, 1, 2), "raw": b"x", "rows": [*range(50_000)], "pair": (1, math.inf)}
+    assert to_readable(Encoder(store).encode(value)) == {
+        "day": "2026-01-02", "raw": "<bytes>", "rows": "<a list of 50000 items>", "pair": [1, "inf"],
+    }  # fmt: skip

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import sys
+import threading
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 
@@ -40,6 +42,7 @@ from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.fs.site_layout import SiteLayout
+from warrener.sdk.encoding import to_readable
 from warrener_services.cli.formatting.runs import format_task_note
 from warrener_services.cli.formatting.terminal import (
     create_console,
@@ -110,6 +113,21 @@ def display_progress(hint: str, *, as_json: bool = False, quiet: bool = False) -
 # Progress in a terminal
 
 
+@contextmanager
+def _defer_interrupts() -> Iterator[None]:
+    """Handle Ctrl-C and similar signals only afterwards. Interrupted, Rich would repeat or erase lines later."""
+    received = list[int]()
+    try:
+        with ExitStack() as handlers:
+            for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+                if threading.current_thread() is threading.main_thread() and callable(signal.getsignal(number)):
+                    handlers.callback(signal.signal, number, signal.signal(number, lambda n, _: received.append(n)))
+            yield
+    finally:
+        for pending in received:
+            signal.raise_signal(pending)
+
+
 class _LiveRunView:
     """The live table of a run. It is redrawn between updates too, so that elapsed times keep advancing."""
 
@@ -118,6 +136,7 @@ class _LiveRunView:
         self._progress, self._problem = RunProgress(), ""
         self._live: Live | None = None
 
+    @_defer_interrupts()
     def update(self, progress: RunProgress) -> None:
         self._problem = progress.problem
         if progress.run is not None:
@@ -268,7 +287,7 @@ def _format_outputs(client: Client, run: RunDetailView) -> dict[str, str]:
         if task.kind in (TaskKind.JOB, TaskKind.CALL) and any(part not in _EMPTY_OUTPUTS for part in parts):
             found[f"Output of {task.name}"] = output
     last = [*found.items()][-_MAX_LISTED:]
-    return {label: format_one_line(json.dumps(output, ensure_ascii=False), 400) for label, output in last}
+    return {label: format_one_line(json.dumps(to_readable(output), ensure_ascii=False), 400) for label, output in last}
 
 
 def _find_run_dir(run: RunDetailView, state_dir: Path | None) -> Path | None:

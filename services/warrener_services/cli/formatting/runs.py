@@ -20,6 +20,7 @@ from warrener.core.sizes import format_binary_size, format_size
 from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, NO_RESULT_REASON, TaskState
 from warrener.messages.usage_and_progress import ProgressSnapshot, ResourceUsage
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_NOT_FAILED, ON_SUCCEEDED
+from warrener.sdk.encoding import to_readable
 from warrener_services.cli.formatting.graph import TOO_WIDE, GraphDrawingLine, draw_graph
 from warrener_services.cli.formatting.terminal import (
     create_console,
@@ -306,7 +307,7 @@ def print_task(task: TaskDetailView) -> None:
             f"a report of attempt {stale_report.attempt} from {stale_report.worker} was not applied: "
             f"{format_one_line(stale_report.reason)}"
         )
-    for name, value in (("spec", task.spec), ("output", task.output)):
+    for name, value in (("spec", task.spec), ("output", to_readable(task.output))):
         if value is not None:
             text = json.dumps(value, ensure_ascii=False, indent=2)
             print_line(name)
