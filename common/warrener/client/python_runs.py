@@ -7,11 +7,13 @@ import inspect
 import linecache
 import sys
 from collections.abc import Mapping
+from dataclasses import replace
 from types import FrameType
 from typing import Any
 
 from warrener.client.results import load_run_result
-from warrener.client.run_progress import ProgressPrinter
+from warrener.client.run_progress import OutputLine, ProgressPrinter, RunProgress
+from warrener.client.run_summary import RunSummary
 from warrener.client.runner import run_to_end
 from warrener.client.tracing.errors import format_line, locate_caller
 from warrener.client.workflow_files import load_python_workflow
@@ -27,10 +29,26 @@ def run_workflow(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kw
         _check_caller(workflow)
         params = _bind(workflow, args, kwargs)
         loaded = load_python_workflow(workflow, read_params=lambda _: params)
-        with run_to_end(loaded, on_progress=ProgressPrinter()) as finished:
+        printer, printed = ProgressPrinter(), set[OutputLine]()
+
+        def show(progress: RunProgress) -> None:
+            printed.update(progress.output)
+            printer(progress)
+
+        with run_to_end(loaded, on_progress=show, check=False) as finished:
+            if not finished.summary.has_succeeded:
+                raise _build_error(finished.summary, printed)
             return load_run_result(finished.client, finished.id, loaded.definition.definition, loaded.package)
     except (InvalidWorkflowError, TaskFailedError) as error:
         raise error.with_traceback(None) from None  # The message says where the problem is in the user's code.
+
+
+def _build_error(summary: RunSummary, printed: set[OutputLine]) -> TaskFailedError:
+    """Return the error for an unsuccessful run. It repeats the end of the log only if some of that was not printed."""
+    failure = summary.failure
+    if failure is not None and printed.issuperset(OutputLine(failure.label, line) for line in failure.log_tail):
+        summary = replace(summary, failure=replace(failure, log_tail=()))
+    return summary.build_error()
 
 
 def _bind(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
