@@ -269,6 +269,13 @@ class RunFailureView(ResponseModel):
     error: LongString = Field(description="The error in one line, without control characters.")
 
 
+class RunProgressView(ResponseModel):
+    """How many of the tasks that the user wrote have succeeded. A map counts as its items, a child run as its tasks."""
+
+    succeeded: Int64 = Field(description="The number that ran successfully or got a cached result.")
+    total: Int64 = Field(description="The number known so far. A map counts as one task until it has its items.")
+
+
 class RunView(ResponseModel):
     """A summary of a run."""
 
@@ -305,6 +312,7 @@ class RunView(ResponseModel):
     failure: RunFailureView | None = Field(
         default=None, description="Why a failed run failed. It is set in lists of runs and in a run's details."
     )
+    progress: RunProgressView | None = Field(default=None, description="It is set in lists of runs, on request.")
 
     @property
     def is_finished(self) -> bool:

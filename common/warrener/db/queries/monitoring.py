@@ -9,17 +9,18 @@ slices: a slice ends at the latest time at which some shard has had its share of
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 from itertools import islice
 from typing import Any
 
-from sqlalchemy import BigInteger, ColumnElement, Select, case, exists, func, select, tuple_, type_coerce
+from sqlalchemy import BigInteger, ColumnElement, Select, and_, case, exists, func, or_, select, tuple_, type_coerce
 
 from warrener.core.ids import RunId
 from warrener.core.run_states import COUNTS_AS_FAILED, FINAL_RUN_STATES, RunState
-from warrener.core.task_kinds import TaskKind
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
 from warrener.core.task_states import AWAITED_RUN_FAILED, FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskFlag, TaskState
 from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.map_tasks import IS_REPLACED
@@ -101,6 +102,43 @@ class MonitoringQueries(BaseQueries):
     def _list_candidates(self, query: Select[Any], *, is_unfinished: bool = False) -> list[RunCandidate]:
         rows = self._connection.execute(query)
         return [RunCandidate(RunEndPosition(is_unfinished, at, run), number) for at, run, number in rows]
+
+    def count_progress(self, roots: Collection[RunId]) -> dict[RunId, tuple[int, int]]:
+        """Return how many tasks of each run have succeeded, and how many it has, as the summary of a run counts them.
+
+        A map counts as its items, and a task with a child run as the tasks of that run. The tasks that Warrener adds
+        are left out, and so are those that had nothing to run, such as switches.
+        """
+        has_succeeded = tasks.c.state == TaskState.SUCCEEDED
+        is_hit = tasks.c.flags.bitwise_and(int(TaskFlag.CACHE_HIT)) != 0
+        has_items = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n, maps.c.size > 0).correlate(tasks)
+        in_list = tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1)
+        is_item = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, in_list).correlate(tasks)
+        is_top_level = and_(tasks.c.parent.is_(None), tasks.c.name != PUBLISH_TASK_NAME, ~has_items)
+        started_child = and_(runs.c.parent == tasks.c.run, runs.c.parent_n == tasks.c.n, ~is_hit)
+        is_empty = and_(tasks.c.parent.is_(None), has_succeeded, tasks.c.attempt == 0, ~is_hit)
+        is_counted = and_(or_(is_top_level, is_item), ~is_empty, ~exists().where(started_child).correlate(tasks))
+        counts = select(tasks.c.run, func.count(case((has_succeeded, 1))), func.count()).where(is_counted)
+        uncreated = select(maps.c.run, maps.c.size - maps.c.created)
+        children = select(runs.c.parent, runs.c.parent_n, runs.c.id).join(tasks, started_child).where(~IS_REPLACED)
+        children = children.order_by(build_creation_key(runs.c.id))
+        succeeded, total, execute = dict.fromkeys(roots, 0), dict.fromkeys(roots, 0), self._connection.execute
+        found = [(run, run) for run in roots]  # The runs at one depth, each with the run that it is counted for.
+        while found:
+            owners = defaultdict[RunId, list[RunId]](list)  # A child run may be one of the roots as well.
+            for run, root in found:
+                owners[run].append(root)
+            rows = [
+                *execute(counts.where(self._is_in(tasks.c.run, owners)).group_by(tasks.c.run)),
+                *((run, 0, number) for run, number in execute(uncreated.where(self._is_in(maps.c.run, owners)))),
+            ]
+            for run, done, number in rows:
+                for root in owners[run]:
+                    succeeded[root] += done
+                    total[root] += number
+            latest = {(run, n): child for run, n, child in execute(children.where(self._is_in(runs.c.parent, owners)))}
+            found = [(child, root) for (run, _), child in latest.items() for root in owners[run]]
+        return {run: (succeeded[run], total[run]) for run in roots}
 
     def find_failure(self, run: RunId) -> RunFailure | None:
         """Return the earliest failure that counts against a run, looking inside its maps and its child runs."""

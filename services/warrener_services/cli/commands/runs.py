@@ -128,7 +128,7 @@ def list_runs(
             partial(
                 client.list_runs, state=states, owner=owner, workflow=workflow, tags=tag or (),
                 params=_parse_filter_pairs("--param", param), outputs=_parse_filter_pairs("--output", output),
-                since=begin, until=end,
+                since=begin, until=end, progress=not only_failed,
             ),
             before, limit,
         )  # fmt: skip
@@ -154,7 +154,8 @@ def _print_runs(runs: Sequence[RunView]) -> None:
     headings = "RUN", "WORKFLOW", "STATE", "TASKS", "OWNER", "ACCEPTED", "TOOK", "LOGICAL TIME"
     rows = [
         (
-            run.id, run.workflow, render_state(run.state), f"{run.task_count - run.unfinished}/{run.task_count}",
+            run.id, run.workflow, render_state(run.state),
+            f"{run.progress.succeeded}/{run.progress.total}" if run.progress else "",
             run.owner, format_age(run.accepted_at), format_elapsed(run.accepted_at, run.finished_at),
             format_timestamp(run.logical_time).replace("T", " ") if run.logical_time else "",
         )

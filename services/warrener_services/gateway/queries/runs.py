@@ -14,7 +14,15 @@ import structlog
 from pydantic import ValidationError
 
 from warrener.api.alerts import DeadLetterDetailView, DeadLetterView
-from warrener.api.runs import AuditEntryView, RunDetailView, RunFailureView, RunPage, RunView, SingleTaskRunResult
+from warrener.api.runs import (
+    AuditEntryView,
+    RunDetailView,
+    RunFailureView,
+    RunPage,
+    RunProgressView,
+    RunView,
+    SingleTaskRunResult,
+)
 from warrener.api.tasks import AttemptView, MapItemsView, StaleReportView, TaskDetailView, TaskView
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef
@@ -172,10 +180,14 @@ def build_failure_view(tx: Transaction, run: RunRow) -> RunFailureView | None:
     return None if failure is None else RunFailureView.from_row(failure)
 
 
-def build_run_page(tx: Transaction, criteria: RunFilter) -> RunPage:
+def build_run_page(tx: Transaction, criteria: RunFilter, *, with_progress: bool = False) -> RunPage:
     """Build a page of runs, with the first failure of each failed run."""
     rows, cursor = tx.runs.search(criteria)
     views = build_views(rows, lambda run: build_run_view(run, failure=build_failure_view(tx, run)))
+    if with_progress:
+        counts = tx.monitoring.count_progress([run.id for run in rows])
+        progress = {str(run): RunProgressView(succeeded=done, total=total) for run, (done, total) in counts.items()}
+        views = [view.model_copy(update={"progress": progress[view.id]}) for view in views]
     return RunPage(runs=views, next=cursor)
 
 

@@ -115,6 +115,7 @@ class ListRunsRequest(RequestModel):
         default=None, description="Only runs older than the run with this full ID. Pass `next` from the previous page."
     )
     limit: int = Field(default=50, ge=1, le=MAX_PAGE_SIZE)
+    progress: bool = Field(default=False, description="Whether to count each run's tasks. This reads all of them.")
 
 
 @router.post("/runs", status_code=202, summary="Submit runs of a workflow")
@@ -137,7 +138,7 @@ async def list_runs(request: Annotated[ListRunsRequest, Query()], gateway: Gatew
         tags=tuple(request.tag), params=tuple(request.param), outputs=tuple(request.output),
         since=request.since, until=request.until,
     )  # fmt: skip
-    return await gateway.read(lambda tx: build_run_page(tx, filters))
+    return await gateway.read(lambda tx: build_run_page(tx, filters, with_progress=request.progress))
 
 
 @router.get(
