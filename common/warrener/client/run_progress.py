@@ -205,7 +205,7 @@ class RunFollower:
             if self._is_observed:
                 if self._show_output:
                     output.read(detail)
-                waits.update(detail)
+                waits.update(detail, time.monotonic())
                 lines, notices = output.take()
                 self._on_progress(RunProgress(detail, notices, lines, waits.reasons, waits.needs, problem))
             return detail
@@ -382,17 +382,32 @@ def _is_blocked(task: TaskView) -> bool:
     return task.state in (*_UNSTARTED_STATES, TaskState.DEFERRED)
 
 
+def _identify_wait(task: TaskView | None) -> object:
+    """Return a value that changes when a blocked task or map makes progress, even if it is then blocked again."""
+    if task is None:
+        return None
+    due_at = task.due_at if task.state is TaskState.WAITING else None
+    return task.name, task.state, task.attempt, task.wait_type, due_at, task.items and task.items.counts
+
+
 class _WaitExplainer:
-    """Asks the server why the tasks that have been blocked for a few seconds are waiting."""
+    """Asks the server why the tasks that have made no progress for a few seconds are waiting.
+
+    Every task passes through blocked states on its way. So a map item or a task of a child run is explained only if the
+    previous look at its parent found it in the same wait.
+    """
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._due_s: dict[str, float] = {}
+        self._waits: dict[str, object] = {}
+        self._blocked_parts: dict[str, object] = {}
+        """The wait of the innermost item or task that was last found to hold up each map or child run."""
         self._has_needs = False
         self.reasons: dict[str, str] = {}
         self.needs: dict[str, list[str]] = defaultdict(list)
 
-    def update(self, run: RunDetailView) -> None:
+    def update(self, run: RunDetailView, now_s: float) -> None:
         if not self._has_needs and run.state == RunState.RUNNING and not run.omitted:
             for edge in self._client.list_dependencies(run.id):
                 self.needs[edge.task].append(edge.needs)
@@ -400,9 +415,11 @@ class _WaitExplainer:
         blocked: dict[str, TaskView | None] = {task.name: task for task in run.tasks if _is_blocked(task)}
         if run.state == RunState.ACCEPTED or run.paused_at is not None or run.resume_pending:
             blocked = {"": None}
-        now_s = time.monotonic()
-        self._due_s = {name: self._due_s.get(name, now_s + _EXPLAIN_AFTER_S) for name in blocked}
-        reasons = {name: reason for name, reason in self.reasons.items() if name in blocked}
+        previous, self._waits = self._waits, {name: _identify_wait(task) for name, task in blocked.items()}
+        same = {name for name, wait in self._waits.items() if name in previous and previous[name] == wait}
+        self._due_s = {name: self._due_s[name] if name in same else now_s + _EXPLAIN_AFTER_S for name in blocked}
+        self._blocked_parts = {name: wait for name, wait in self._blocked_parts.items() if name in same}
+        reasons = {name: reason for name, reason in self.reasons.items() if name in same}
         # A map that follows another map is blocked too, but has nothing to explain, so it must not take the turn.
         due = sorted((name for name in blocked if self._due_s[name] <= now_s), key=self._due_s.__getitem__)
         for name in islice(due, _MAX_EXPLAINED):
@@ -414,18 +431,28 @@ class _WaitExplainer:
     def _explain(self, run: str, task: TaskView | None) -> str:
         if task is None:
             return self._client.explain_run(run).explanation
+        prefix, part = "", task
+        while (found := self._list_parts(run, part)) is not None:
+            run, parts = found
+            if (first := next(filter(_is_blocked, parts), None)) is None:
+                self._blocked_parts.pop(task.name, None)
+                return ""
+            prefix, part = f"{prefix}{first.name}: ", first
+        if prefix and self._blocked_parts.get(task.name) != (wait := (run, _identify_wait(part))):
+            self._blocked_parts[task.name] = wait
+            return ""
+        view = self._client.explain_task(run, part.name)
+        return prefix + view.explanation if view.state is part.state else ""  # It may have moved on just now.
+
+    def _list_parts(self, run: str, task: TaskView) -> tuple[str, Sequence[TaskView]] | None:
+        """Return the run and the tasks or items that a task is waiting for, or `None` if it has no parts."""
         if task.child_run is not None and task.state is TaskState.DEFERRED:
             child = self._client.get_status(task.child_run, max_tasks=MAX_FOLLOWED_TASKS)
-            return next((self._explain_part(child.id, part) for part in filter(_is_blocked, child.tasks)), "")
+            return child.id, child.tasks
         if task.items is not None and task.state is TaskState.DEFERRED:
             states = [*_UNSTARTED_STATES, TaskState.DEFERRED, TaskState.WAITING]
-            items = self._client.list_tasks(run, group=task.name, state=states, limit=MAX_OUTPUT_ITEMS).tasks
-            return next((self._explain_part(run, item) for item in filter(_is_blocked, items)), "")
-        return self._client.explain_task(run, task.name).explanation
-
-    def _explain_part(self, run: str, task: TaskView) -> str:
-        reason = self._explain(run, task)
-        return reason and f"{task.name}: {reason}"
+            return run, self._client.list_tasks(run, group=task.name, state=states, limit=MAX_OUTPUT_ITEMS).tasks
+        return None
 
 
 # Plain lines

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import io
+import signal
 from datetime import UTC, datetime
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from rich.console import Console
 
+from tests.support.events_harness import EventsHarness
+from tests.support.scheduler_harness import call
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import MapItemsView, TaskView
 from warrener.client.run_progress import (
@@ -17,10 +21,12 @@ from warrener.client.run_progress import (
     OutputLine,
     ProgressPrinter,
     RunProgress,
+    _WaitExplainer,
     clean_output_line,
     count_progress,
 )
-from warrener_services.cli.formatting.live_view import render_tasks
+from warrener.client.run_summary import summarize_run
+from warrener_services.cli.formatting.live_view import _LiveRunView, render_tasks
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)
 
@@ -87,3 +93,55 @@ def test_table_fits_screen_and_keeps_running_task(count: int, max_rows: int, wid
     console.print(render_tasks(RunProgress(make_run(*others, make_task("active", "running", count))), max_rows))
     assert len(stream.getvalue().splitlines()) <= max_rows + 1
     assert "active" in stream.getvalue()
+
+
+def test_map_item_is_explained_only_after_it_has_itself_been_blocked_for_a_while() -> None:
+    harness = EventsHarness()
+    run = harness.start_run({"first": call("absent.f"), "each": call("absent.f", for_each=[1])})
+    explainer = _WaitExplainer(harness.client)
+
+    def explain(now_s: float) -> dict[str, str]:
+        explainer.update(harness.client.get_status(run), now_s)
+        return explainer.reasons
+
+    assert explain(0) == {}
+    assert [*explain(4)] == ["first"]
+    assert explain(20)["each"].startswith("each[0]: It is ready, but no worker")
+
+
+def test_list_of_runs_counts_tasks_as_the_summary_does() -> None:
+    harness = EventsHarness()
+    tasks = {
+        "each": call(for_each=[1, 2, 3]),
+        "none": call(for_each=[]),
+        "outer": {"workflow": "inner", "for_each": [1, 2]},
+        "bad": call(needs=["each", "outer"], retry=0),
+        "after": call(needs=["bad"]),
+    }
+    run = harness.start_run(tasks, top={"workflows": {"inner": {"tasks": {"a": call(), "b": call()}}}})
+    while (names := [dispatch.task_name for dispatch in harness.list_in_flight()]) and names != ["bad"]:
+        harness.finish_attempts()
+    harness.finish_attempts(cause="exit", message="no")
+    counts = summarize_run(harness.client, run).counts
+    progress = {view.id: view.progress for view in harness.client.list_runs(progress=True).runs}
+    assert (progress[run].succeeded, progress[run].total) == (counts["ran"], sum(counts.values())) == (7, 9)
+    assert sorted(view.total for view in progress.values()) == [2, 2, 9]
+
+
+def test_ctrl_c_during_a_write_does_not_repeat_the_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    class InterruptedStream(io.StringIO):
+        def write(self, text: str) -> int:
+            is_first, size = not self.tell(), super().write(text)
+            if is_first:
+                signal.raise_signal(signal.SIGINT)
+            return size
+
+    monkeypatch.setattr("sys.stdout", stream := InterruptedStream())
+    view, previous = _LiveRunView(""), signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            view.update(RunProgress(notices=["Thinking"]))
+    finally:
+        signal.signal(signal.SIGINT, previous)
+    view.update(RunProgress(notices=["Stopping"]))
+    assert stream.getvalue().splitlines() == ["Thinking", "Stopping"]
