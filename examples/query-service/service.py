@@ -16,7 +16,7 @@ class SearchHandler(BaseHTTPRequestHandler):
     def do_GET(self):
         run = client.submit(search, {"word": unquote(self.path[1:])})
         try:
-            answer = run.result()["scan"]
+            answer = run.result()
         except TaskFailedError:
             self.send_error(HTTPStatus.INTERNAL_SERVER_ERROR, f"Run {run.id} failed")
             return

@@ -363,9 +363,16 @@ def test_invalid_input_prints_one_line_error(
 # ── with no services running ────────────────────────────────────────────────────────────────────────────────────
 
 
-@pytest.mark.parametrize("args", [("runs",), ("submit", "hello.yaml"), ("workers",), ("admin", "dead-letters", "list")])
+@pytest.mark.parametrize("args", [("runs",), ("workers",), ("admin", "dead-letters", "list")])
 def test_missing_gateway_error_suggests_warrener_up(offline: Terminal, args: tuple[str, ...]) -> None:
     done = offline.run(*args)
+    assert done.returncode == 1
+    assert "is `warrener up` running?" in done.stderr
+
+
+def test_submit_leaves_the_state_of_a_stopped_server_alone(offline: Terminal) -> None:
+    (Path(offline.environment["WARRENER_STATE"]) / "keys").mkdir(parents=True, exist_ok=True)
+    done = offline.run("submit", "hello.yaml")
     assert done.returncode == 1
     assert "is `warrener up` running?" in done.stderr
 

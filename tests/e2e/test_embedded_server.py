@@ -113,6 +113,53 @@ def test_killed_client_leaves_no_process_and_only_a_writing_client_resumes_its_r
     wait_until_sync(lambda: not is_running(server))
 
 
+DATES = """\
+from datetime import date
+from warrener import Client, task, workflow
+
+@task
+def list_days(count: int) -> list[date]:
+    return [date.fromordinal(n + 1) for n in range(count)]
+
+@workflow
+def days(count: int) -> tuple[list[date], int]:
+    return list_days(count), count
+
+if __name__ == "__main__":
+    with Client() as client:
+        found, count = client.submit(days, {"count": 5_000}).result(timeout=100)
+    print(repr(found[0]), len(found), count)
+"""
+
+
+def test_client_creates_a_project_and_returns_the_value_of_a_python_workflow(project: Path) -> None:
+    (project / "queue.py").unlink()
+    (project / "days.py").write_text(DATES)
+    done = subprocess.run([sys.executable, "days.py"], capture_output=True, text=True, check=False)
+    assert done.stdout == "datetime.date(1, 1, 1) 5000 5000\n", done.stderr
+    assert (project / ".warrener/warrener.db").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", ["deploy", "up"])
+def test_deploy_and_up_share_a_new_project_in_either_order(project: Path, first: str) -> None:
+    (flows := project / "flows").mkdir()
+    (flows / "nightly.yaml").write_text(f"{BLOCKING}schedule: {{cron: '0 2 * * *'}}\n")
+    terminal = Terminal(project, dict(os.environ))
+    if first == "deploy":
+        terminal.check_output("deploy", "flows/nightly.yaml")
+    else:
+        (project / "warrener.toml").touch()
+    with terminal.run_up() as banner:
+        assert f"{project}/.warrener" in banner
+        if first == "up":
+            terminal.check_output("deploy", "flows/nightly.yaml")
+        with Client(f"unix:{project}/.warrener/gateway.sock") as client:
+            assert len(client.list_schedules()) == 1
+        with connect(flows) as connection:
+            assert connection.state_dir == project / ".warrener"
+
+
 def test_failed_start_gives_the_reason(project: Path) -> None:
     (project / ".warrener").mkdir()
     (project / ".warrener/warrener.db").write_text("not a database" * 100)

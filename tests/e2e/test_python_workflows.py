@@ -117,10 +117,11 @@ def test_commands_and_functions_exchange_values_and_files(project: Terminal) -> 
 
 
 @pytest.mark.slow
-def test_deployed_graph_gives_the_same_result(client: Client) -> None:
+def test_deployed_graph_gives_the_same_result(client: Client, capsys: pytest.CaptureFixture[str]) -> None:
     assert run_as_deployed(client, examples.graph, {"n": 2}) == examples.graph.run(2)
-    with pytest.raises(TaskFailedError, match="ValueError: chosen"):
+    with pytest.raises(TaskFailedError, match="ValueError: chosen") as raised:
         examples.failing_branch.run()
+    assert f"{capsys.readouterr().err}{raised.value}".count("Traceback (most recent call last)") == 1
 
 
 @pytest.mark.slow
@@ -181,4 +182,4 @@ def test_commands_accept_python_files(project: Terminal, client: Client) -> None
     file.write_text(ETL.replace("1 // 0", "day.year"))
     project.check_output("rerun", triggered.id, "--with", "etl.py")
     assert triggered.result(timeout=100) == {"check": 2026}
-    assert client.submit(examples.add_two, {"n": 1}).result(timeout=100) == {"add": 2, "add-2": 3}
+    assert client.submit(examples.add_two, {"n": 1}).result(timeout=100) == 3

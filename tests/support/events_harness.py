@@ -49,7 +49,7 @@ def _get_app() -> Any:
 
 class _InProcessConnection(BlockingGatewayConnection):
     def __init__(self, events_harness: EventsHarness) -> None:
-        self._harness = events_harness
+        self._harness, self._session = events_harness, None
 
     async def send(self, request: HttpRequest) -> Any:
         async def send() -> httpx.Response:

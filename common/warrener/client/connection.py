@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -37,6 +38,17 @@ class GatewayConnection(ABC):
     def is_embedded(self) -> bool:
         """Whether the last request went to an embedded server."""
         return self._session is not None and self._session.is_embedded
+
+    def expect_workflow(self, *, submits: bool = False) -> None:
+        """Prepare for sending a workflow, which creates a project if there is no server.
+
+        Args:
+            submits: Whether a run will be submitted. This avoids starting a read-only server for the workflow's code.
+        """
+        if self._session is not None and self._session.is_automatic:
+            self._session.allow_new_project()
+            if submits:
+                self._session.require_full_server()
 
     async def send(self, request: HttpRequest) -> Json:
         """Send a request, with retries, and return the body of the response."""
@@ -85,9 +97,15 @@ class GatewayConnection(ABC):
 
     async def _find_local_server(self) -> None:
         """Switch to the server on this host, if there is one. It is started or restarted if necessary."""
-        if self._session is None or self._has_fleet_gateway:
+        if self._has_fleet_gateway:
             return
-        gateway = self._session.live_gateway or await self.run_blocking(self._session.get_gateway)
+        if self._session is None:
+            gateway = self._configured_address.find_moved_socket()
+            if gateway is None and self._local_gateway is not None:
+                self._address, self._local_gateway = self._configured_address, None
+                self._open()
+        else:
+            gateway = self._session.live_gateway or await self.run_blocking(self._session.get_gateway)
         if gateway is not None and gateway != self._local_gateway:
             self._address = parse_gateway_url(gateway, self._address.token)
             self._open()
@@ -161,13 +179,21 @@ class BlockingGatewayConnection(GatewayConnection):
             base_url=self._address.base_url, headers=self._address.headers, transport=transport, trust_env=False
         )
         self._opened.append(self._http)
-        self._pid = os.getpid()
+        self._pid, self._is_reachable = os.getpid(), False
 
     async def _request(self, method: str, path: str, **kwargs: Any) -> httpx.Response:
         if self._pid != os.getpid():  # After a fork, the processes would read each other's responses from the sockets.
             self._opened = []
             self._open()
-        return self._http.request(method, path, **kwargs)
+        if not self._is_reachable and self._address.socket is not None:
+            _check_socket(self._address.socket)
+        try:
+            response = self._http.request(method, path, **kwargs)
+        except BaseException:
+            self._is_reachable = False
+            raise
+        self._is_reachable = True
+        return response
 
     async def sleep(self, delay_s: float) -> None:
         time.sleep(delay_s)  # noqa: ASYNC251 - there is no event loop to yield to
@@ -181,3 +207,15 @@ class BlockingGatewayConnection(GatewayConnection):
             self._opened.pop().close()
         if self._session is not None:
             self._session.close()
+
+
+def _check_socket(path: str) -> None:
+    """Raise `httpx.ConnectError` if nothing listens on a Unix socket. httpx would leave its own socket open then."""
+    import httpx
+
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
+        probe.settimeout(TIMEOUT_S)
+        try:
+            probe.connect(path)
+        except OSError as error:
+            raise httpx.ConnectError(str(error)) from error

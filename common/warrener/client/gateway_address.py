@@ -5,11 +5,12 @@ from __future__ import annotations
 import getpass
 import os
 import re
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from warrener.client.local_server import LocalServerSession, is_gateway_configured
-from warrener.client.state_directory import read_record
+from warrener.client.state_directory import GATEWAY_SOCKET, SERVER_LOCK, read_record
 from warrener.config.config_file import load_configuration
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
@@ -49,6 +50,18 @@ class GatewayAddress:
         except OSError:  # The process was killed, and has left its record behind.
             return None
         return record.pid
+
+    def find_moved_socket(self) -> str | None:
+        """Return the real address behind `unix:STATE/gateway.sock`, if `warrener up` keeps its sockets elsewhere."""
+        path = Path(self.socket or "")
+        record = read_record(path.parent) if path.name == GATEWAY_SOCKET else None
+        if record is not None and record.mode == "up":
+            moved = Path(record.socket_dir, GATEWAY_SOCKET)
+            with suppress(OSError):
+                # After a crash, another user could have created a directory with the recorded name.
+                if moved.lstat().st_uid == path.with_name(SERVER_LOCK).stat().st_uid:
+                    return f"unix:{moved}"
+        return None
 
 
 def resolve_gateway_address(

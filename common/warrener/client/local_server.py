@@ -92,6 +92,7 @@ class LocalServerSession:
         self._configuration, self._directory = configuration, directory
         self._creates_state, self._read_only, self._slots = creates_state, read_only, slots
         self.is_automatic = not creates_state
+        self._has_workflow = False
         self.on_interrupted_runs: Callable[[], None] = lambda: None
         self.state_dir: Path | None = None
         self.record: ServerRecord | None = None
@@ -125,6 +126,10 @@ class LocalServerSession:
         """From now on, require a server with a scheduler and workers. A read-only server is replaced by one."""
         self._read_only = False
 
+    def allow_new_project(self) -> None:
+        """From now on, make the current directory a project if there is neither a project nor a server."""
+        self._has_workflow = True
+
     def keep_running(self, runs: Sequence[str] = ()) -> None:
         """Require a full server, which keeps running until these runs, or by default all runs, have finished."""
         if tuple(runs) in self._kept:
@@ -150,9 +155,10 @@ class LocalServerSession:
             if state is not None and self._connect_to(state, may_start=False):
                 return True
             if not self._configuration.get("state"):
-                with suppress(InvalidSettingsError):  # The home directory may be read-only, or shared with other hosts.
-                    if self._connect_to(states.get_default_state_dir(), may_start=False):
-                        return True
+                for shared in (*_list_enclosing_up(state), states.get_default_state_dir()):
+                    with suppress(InvalidSettingsError):  # The directory may be read-only, or used by another host.
+                        if self._connect_to(shared, may_start=False):
+                            return True
             if state is None or not may_start or _has_fleet_gateway(self._configuration):
                 return False
             return self._connect_to(state, may_start=True)
@@ -161,10 +167,14 @@ class LocalServerSession:
         """Return the state directory to use, and whether an embedded server may be started on it."""
         if self._configuration.get("state"):
             state = find_state_dir(self._configuration)
+            assert state is not None
             # Other commands must not take the directory of a `warrener up` or a fleet that happens to be stopped.
-            return state, state is not None and (self._creates_state or os.path.lexists(state / states.SERVER_LOG))
+            is_project = state.name == states.STATE_DIR_NAME or os.path.lexists(state / states.SERVER_LOG)
+            return state, self._creates_state or is_project or (self._has_workflow and _is_unused(state))
         if not self._creates_state:
-            return states.find_project_state(self._directory) or states.find_project_state(), True
+            # The next command, such as `status` or `up`, has no workflow file, and looks in the current directory.
+            new = Path(states.STATE_DIR_NAME).absolute() if self._has_workflow else None
+            return states.find_project_state(self._directory) or states.find_project_state() or new, True
         found = None if self._directory else states.find_project_state()
         return found or (self._directory or Path()).absolute() / states.STATE_DIR_NAME, True
 
@@ -294,6 +304,20 @@ class LocalServerSession:
                 f"the embedded server ended with exit code {exit_code} while starting{_format_log_tail(self.state_dir)}"
             )
         return None
+
+
+def _list_enclosing_up(state: Path | None) -> list[Path]:
+    """Return the state directory of the project that contains another project, if `warrener up` has claimed it."""
+    outer = state and states.find_project_state(state.parent.parent)
+    record = outer and states.read_record(outer)
+    return [outer] if outer and record and record.mode == "up" else []
+
+
+def _is_unused(state: Path) -> bool:
+    try:
+        return not any(state.iterdir())
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
 
 
 def _has_fleet_gateway(configuration: Configuration) -> bool:

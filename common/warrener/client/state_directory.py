@@ -29,7 +29,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
 
-from warrener.config.config_file import list_search_directories
+from warrener.config.config_file import CONFIG_FILE, list_search_directories
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError
 
 STATE_DIR_NAME = ".warrener"
@@ -156,10 +156,13 @@ def get_default_state_dir() -> Path:
 
 
 def find_project_state(directory: Path | None = None) -> Path | None:
-    """Return the nearest `.warrener` in or above a directory that belongs to this user and that a server has used."""
+    """Return the state directory of this user's nearest project in or above a directory. It may not exist yet.
+
+    A project is a directory with a `warrener.toml`, or with a `.warrener` that a server has used.
+    """
     for parent in list_search_directories(directory):
         state = parent / STATE_DIR_NAME
-        if _is_owned(state) and os.path.lexists(state / SERVER_LOCK):
+        if _is_owned(parent / CONFIG_FILE) or (_is_owned(state) and os.path.lexists(state / SERVER_LOCK)):
             return state
     return None
 

@@ -43,6 +43,7 @@ from warrener.core.json_utils import Json
 if TYPE_CHECKING:  # These modules are imported on first use, because most CLI commands do not need them.
     from warrener.client.async_client import AsyncClient
     from warrener.client.blocking_function_calls import FunctionCallThread, RemoteExecutor
+    from warrener.client.workflow_files import LoadedWorkflow
 
 A = TypeVar("A")
 A_co = TypeVar("A_co", covariant=True)
@@ -119,8 +120,8 @@ class Run(_BlockingWrapper[AsyncRun]):
 class _CombinedClientApi(RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi):
     """The coroutines that `Client` wraps."""
 
-    def _create_handle(self, run: SubmittedRun) -> Run:
-        return Run(AsyncRun(self, self._connection, run))
+    def _create_handle(self, run: SubmittedRun, traced: LoadedWorkflow | None = None) -> Run:
+        return Run(AsyncRun(self, self._connection, run, traced))
 
 
 class Client(_BlockingWrapper[_CombinedClientApi]):

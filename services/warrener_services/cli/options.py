@@ -82,6 +82,7 @@ def open_client(directory: Path | str | None = None, *, submits: bool = False, *
     if address.session is not None:
         address.session.on_interrupted_runs = partial(print_stderr, _INTERRUPTED_NOTE)
         if submits:
+            address.session.allow_new_project()
             address.session.require_full_server()
     return Client(address, **options)
 

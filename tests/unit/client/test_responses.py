@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import re
 import traceback
+import warnings
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -80,6 +82,16 @@ def test_connection_error_describes_cause(gateway: str, why: str) -> None:
     with pytest.raises(GatewayUnavailableError) as caught, Client(gateway) as client:
         client.get_health()
     assert re.search(rf"\(.*({why}).*\); is `warrener serve gateway` running", str(caught.value))
+
+
+def test_failed_connection_leaves_no_socket_open(tmp_path: Path) -> None:
+    with warnings.catch_warnings(record=True, action="always", category=ResourceWarning) as caught:
+        with Client(f"unix:{tmp_path}/gateway.sock") as client, pytest.raises(GatewayUnavailableError):
+            client.get_health()
+        gc.collect()
+    assert [
+        warning.message for warning in caught if "AF_UNIX" in str(warning.message) or "family=1" in str(warning.message)
+    ] == []
 
 
 def test_other_server_at_gateway_address_is_reported() -> None:

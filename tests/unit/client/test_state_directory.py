@@ -136,3 +136,10 @@ def test_inherited_environment_omits_warrener_and_shell_variables(monkeypatch: p
 def test_server_can_be_started_before_any_slow_import() -> None:
     code = "import sys, warrener.client.embedded; print({'pydantic', 'asyncio', 'httpx'} & sys.modules.keys())"
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "set()\n"
+
+
+def test_directory_with_a_configuration_file_is_a_project_before_its_first_run(tmp_path: Path) -> None:
+    (below := tmp_path / "below").mkdir()
+    assert states.find_project_state(below) is None
+    (tmp_path / "warrener.toml").touch()
+    assert states.find_project_state(below) == tmp_path / ".warrener"

@@ -39,6 +39,7 @@ class CodePackageApi(ClientApiBase):
         Raises:
             InvalidRequestError: If the code cannot be packaged, or the workflow is missing or invalid.
         """
+        self._connection.expect_workflow()
         definition, package = await self._connection.run_blocking(lambda: _prepare_definition(workflow, code, env))
         if package is not None:
             await self.upload_package(package)

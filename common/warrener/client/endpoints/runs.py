@@ -37,6 +37,7 @@ from warrener.api.tasks import (
 from warrener.client.connection import GatewayConnection
 from warrener.client.endpoints.base import warn_of_undeliverable
 from warrener.client.endpoints.code_packages import CodePackageApi
+from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.requests import (
     LARGE_TIMEOUT_S,
     LONG_POLL_S,
@@ -61,6 +62,7 @@ from warrener.messages.control import RunCompletionStatus
 
 if TYPE_CHECKING:
     from warrener.client.requests import WorkflowSource
+    from warrener.client.workflow_files import LoadedWorkflow
 
 RunHandle = TypeVar("RunHandle")
 """The handle for a run: `Run` for `Client`, and `AsyncRun` for `AsyncClient`."""
@@ -72,7 +74,7 @@ class HasRunId(Protocol):
     id: str
 
 
-class RunApi(CodePackageApi, ABC, Generic[RunHandle]):
+class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
     """The client methods for runs and their tasks."""
 
     async def submit(
@@ -118,14 +120,18 @@ class RunApi(CodePackageApi, ABC, Generic[RunHandle]):
             GatewayUnavailableError: If the gateway is unreachable.
             OverloadedError: If the gateway is still overloaded after `overload_timeout_s`.
         """
-        workflow, params = await self._prepare_python_run(workflow, params)
+        self._connection.expect_workflow(submits=True)
+        traced = None
+        if is_python_workflow(workflow):
+            traced = await self._trace(workflow, lambda _: as_dict("params", params), upload=True)
+            workflow, params = traced.definition.definition, traced.params
         run_request = build_run_request(
             params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue,
             force=force, **extra,
         )  # fmt: skip
         run = await self._submit_run(serialize_definition(workflow), owner or self._owner, run_request)
         warn_of_undeliverable(run.note.splitlines())
-        return self._create_handle(run)
+        return self._create_handle(run, traced)
 
     async def submit_many(
         self,
@@ -147,10 +153,12 @@ class RunApi(CodePackageApi, ABC, Generic[RunHandle]):
         Raises:
             InvalidWorkflowError: If the workflow or one of the runs is invalid.
         """
-        workflow = await self._prepare_python(workflow)
+        self._connection.expect_workflow(submits=True)
+        traced = await self._trace(workflow, None, upload=True) if is_python_workflow(workflow) else None
+        workflow = workflow if traced is None else traced.definition.definition
         response = await self._send(SubmitResponse, build_submission(workflow, owner=owner or self._owner, runs=runs))
         warn_of_undeliverable(response.runs[0].note.splitlines())
-        return [self._create_handle(run) for run in response.runs]
+        return [self._create_handle(run, traced) for run in response.runs]
 
     async def dry_run(
         self,
@@ -171,6 +179,7 @@ class RunApi(CodePackageApi, ABC, Generic[RunHandle]):
             InvalidWorkflowError: If the workflow or an argument is invalid.
             ConflictError: If the run is too large for a dry run.
         """
+        self._connection.expect_workflow()
         workflow, params = await self._prepare_python_run(workflow, params)
         run_request = build_run_request(params, force=force, **extra)
         submission = build_submission(workflow, owner=owner or self._owner, runs=[run_request])
@@ -199,6 +208,7 @@ class RunApi(CodePackageApi, ABC, Generic[RunHandle]):
         until: datetime | timedelta | None = None,
         before: str | None = None,
         limit: int = 50,
+        progress: bool = False,
     ) -> RunPage:
         """Return a page of runs, newest first.
 
@@ -219,6 +229,7 @@ class RunApi(CodePackageApi, ABC, Generic[RunHandle]):
             until: List only runs that ended before this time, or more than this long ago.
             before: The `next` value of the previous page.
             limit: The maximum number of runs.
+            progress: Whether to count each run's tasks for its `progress`, which takes longer for large runs.
         """
         return await self._get(
             RunPage,
@@ -233,6 +244,7 @@ class RunApi(CodePackageApi, ABC, Generic[RunHandle]):
             until=_format_past_time("until", until),
             before=before,
             limit=limit,
+            progress=progress or None,
         )
 
     async def get_status(
@@ -550,7 +562,7 @@ class RunApi(CodePackageApi, ABC, Generic[RunHandle]):
         return await self._get(FullLogPageView, path, attempt=attempt, start=start)
 
     @abstractmethod
-    def _create_handle(self, run: SubmittedRun) -> RunHandle: ...
+    def _create_handle(self, run: SubmittedRun, traced: LoadedWorkflow | None = None) -> RunHandle: ...
 
     async def _submit_run(self, definition: str, owner: str, run: RunRequest) -> SubmittedRun:
         response = await self._send(SubmitResponse, build_raw_submission(definition, owner, [serialize_run(run)]))
@@ -572,8 +584,14 @@ class AsyncRun:
         note: A description of how the existing run differs from this submission, or a warning.
     """
 
-    def __init__(self, client: RunApi[Any], connection: GatewayConnection, run: SubmittedRun) -> None:
-        self._client, self._connection = client, connection
+    def __init__(
+        self,
+        client: RunApi[Any],
+        connection: GatewayConnection,
+        run: SubmittedRun,
+        traced: LoadedWorkflow | None = None,
+    ) -> None:
+        self._client, self._connection, self._traced = client, connection, traced
         self.id, self.key, self.new, self.note = run.id, run.key, run.new, run.note
 
     def __repr__(self) -> str:
@@ -622,21 +640,29 @@ class AsyncRun:
                 raise TimeoutError(f"timed out while run {self.id} is still {detail.state}; the run was not cancelled")
             etag = detail.etag
 
-    async def result(self, timeout: timedelta | float | None = None) -> dict[str, Json]:  # noqa: ASYNC109
-        """Wait until the run has finished, and return the outputs of its tasks by name.
+    async def result(self, timeout: timedelta | float | None = None) -> Any:  # noqa: ASYNC109
+        """Wait until the run has finished, and return its result.
+
+        If this handle comes from submitting a Python workflow, the result is the return value of the workflow function.
+        Otherwise, it is the outputs of the tasks by name, as from `outputs`.
 
         Args:
             timeout: The maximum time to wait, as a `timedelta` or in seconds. By default, there is no limit.
 
         Raises:
             TaskFailedError: If the run failed or was cancelled.
+            SerializationError: If a return value cannot be decoded, for example because its files are gone.
             TimeoutError: If the run has not finished in time. The run is not cancelled.
         """
         detail = await self.wait(timeout)
         failure = build_run_error(detail)
         if failure is not None:
             raise failure
-        return await self.outputs()
+        if self._traced is None:
+            return await self.outputs()
+        from warrener.client.endpoints.return_values import read_run_result
+
+        return await read_run_result(self._client, self.id, self._traced.definition.definition, self._traced.package)
 
     async def outputs(self) -> dict[str, Json]:
         """Return the outputs of the run's succeeded tasks, by task name."""
