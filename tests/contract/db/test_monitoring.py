@@ -190,3 +190,14 @@ async def test_no_query_reads_a_whole_table(store: Store) -> None:
                 assert not is_scan or any(name in step for name in ("runs_open", "runs_failed", "tasks_in_flight")), sql
 
     await store._run(check, "transact")
+
+
+async def test_progress_replaces_a_task_by_the_tasks_of_its_child_run(store: Store) -> None:
+    parent = make_run_row("parent")
+    child = make_run_row("child", parent=parent.id, parent_n=0)
+    await insert_runs(store, parent, child)
+    states = {parent.id: [FAILED, SUCCEEDED], child.id: [SUCCEEDED, SUCCEEDED, FAILED]}
+    rows = [make_task_row(run, n, state=state, attempt=1) for run in states for n, state in enumerate(states[run])]
+    await insert_tasks(store, *rows)
+    found = await store.read(lambda tx: tx.monitoring.count_progress([*states]))
+    assert found == {parent.id: (3, 4), child.id: (2, 3)}
