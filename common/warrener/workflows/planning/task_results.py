@@ -54,7 +54,7 @@ def load_task_results(
     # A succeeded task always has an output, even if it is JSON null. A map has none, because its items hold them.
     maps = {**tx.maps.load([ref for ref, (_, output) in found.items() if output is None])}
     maps |= {ref: dirty_maps[ref] for ref, (_, output) in found.items() if output is None and ref in dirty_maps}
-    is_function, available_bytes = is_function_job(unresolved_spec), _INLINE_RESULTS_BYTES
+    is_function, values = is_function_job(unresolved_spec), FunctionValues(eval_budget)
     results: dict[str, dict[str, Json]] = {}
     for name, ref in refs.items():
         if ref not in found:
@@ -72,11 +72,24 @@ def load_task_results(
             results[name] = result = {"state": state.value}
         if not is_function or (row is None and state is not TaskState.SUCCEEDED):
             continue
-        if "output" in result and (size := len(dump_json(result["output"]))) <= max(available_bytes, _MIN_STORED_BYTES):
-            result["value"], available_bytes = result["output"], available_bytes - size
-        elif state in FINAL_TASK_STATES:
-            result["value"] = _build_output_reference(name, iter_output_text(tx, output, row, dirty_tasks), eval_budget)
+        values.add(name, result, iter_output_text(tx, output, row, dirty_tasks))
     return results
+
+
+class FunctionValues:
+    """Gives the upstream results of a function job their `value`: the output if it still fits, or else a reference."""
+
+    def __init__(self, eval_budget: TemplateCostBudget) -> None:
+        self._available_bytes, self._eval_budget = _INLINE_RESULTS_BYTES, eval_budget
+
+    def add(self, name: str, result: dict[str, Json], text: Iterator[str]) -> None:
+        """Add `value` to the result of a task. `text` yields the JSON text of its output in parts."""
+        limit = max(self._available_bytes, _MIN_STORED_BYTES)
+        if "output" in result and (size := len(dump_json(result["output"]))) <= limit:
+            result["value"] = result["output"]
+            self._available_bytes -= size
+        elif result["state"] in FINAL_TASK_STATES:
+            result["value"] = _build_output_reference(name, text, self._eval_budget)
 
 
 def is_function_job(unresolved_spec: Mapping[str, Any]) -> bool:
