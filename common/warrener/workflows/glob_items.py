@@ -14,6 +14,10 @@ from warrener.workflows.planning.map_items import GlobListingSpec
 from warrener.workflows.spec.globs import match_glob, to_star_pattern
 
 
+class UnusableNameError(TaskFailedError):
+    """A file that matches a glob has a name that cannot be declared as an input of a job."""
+
+
 def list_glob_items(
     spec: GlobListingSpec, run_dir: Path | None, access: LocalAccess, placeholder_dir: Path | None = None
 ) -> dict[str, Json]:
@@ -77,4 +81,4 @@ def _validate_name(path: str) -> None:
         reason = "is not valid UTF-8"
     else:
         return
-    raise TaskFailedError(FailureCause.ERROR, f"the file name {path!a} {reason}; rename the file")
+    raise UnusableNameError(FailureCause.ERROR, f"the file name {path!a} {reason}; rename the file")

@@ -232,10 +232,11 @@ class _InputResolver:
 
     def add_declared(self, name: str) -> bool:
         """Add the files that an entry of `inputs` matches, and return whether there are any."""
-        if name.startswith("/"):
-            self._access.resolve(name.partition("*")[0])  # Do not reveal whether a forbidden file exists.
         in_run = [] if is_external_path(name) else [*self._collect_from_run(name), *self._collect_deleted(name)]
         is_produced = name in self._spec.produced
+        base = Path("/") if name.startswith("/") else None if in_run or is_produced else self._directory
+        if base is not None:
+            self._access.resolve(base / name.partition("*")[0])  # Do not reveal whether a forbidden file exists.
         sources = [] if is_produced else self._collect_sources(name)
         self._add([*in_run, *sources])
         return bool(in_run or sources)

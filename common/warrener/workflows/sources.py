@@ -26,7 +26,7 @@ from warrener.fs.code_package import CodePackage, list_package_files
 from warrener.fs.job_files import has_overlap
 from warrener.transfers.local_access import NO_DIRECTORY_MESSAGE, LocalAccess
 from warrener.workflows.command_words import CommandWord
-from warrener.workflows.glob_items import list_glob_items
+from warrener.workflows.glob_items import UnusableNameError, list_glob_items
 from warrener.workflows.job_inputs import match_source_paths, resolve_inputs, suggest_path
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.map_items import GlobListingSpec, bind_item
@@ -297,6 +297,7 @@ class _KnownRun:
             yield from (
                 () if _RUN_FIELD_PATTERN.search(dump_json(self._definition.definition)) else self._planning_problems
             )
+        yield from self._find_unusable_names()
         directory = self._definition.directory
         outputs = [
             (task.n, pattern)
@@ -319,6 +320,18 @@ class _KnownRun:
                 or (name.startswith("/") and self._may_exist_only_on_workers(name))
             ):
                 yield ValidationProblem((*self._prefix, *location), _describe_missing(name, directory))
+
+    def _find_unusable_names(self) -> Iterator[ValidationProblem]:
+        """Yield a problem for each glob of a map that matches a file whose name cannot be an item."""
+        for task in self.templates:
+            glob = None if task.n in self.preceded or task.n in self.optional else self._get_glob(task.n)
+            try:
+                if glob is not None and not glob.in_run:
+                    list_glob_items(glob, None, _OWN_FILES)
+            except UnusableNameError as error:
+                yield ValidationProblem((*self._prefix, "tasks", task.name, "for_each"), str(error))
+            except (TaskFailedError, OSError):
+                continue
 
     def _iter_inputs(self) -> Iterator[tuple[int, JsonPath, str]]:
         """Yield the number of a task, the location of one of its inputs in the definition, and a path that it gives."""

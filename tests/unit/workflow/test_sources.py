@@ -113,6 +113,13 @@ def test_missing_input_is_reported_with_line_and_suggestion(project: Path) -> No
     )
 
 
+def test_file_name_that_cannot_be_an_item_is_reported_with_line_of_its_glob(project: Path) -> None:
+    (project / "data/new\nline.fq").touch()
+    assert find_problems(project, {"t": {"for_each": "data/{s}.fq", "shell": "true"}}) == [
+        r"w.yaml:4: tasks.t.for_each: the file name 'data/new\nline.fq' contains a line break; rename the file"
+    ]
+
+
 READER = {"shell": "true", "inputs": ["new.txt"]}
 
 
@@ -155,7 +162,7 @@ def test_only_jobs_that_use_directory_are_rejected_by_worker_without_it(project:
             resolve_inputs(uses, None, access)
 
 
-@pytest.mark.parametrize("name", ["link", "data", "../secret", "{outside}", "{outside}-missing"])
+@pytest.mark.parametrize("name", ["link", "data", "../secret", "../secrets", "{outside}", "{outside}-missing"])
 def test_inputs_cannot_leave_roots_of_fleet(project: Path, name: str) -> None:
     (outside := project.parent / "secret").touch()
     (project / "link").symlink_to(outside)
