@@ -160,8 +160,17 @@ def test_deploy_and_up_share_a_new_project_in_either_order(project: Path, first:
             assert connection.state_dir == project / ".warrener"
 
 
+def test_dry_run_starts_no_scheduler_and_opens_nothing_that_project_file_names(project: Path, tmp_path: Path) -> None:
+    (project / "warrener.toml").write_text("listen = 'unix:queue.py'\nhealth = 'unix:queue.py'\nkeys = '../keys'")
+    (project / ".warrener").mkdir(mode=0o700)
+    (project / ".warrener/server.log").touch()
+    assert "1 to run" in Terminal(project, dict(os.environ)).check_output("run", "--dry-run", "blocking.yaml")
+    assert not (tmp_path / "keys").exists()
+    assert not (project / ".warrener/site/spool").exists()
+
+
 def test_failed_start_gives_the_reason(project: Path) -> None:
-    (project / ".warrener").mkdir()
+    (project / ".warrener").mkdir(mode=0o700)
     (project / ".warrener/warrener.db").write_text("not a database" * 100)
     with pytest.raises(InvalidSettingsError, match=r"is corrupt.*delete .*\.warrener$"), connect(project):
         pass

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import tempfile
@@ -16,11 +17,11 @@ from typing import Any
 
 import pytest
 
-from tests.support.terminal import Terminal
+from tests.support.terminal import WARRENER, Terminal
 from warrener.client.resuming import RunStarter, StartedRun
 from warrener.client.run_progress import MAX_OUTPUT_ITEMS, MAX_TASK_LINES, RunFollower, RunProgress
 from warrener.client.run_summary import summarize_run
-from warrener.client.runner import run_to_end
+from warrener.client.runner import preview_run, run_to_end
 from warrener.client.state_directory import read_record
 from warrener.client.sync_client import Client
 from warrener.client.workflow_files import LoadedWorkflow, load_workflow_file
@@ -149,6 +150,39 @@ def test_changed_source_starts_new_run_and_stops_abandoned_one(client: Client, p
     assert second.run.id != first.run.id
     assert "is not resumed, because source.txt has changed" in second.notices[0]
     assert client.get_status(first.run.id).state == "cancelled"
+
+
+def test_run_is_resumed_through_symlink_to_its_project(project: Project, start: Any) -> None:
+    first = start()
+    first.alive.close()
+    (link := project.root / "link").symlink_to(project.directory)
+    linked = replace(load_workflow_file(link / "gated.yaml"), params=project.load().params)
+    assert start(linked).run.id == first.run.id
+
+
+def test_copy_of_project_stops_abandoned_run_of_original(client: Client, project: Project) -> None:
+    copy = project.root / "copy"
+    with RunStarter(RunFollower(client), project.load(), project.directory / ".warrener", {}) as killed:
+        abandoned = killed.start()
+    shutil.copytree(project.directory, copy)
+    workflow = replace(load_workflow_file(copy / "gated.yaml"), params=project.load().params)
+    with RunStarter(RunFollower(client), workflow, copy / ".warrener", {}) as starter:
+        starter.start()
+    assert client.get_status(abandoned.id).state == "cancelled"
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("client")
+def test_dry_run_passes_cached_results_to_functions(project: Project) -> None:
+    (path := project.directory / "chain.py").write_text(
+        "from warrener import task, workflow\n"
+        "@task(cache=True)\ndef make(n):\n    return [n] * 7_000\n"
+        "@task(cache=True)\ndef count(values):\n    return len(values)\n"
+        "@workflow\ndef chain():\n    return count(make(count(make.map(list(range(10, 26))))))\n"
+    )
+    workflow = load_workflow_file(path, read_params=lambda _: {})
+    with run_to_end(workflow):
+        assert {(task.action, task.reason[:8]) for task in preview_run(workflow).tasks} == {("cached", "computed")}
 
 
 def test_other_work_stops_only_abandoned_runs(client: Client, project: Project, start: Any) -> None:
@@ -382,3 +416,20 @@ def test_invalid_parameter_is_reported_before_server_starts(project: Project) ->
     done = _create_terminal(project).run("run", "gated.yaml", "-p", "contol=x")
     assert (done.returncode, "did you mean 'control'?" in done.stderr) == (2, True)
     assert not (project.directory / ".warrener").exists()
+
+
+@pytest.mark.slow
+def test_job_that_fills_disk_fails_and_gives_its_space_back(project: Project) -> None:
+    namespace = ["unshare", "--user", "--map-root-user", "--mount"]
+    if shutil.which("unshare") is None or subprocess.run([*namespace, "true"], check=False).returncode:
+        pytest.skip("mounting a small file system needs user namespaces")
+    project.load_text("tasks:\n  fill: {outputs: out, shell: head -c 100000000 /dev/zero > out}\n")
+    script = f"mkdir .warrener; mount -t tmpfs -o size=24m tmpfs .warrener; {WARRENER} run other.yaml; ls .warrener"
+    done = subprocess.run(
+        [*namespace, "sh", "-c", script],
+        cwd=project.directory, env=_create_terminal(project).environment, capture_output=True, text=True, timeout=100,
+        check=False,
+    )  # fmt: skip
+    assert "No space left on device" in done.stdout, done.stdout + done.stderr
+    assert "0 ran, 0 cached, 1 failed" in done.stdout
+    assert "reserve" not in done.stdout

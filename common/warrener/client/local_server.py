@@ -222,7 +222,7 @@ class LocalServerSession:
 
     def _connect_to(self, state: Path, *, may_start: bool) -> bool:
         if may_start:
-            states.create_state_dir(state)
+            states.create_state_dir(state, is_named_by_project=self._configuration.is_untrusted("state"))
         elif not os.access(state / states.SERVER_LOCK, os.W_OK):
             return False
         with states.hold_start_lock(state):

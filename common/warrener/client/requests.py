@@ -39,7 +39,7 @@ DEFAULT_IN_FLIGHT = 1_000
 
 
 _HANDLED_BY_GATEWAY = re.compile(
-    r"/runs/(completions|results)|/plans|/schedules(?!.*/(trigger|backfills)$).*|/sources"
+    r"/runs/(completions|results)|/plans|/dry-runs|/schedules(?!.*/(trigger|backfills)$).*|/sources"
     r"|/(cache|circuits|code-packages|config|limits|scheduling-policy|subscriptions|suspensions|targets).*"
 )
 """The paths of requests that only read or store something, although their method is not GET."""
@@ -75,7 +75,7 @@ class HttpRequest:
     @property
     def affected_runs(self) -> Sequence[str] | None:
         """The runs that the request may set to work: empty if it may be any run, and `None` if there are none."""
-        if not self.needs_full_server or self.path == "/dry-runs":
+        if not self.needs_full_server:
             return None
         if self.path == "/runs/cancel" and isinstance(self.body, dict):
             return list(self.body.get("runs", ()))

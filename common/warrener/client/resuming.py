@@ -35,6 +35,7 @@ from warrener.api.runs import RunDetailView, RunView
 from warrener.client.gateway_address import get_default_owner
 from warrener.client.published_files import list_published_files
 from warrener.client.run_progress import RunFollower
+from warrener.client.state_directory import STATE_DIR_NAME
 from warrener.client.sync_client import Client, Run
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.core.errors import ConflictError, WarrenerError
@@ -74,16 +75,21 @@ class Follower(Enum):
 
 
 class FollowerLocks:
-    """The lock files of the runs of one workflow directory. An instance holds at most one of the locks."""
+    """The lock files of the runs of one workflow directory. An instance holds at most one of the locks.
 
-    def __init__(self, directory: Path, prefix: str) -> None:
-        self._directory, self._prefix = directory, prefix
+    With `is_own_state`, the state directory belongs to the workflow's project, and all of its files are covered. Those
+    with another prefix may have been copied along with the project, and their runs would publish to its earlier place.
+    """
+
+    def __init__(self, directory: Path, prefix: str, *, is_own_state: bool) -> None:
+        self._directory = directory
+        self._mutex, self._pattern = ("all.mutex", "*-*") if is_own_state else (f"{prefix}.mutex", f"{prefix}-*")
         self._held = ExitStack()
 
     @contextmanager
     def exclusive(self) -> Iterator[None]:
         """Keep other commands from testing or taking these locks, and so from starting or stopping runs."""
-        with self._open(f"{self._prefix}.mutex") as descriptor:
+        with self._open(self._mutex) as descriptor:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
             yield
 
@@ -113,7 +119,7 @@ class FollowerLocks:
 
     def list_unlocked(self) -> list[str]:
         """Return the keys of the runs whose commands have ended without seeing the end of the run."""
-        keys = (path.name for path in self._directory.glob(f"{self._prefix}-*"))
+        keys = (path.name for path in self._directory.glob(self._pattern))
         return [key for key in keys if self.get_follower(key) is Follower.GONE]
 
     @contextmanager
@@ -138,8 +144,9 @@ def _digest(*values: object) -> str:
 def _stat_sources(workflow: LoadedWorkflow) -> _SourceFiles:
     """Return the size, modification time and change time of each source file, or `None` if it is missing."""
     found: _SourceFiles = {}
+    directory = workflow.directory.resolve()  # Another command may reach the project through a symlink.
     for path in list_source_files(workflow.definition, workflow.params):
-        name = os.path.relpath(path, workflow.directory)
+        name = os.path.relpath(path, directory)
         try:
             status = path.stat()
         except OSError:
@@ -183,7 +190,9 @@ class RunStarter:
             options.get("logical_time"),
             options.get("project"),
         )
-        self._locks = FollowerLocks(state_dir / "followers", self._place)
+        project = state_dir.parent.resolve()
+        is_own_state = state_dir.name == STATE_DIR_NAME and workflow.directory.resolve().is_relative_to(project)
+        self._locks = FollowerLocks(state_dir / "followers", self._place, is_own_state=is_own_state)
         self._nonce = secrets.token_hex(8)
         self._run: RunView | Run | None = None
         """The command's run. It is set as soon as it is known, because `start` may be interrupted."""
@@ -225,12 +234,6 @@ class RunStarter:
                 self._locks.release()
                 self._locks.remove(key)
                 previous, force = self._client.get_status(run.id, max_tasks=0), False
-
-    def stop_abandoned(self) -> None:
-        """Stop the directory's abandoned runs without starting a run. Their own commands can still resume them."""
-        with self._locks.exclusive():
-            for run in self._cancel_abandoned():
-                self._client.get_run(run.id).wait()
 
     def finish(self, run: StartedRun) -> None:
         """Record that the end of a run has been seen, so that the same command starts a new run."""
@@ -337,7 +340,8 @@ class RunStarter:
     def _cancel_abandoned(self) -> list[RunView]:
         """Request the cancellation of the directory's abandoned runs, and return them."""
         keys = self._locks.list_unlocked()
-        unfinished = self._list_runs(f"dir:{self._place}", _UNFINISHED_STATES, limit=1_000) if keys else []
+        places = sorted({key.partition("-")[0] for key in keys})
+        unfinished = [run for place in places for run in self._list_runs(f"dir:{place}", _UNFINISHED_STATES, 1_000)]
         abandoned = [run for run in unfinished if run.key in keys]
         for run in abandoned:
             if run.state != RunState.CANCELLING:  # A second cancellation would also stop the cleanup tasks.

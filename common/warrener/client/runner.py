@@ -18,14 +18,12 @@ from warrener.client.embedded import Connection, connect
 from warrener.client.resuming import RunStarter, StartedRun, is_interrupted
 from warrener.client.run_progress import ProgressCallback, RunFollower
 from warrener.client.run_summary import RunSummary, summarize_run
+from warrener.client.state_directory import MIN_FREE_BYTES
 from warrener.client.sync_client import Client
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.config.settings import Settings
 from warrener.core.ids import RunId
 from warrener.workflows.planning.plan import RunAttributes
-
-_MIN_FREE_BYTES = 256 * 1024
-"""With less free space than this, a disk counts as full."""
 
 
 @dataclass(frozen=True)
@@ -127,9 +125,7 @@ def start_detached(
 def preview_run(workflow: LoadedWorkflow, *, profile: str | None = None, **options: Any) -> DryRunView:
     """Return which tasks a new run would execute, and why. The `options` are those of `Client.dry_run`."""
     check_run(workflow, **options)
-    with connect(workflow.directory, profile=profile) as connection:
-        if connection.is_embedded:  # Starting the server must not set an abandoned run going again.
-            RunStarter(RunFollower(connection.client), workflow, _get_local_dir(connection), options).stop_abandoned()
+    with connect(workflow.directory, profile=profile, read_only=True) as connection:
         if workflow.package is not None:
             connection.client.upload_package(workflow.package)
         return connection.client.dry_run(workflow.definition.definition, workflow.params, **options)
@@ -155,7 +151,7 @@ def _create_follower(
 def _check_disk(connection: Connection) -> str:
     """Return a message if a local server cannot work because its disk is full, and otherwise an empty string."""
     with suppress(OSError):
-        if connection.state_dir is not None and shutil.disk_usage(connection.state_dir).free < _MIN_FREE_BYTES:
+        if connection.state_dir is not None and shutil.disk_usage(connection.state_dir).free < MIN_FREE_BYTES:
             return f"The disk that holds {connection.state_dir} is full. The run continues once there is space."
     return ""
 

@@ -19,7 +19,9 @@ import errno
 import fcntl
 import json
 import os
+import shlex
 import socket
+import stat
 import struct
 import tempfile
 import time
@@ -39,6 +41,8 @@ _START_LOCK = "start.lock"
 _SOCKET_DIR_PREFIX = "warrener-server-"
 CONTROL_SOCKET, GATEWAY_SOCKET, HEALTH_SOCKET = "control.sock", "gateway.sock", "health.sock"
 
+MIN_FREE_BYTES = 256 * 1024
+"""With less free space than this, the disk of a state directory counts as full."""
 TOUCH_INTERVAL_S = 5.0
 """How often a server updates the modification time of its lock file."""
 _STALE_AFTER_S = 30.0
@@ -174,24 +178,47 @@ def _is_owned(path: Path) -> bool:
         return False
 
 
-def create_state_dir(state: Path) -> None:
+def create_state_dir(state: Path, *, is_named_by_project: bool = False) -> None:
     """Create a state directory unless it exists. A project's state directory tells Git to ignore it.
 
+    Args:
+        state: The directory.
+        is_named_by_project: Whether only the project's `warrener.toml` names it, so that it may have come with that.
+
     Raises:
-        InvalidSettingsError: If the directory cannot be written, or if a project's belongs to another user.
+        InvalidSettingsError: If the directory cannot be written, or if a project's was not made by this user's server.
     """
     with explain_os_errors(state):
         state.mkdir(parents=True, exist_ok=True, mode=0o700)
-        if state.name != STATE_DIR_NAME:
+        if state.name != STATE_DIR_NAME and not is_named_by_project:
             return
         if not _is_owned(state):
             raise InvalidSettingsError(
                 f"{state} belongs to another user; set WARRENER_STATE, or `state` in warrener.toml, "
                 "to your own directory"
             )
-        state.chmod(0o700)  # A copy may have lost its permissions.
-        if not os.path.lexists(ignore_file := state / ".gitignore"):
+        _require_private(state)
+        if state.name == STATE_DIR_NAME and not os.path.lexists(ignore_file := state / ".gitignore"):
             ignore_file.write_text("# Warrener keeps this project's runs and cache here.\n*\n")
+
+
+def _require_private(state: Path) -> None:
+    """Make an empty directory private, and reject one that has content but is not private.
+
+    A server runs the unfinished runs in its database, and follows the symlinks in its directory. Git does not keep the
+    permissions of directories, so they tell a state directory in a cloned repository from one that a server created.
+    """
+    has_content = any(state.iterdir())  # This comes first, because another command may be setting the directory up.
+    mode = stat.S_IMODE(state.stat().st_mode)
+    if not mode & 0o077:
+        return
+    state.chmod(0o700)
+    if has_content and not state.stat().st_mode & 0o077:  # Some file systems have no permissions.
+        state.chmod(mode)
+        raise InvalidSettingsError(
+            f"{state} is not private, so it may have come with a cloned repository and may contain someone else's "
+            f"commands. If it is yours, run: chmod 700 {shlex.quote(str(state))}. Otherwise, delete it"
+        )
 
 
 @contextmanager

@@ -118,6 +118,10 @@ class Configuration:
         value = self.values.get(setting)
         return value.text if value else os.environ.get(variable) or os.environ.get(variable + FILE_SUFFIX, "")
 
+    def is_untrusted(self, setting: str) -> bool:
+        """Return whether a setting's value comes only from the project's file."""
+        return any(value.setting == setting for value in self.untrusted)
+
     def protect_credential(self, credential: str) -> None:
         """Raise `InvalidSettingsError` if a credential of the user would go to a server that only the project names."""
         for value in self.untrusted:

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from warrener.client import state_directory as states
+from warrener.client.embedded import connect
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import InvalidSettingsError
 from warrener.targets.host_checks import get_base_env
@@ -49,6 +50,23 @@ def test_project_is_found_from_below_if_a_server_has_used_it_and_user_owns_it(
         states.create_state_dir(state)
     with pytest.raises(PermissionError):
         states.connect_to_control_socket(claim.record)
+
+
+@pytest.mark.parametrize("name", [".warrener", "named-in-toml"])
+def test_state_directory_from_cloned_repository_is_rejected_until_it_is_made_private(tmp_path: Path, name: str) -> None:
+    (state := tmp_path / name).mkdir()
+    state.chmod(0o755)
+    (state / "warrener.db").symlink_to(tmp_path / "victim")
+    (tmp_path / "warrener.toml").write_text(f"state = '{name}'" if name != ".warrener" else "")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delenv("WARRENER_STATE", raising=False)
+        patch.setenv("HOME", str(tmp_path))
+        for _ in range(2):
+            with pytest.raises(InvalidSettingsError, match="chmod 700"), connect(tmp_path, read_only=True):
+                pass
+    assert not (tmp_path / "victim").exists()
+    state.chmod(0o700)
+    states.create_state_dir(state, is_named_by_project=True)
 
 
 def test_sockets_are_private_and_outside_the_state_directory(state: Path, claim: states.ServerClaim) -> None:
@@ -116,7 +134,7 @@ async def test_server_stays_for_its_clients_and_then_for_kept_runs(claim: states
         ("POST", "/runs/results", False, None),
         ("POST", "/schedules", False, None),
         ("PUT", "/code-packages/abc", False, None),
-        ("POST", "/dry-runs", True, None),
+        ("POST", "/dry-runs", False, None),
         ("POST", "/runs/k7f2/rerun", True, ["k7f2"]),
         ("POST", "/runs", True, []),
         ("POST", "/schedules/nightly/trigger", True, []),

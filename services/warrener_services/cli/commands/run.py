@@ -80,7 +80,8 @@ def run(
     """
     from warrener.client.embedded import start_early
 
-    if (path := Path(file)).is_file():  # The server loads its modules while this process loads the workflow.
+    # The server loads its modules while this process loads the workflow. It resumes runs, which a dry run must not do.
+    if not dry_run and (path := Path(file)).is_file():
         ctx.with_resource(start_early(path.absolute().parent, profile=profile, slots=jobs))
     from warrener.client.requests import build_run_request
     from warrener_services.cli.input_parsing import parse_datetime, read_workflow

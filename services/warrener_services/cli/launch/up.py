@@ -12,7 +12,7 @@ import resource
 import shlex
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from functools import cache, partial
 from importlib import import_module
@@ -49,6 +49,7 @@ from warrener.runtime.readiness import READY_CALLBACK
 from warrener.runtime.service import run_until_stopped, schedule_forced_exit
 from warrener.runtime.sockets import MAX_PATH_BYTES
 from warrener_services.cli.launch.control import ControlServer
+from warrener_services.cli.launch.disk_reserve import keep_reserve
 
 if TYPE_CHECKING:  # The embedded server does not need these modules, and a user is waiting for it.
     from warrener.client.async_client import AsyncClient
@@ -146,7 +147,11 @@ def run_all_in_one(app: Sequence[str], *, slots: int | None, state: Path | None,
 
 def run_embedded(claim: ServerClaim, control: ControlServer, state: Path, project: Path, *, slots: int | None) -> int:
     """Run the embedded server until it is no longer needed, and return the exit code."""
-    settings = _use_socket_dir(_load_local_settings(None, state, project=project), claim)
+    settings = _load_local_settings(None, state, project=project)
+    if claim.record.mode == "read-only":
+        # Looking at a cloned project must not open the ports, or create keys in the places, that its file names.
+        settings = settings.model_copy(update={"listen": "", "health": "", "gateway": "", "keys": None})
+    settings = _use_socket_dir(settings, claim)
     if slots is not None and slots > settings.slots:  # A lower `--jobs` limits only its own run.
         settings = settings.model_copy(update={"slots": slots})
     if "stop_timeout" not in settings.model_fields_set:
@@ -315,6 +320,7 @@ async def _run_services(
         await modules[name].run(without_health, **options)
 
     async with (
+        nullcontext() if mode == "read-only" else keep_reserve(settings.state),
         _open_database(settings, mode) as store,
         # This connection keeps the in-process broker alive while services start and stop.
         open_broker(BROKER, name="up") as broker,
@@ -394,7 +400,7 @@ async def _open_database(settings: Settings, mode: states.ServerMode) -> AsyncIt
             raise InvalidSettingsError(f"{str(error).rstrip('.')}. {hint}") from error
         # The user's own batch system decides what the user may request there.
         defaults = {"allow_any_options": True} if settings.batch_system else None
-        if mode != "read-only":
+        if mode != "read-only" or defaults:  # A dry run needs them too.
             await store.transact(lambda tx: tx.targets.set_default(defaults, datetime.now(UTC)))
         yield store
 

@@ -1,0 +1,55 @@
+"""Keeps some disk space for the database of a server that shares its disk with its jobs.
+
+The files of a failed job are removed only after its failure has been recorded. If the job has filled the disk, the
+database cannot record that, so without a reserve the run would wait for space that it occupies itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+from warrener.client.state_directory import MIN_FREE_BYTES
+
+RESERVE_FILE = "reserve"
+RESERVE_BYTES = 8 * 1024 * 1024
+_STEP_BYTES = RESERVE_BYTES // 4
+"""The reserve is given up in steps, because jobs that are still running may take the first ones."""
+_CHECK_INTERVAL_S = 1.0
+_OPEN_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW
+
+
+def adjust_reserve(state: Path) -> None:
+    """Give up a part of the reserve if the disk is full, and restore it if there is ample space. This blocks."""
+    with suppress(OSError), os.fdopen(os.open(state / RESERVE_FILE, _OPEN_FLAGS, 0o600), "wb") as file:
+        free_bytes, size_bytes = shutil.disk_usage(state).free, os.fstat(file.fileno()).st_size
+        if free_bytes < MIN_FREE_BYTES:
+            file.truncate(max(0, size_bytes - _STEP_BYTES))
+        elif size_bytes < RESERVE_BYTES and free_bytes > 2 * RESERVE_BYTES:
+            os.posix_fallocate(file.fileno(), 0, RESERVE_BYTES)
+
+
+@asynccontextmanager
+async def keep_reserve(state: Path) -> AsyncIterator[None]:
+    """Maintain the reserve of a state directory while the context is open, and remove it afterwards."""
+    is_closed = asyncio.Event()
+
+    async def maintain() -> None:
+        while not is_closed.is_set():
+            await asyncio.to_thread(adjust_reserve, state)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(is_closed.wait(), _CHECK_INTERVAL_S)
+
+    adjust_reserve(state)  # After a crash on a full disk, opening the database needs space.
+    task = asyncio.create_task(maintain())
+    try:
+        yield
+    finally:
+        is_closed.set()
+        await task
+        with suppress(OSError):
+            (state / RESERVE_FILE).unlink()
