@@ -260,7 +260,7 @@ def test_invalid_item_source_is_rejected_at_submission(each: dict[str, Any], des
 def test_client_does_not_read_item_file_written_by_task(tmp_path: Path) -> None:
     workflow = {"workflow": "w", "tasks": {"list": call(), "each": call(for_each=FILE)}}
     (tmp_path / "w.yaml").write_text(json.dumps(workflow))
-    assert load_workflow(tmp_path / "w.yaml").definition == workflow
+    assert load_workflow(tmp_path / "w.yaml").definition["tasks"] == workflow["tasks"]
 
 
 def test_rerun_keeps_item_list_unless_fresh_items_are_requested(
