@@ -25,14 +25,7 @@ PLACEHOLDER: Final = "\0"
 _USE_ENV = 'pass the value as env: {NAME: "{{ … }}"}'
 _READ_ENV = f'{_USE_ENV}, and write "$NAME" in the script'
 _LITERAL_BRACES = "for two literal braces, write {{ '{{' }}"
-_IN_SINGLE_QUOTES = (
-    "is inside single quotes; values are quoted automatically, so put it outside them, as in 'text '{{ … }}; "
-    + _LITERAL_BRACES
-)
-_IN_DOUBLE_QUOTES = (
-    'is inside double quotes; values are quoted automatically, so put it outside them, as in "text "{{ … }}; '
-    + _LITERAL_BRACES
-)
+_MOVE_OUTSIDE = f"values are quoted automatically, so put it outside them ({_LITERAL_BRACES})"
 _IN_BACKTICKS = "is inside backticks; write $(…) instead of `…`"
 _IN_HERE_DOCUMENT = f"is in a here-document; {_READ_ENV}; {_LITERAL_BRACES}"
 _IN_COMMENT = "is in a comment, which a newline in the value would end; remove it"
@@ -69,6 +62,8 @@ _RANGE_PATTERN = re.compile(r"\{[\w\0-]+\.\.[\w\0.-]+\}")
 _FUNCTION_PARENTHESES_PATTERN = re.compile(r"\([ \t]*\)")
 _BACKTICKS_PATTERN = re.compile(r"`(?:[^`\\]|\\.)*`", re.DOTALL)
 _ANSI_C_QUOTES_PATTERN = re.compile(r"\$'(?:[^'\\]|\\[^'])*'")
+_PLAIN_DOUBLE_QUOTES_PATTERN = re.compile(r'"(?:[^"\\`$]|\\[^\0]|\$\w|\$\{\w+\})*"')
+"""Matches a string in double quotes that can be closed and reopened around each of its templates."""
 
 _KEYWORDS = frozenset({"if", "then", "elif", "else", "while", "until", "do", "!", "{"})
 _WRAPPERS = frozenset({"command", "builtin", "exec", "time", "env", "nohup"})
@@ -96,11 +91,20 @@ class UnsafeTemplateError(ValueError):
 
     Attributes:
         index: The number of the template in the script, counted from 0.
+        correction: If the template is inside quotes, the quoted string with its templates moved outside them.
     """
 
-    def __init__(self, index: int, reason: str) -> None:
+    def __init__(self, index: int, reason: str, correction: Correction | None = None) -> None:
         super().__init__(reason)
-        self.index = index
+        self.index, self.correction = index, correction
+
+
+class Correction(NamedTuple):
+    """A replacement for the part of a script between two positions. It has as many templates as that part."""
+
+    start: int
+    end: int
+    text: str
 
 
 def scan_script(script: str) -> list[bool]:
@@ -117,7 +121,16 @@ def scan_script(script: str) -> list[bool]:
     """
     if PLACEHOLDER not in script:
         return []
-    arguments = _ScriptScanner(script).scan()
+    try:
+        arguments = _ScriptScanner(script).scan()
+    except UnsafeTemplateError as error:
+        if (fix := error.correction) is not None:
+            try:
+                _ScriptScanner(script[: fix.start] + fix.text + script[fix.end :]).scan()
+            except UnsafeTemplateError as other:
+                if other.index == error.index:  # The correction would only lead to this error.
+                    raise other from None
+        raise
     return [found.start() in arguments for found in re.finditer(PLACEHOLDER, script)]
 
 
@@ -179,6 +192,17 @@ class _ScriptScanner:
         """Raise `UnsafeTemplateError` if there is a template between two positions."""
         if (found := self.script.find(PLACEHOLDER, start, end)) >= 0:
             raise UnsafeTemplateError(self.script.count(PLACEHOLDER, 0, found), reason)
+
+    def _reject_quoted(self, start: int, end: int, opening: str, *, can_correct: bool = True) -> None:
+        """Raise `UnsafeTemplateError` if there is a template in the quoted string between two positions."""
+        if (found := self.script.find(PLACEHOLDER, start, end)) < 0:
+            return
+        parts = self.script[start + len(opening) : end - 1].split(PLACEHOLDER)
+        text = PLACEHOLDER.join(part and f"{opening}{part}{opening[-1]}" for part in parts)
+        kind = "double" if opening == '"' else "single"
+        reason = f"is inside {kind} quotes; {_MOVE_OUTSIDE}"
+        correction = Correction(start, end, text) if can_correct else None
+        raise UnsafeTemplateError(self.script.count(PLACEHOLDER, 0, found), reason, correction)
 
     def _reject_words(self, words: Sequence[_Word], reason: str) -> None:
         for word in words:
@@ -349,23 +373,26 @@ class _ScriptScanner:
             end = self.script.find("'", start + 1)
             if end < 0:
                 self._give_up("a quote that is not closed")
-            self._reject(start, end, _IN_SINGLE_QUOTES)
+            self._reject_quoted(start, end + 1, "'")
             self.position = end + 1
             return self.script[start + 1 : end]
         if self._is_at("$'"):
             if not self._skip(_ANSI_C_QUOTES_PATTERN):
                 self._give_up("a $'…' string whose end differs between shells")
-            self._reject(start, self.position, _IN_SINGLE_QUOTES)
+            self._reject_quoted(start, self.position, "$'", can_correct=False)
             return "$"
         return self._read_double_quotes() if self._is_at('"') else self._read_expansion_or_character()
 
     def _read_double_quotes(self) -> str:
-        text = ""
+        start, text = self.position, ""
         self.position += 1
         while not self._is_at('"'):
             if self.position >= len(self.script):
                 self._give_up("a quote that is not closed")
-            self._reject(self.position, self.position + 1 + self._is_at("$", "\\"), _IN_DOUBLE_QUOTES)
+            if PLACEHOLDER in self.script[self.position : (end := self.position + 1 + self._is_at("$", "\\"))]:
+                if plain := _PLAIN_DOUBLE_QUOTES_PATTERN.match(self.script, start):
+                    self._reject_quoted(start, plain.end(), '"', can_correct=self.script[start - 1 : start] != "$")
+                self._reject_quoted(self.position, end, '"', can_correct=False)
             text += self._read_expansion_or_character()
         self.position += 1
         return text

@@ -6,6 +6,7 @@ descriptor, and an unquoted `done` a keyword. `shell_scanner.py` ensures that th
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -30,12 +31,15 @@ _ESCAPED_TEXTS = ("{{", "}}", "{%")
 """A string constant that contains one of these, as in `{{ '{{' }}`, is part of the script and not a value."""
 _SORT_BY_CODE_POINT = "LC_COLLATE=C; "
 """Makes the order of the files that match a pattern independent of the host's language. It is not exported."""
+_TEMPLATE_PATTERN = re.compile(r"""\{\{(?:'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+"|[^}]|\}(?!\}))*+\}\}""", re.DOTALL)
+_MAX_SHOWN_CHARS = 200
 
 
 @dataclass(frozen=True, slots=True)
 class ScriptTemplate:
     """A shell script whose templates are all at places where a quoted value is safe."""
 
+    source: str
     texts: tuple[str, ...]
     """The script text before, between and after the templates."""
     expressions: tuple[nodes.Expr, ...]
@@ -45,13 +49,14 @@ class ScriptTemplate:
     def render(self, context: Mapping[str, Json], budget: TemplateOutputBudget) -> str:
         """Return the script with quoted values. Raise `TemplateError` if a value cannot be computed or inserted."""
         parts, has_patterns = [budget.consume_text(self.texts[0])], False
-        for expression, is_argument, text in zip(self.expressions, self.is_argument, self.texts[1:], strict=True):
+        places = zip(self.expressions, self.is_argument, self.texts[1:], strict=True)
+        for index, (expression, is_argument, text) in enumerate(places):
             check_cpu_limit()
             value = evaluate(expression, context, budget)
             values = value if isinstance(value, (list, tuple)) else [value]
             if len(values) != 1 and not is_argument:
                 raise TemplateError(
-                    f"{_describe_template(self.texts, self.expressions, expression)} gives {len(values)} values "
+                    f"{_describe_template(self.source, index, expression.lineno)} gives {len(values)} values "
                     "where the shell needs exactly one; "
                     "make it a separate argument, select one value, or combine them with | join(',')"
                 )
@@ -63,13 +68,30 @@ class ScriptTemplate:
         return script[:start] + _SORT_BY_CODE_POINT + script[start:] if has_patterns else script
 
 
-def _describe_template(texts: Sequence[str], expressions: Sequence[nodes.Expr], expression: nodes.Expr) -> str:
+def _list_written_templates(script: str) -> list[str]:
+    """Return each template that gives a value as its author wrote it. The parser does not keep that text."""
+    pieces = [piece for piece in compile_template(script).pieces if not isinstance(piece, str)]
+    found = _TEMPLATE_PATTERN.findall(script)
+    written = found if len(found) == len(pieces) else ["{{ … }}"] * len(pieces)
+    return [text for text, piece in zip(written, _unescape(pieces), strict=True) if not isinstance(piece, str)]
+
+
+def _describe_template(script: str, index: int, line: int) -> str:
     """Return the words that identify one template of a script in an error message."""
-    on_line = [other for other in expressions if other.lineno == expression.lineno]
-    number = next(n for n, other in enumerate(on_line, 1) if other is expression)
-    name = f"template number {number}" if len(on_line) > 1 else "the template"
-    is_multiline = "\n" in PLACEHOLDER.join(texts).strip()
-    return f"{name} on line {expression.lineno} of the script" if is_multiline else name
+    name = " ".join(_list_written_templates(script)[index].split())
+    name = name if len(name) <= _MAX_SHOWN_CHARS else f"{name[:_MAX_SHOWN_CHARS]} … }}}}"
+    return f"{name} on line {line} of the script" if "\n" in script.strip() else name
+
+
+def _describe_correction(script: str, error: UnsafeTemplateError) -> str:
+    """Return the end of an error message, with the author's quoted string as it should be written."""
+    if error.correction is None:
+        return ""
+    first, *others = error.correction.text.split(PLACEHOLDER)
+    templates = _list_written_templates(script)[error.index :]
+    text = first + "".join(template + other for template, other in zip(templates, others, strict=False))
+    is_shown = len(text) <= _MAX_SHOWN_CHARS and text.isprintable() and "{{" not in error.correction.text
+    return f": {text}" if is_shown else ""
 
 
 def compile_script(text: str) -> ScriptTemplate:
@@ -95,14 +117,15 @@ def _compile(text: str) -> ScriptTemplate:
     try:
         is_argument = scan_script(PLACEHOLDER.join(texts))
     except UnsafeTemplateError as error:
-        raise TemplateError(f"{_describe_template(texts, expressions, expressions[error.index])} {error}") from error
-    return ScriptTemplate(tuple(texts), tuple(expressions), tuple(is_argument))
+        name = _describe_template(text, error.index, expressions[error.index].lineno)
+        raise TemplateError(f"{name} {error}{_describe_correction(text, error)}") from error
+    return ScriptTemplate(text, tuple(texts), tuple(expressions), tuple(is_argument))
 
 
 _compile_cached = cache_by_text(_compile, capacity_chars=256 * 1024)
 
 
-def _unescape(pieces: tuple[str | nodes.Expr, ...]) -> Iterator[str | nodes.Expr]:
+def _unescape(pieces: Sequence[str | nodes.Expr]) -> Iterator[str | nodes.Expr]:
     for piece in pieces:
         constant = piece.value if isinstance(piece, nodes.Const) else None
         is_escape = isinstance(constant, str) and any(text in constant for text in _ESCAPED_TEXTS)

@@ -294,7 +294,7 @@ def test_all_problems_are_reported_together():
         ({}, "exactly one of shell, argv, env, stage, job, call, switch, workflow, external; this one has none"),
         ("ls", ("tasks.t: expected a mapping with one of shell, argv, env, stage, job, call, switch, workflow, "
 "external, got the")),
-        ({"job": {"shell": "echo '{{ run.id }}'"}}, "tasks.t.job.shell: the template is inside single quotes"),
+        ({"job": {"shell": "echo '{{ run.id }}'"}}, "tasks.t.job.shell: {{ run.id }} is inside single quotes"),
         ({"job": {"shell": ""}}, "expected the text of a script"),
         ({"job": {"argv": ["{% if x %}"]}}, "tasks.t.job.argv[0]: statements such as {% for %}"),
         ({"job": {"argv": ["{{ foo }}"]}}, "tasks.t.job.argv[0]: unknown name 'foo'"),

@@ -216,8 +216,29 @@ def test_common_script_is_accepted(script: str) -> None:
 
 
 def test_error_names_the_line_and_the_template() -> None:
-    with pytest.raises(TemplateError, match=r"^template number 2 on line 3 of the script is inside double quotes"):
-        compile_script('echo {{ x }}\n\necho {{ x }} "{{ x }}"\n')
+    with pytest.raises(TemplateError, match=r"^\{\{ y \}\} on line 3 of the script is inside double quotes"):
+        compile_script("""echo {{ x }} {{ '}}' }}\n\necho {{ x }} "{{ y }}"\n""")
+
+
+@pytest.mark.parametrize(
+    ("word", "corrected"),
+    [
+        (r"'@RG\tID:{{ x }}\tSM:{{ y }}'", r"'@RG\tID:'{{ x }}'\tSM:'{{ y }}"),
+        ("'QUAL>={{x | default('a')}}'", "'QUAL>='{{x | default('a')}}"),
+        ('"$HOME/{{ x }}.txt"', '"$HOME/"{{ x }}".txt"'),
+        ('"{{ x }}"', "{{ x }}"),
+    ],
+)
+def test_error_ends_with_the_corrected_word(word: str, corrected: str) -> None:
+    with pytest.raises(TemplateError) as raised:
+        compile_script(f"tool {{{{ z }}}} {word} file")
+    assert str(raised.value).endswith(f": {corrected}")
+    compile_script(f"tool {corrected} file")
+
+
+def test_correction_that_would_be_rejected_too_is_not_suggested() -> None:
+    with pytest.raises(TemplateError, match="would be run as code by awk"):
+        compile_script("awk '$1 > {{ x }}' file")
 
 
 @pytest.mark.parametrize("script", ["a={{ x }}", "echo {{ x }}.bam", "echo > {{ x }}", "[ {{ x }} ]"])
