@@ -1520,6 +1520,10 @@ components:
           maxLength: 1000
           title: Problem
           type: string
+        is_task_error:
+          default: false
+          title: Is Task Error
+          type: boolean
       title: CacheProbeResponse
       type: object
       required:

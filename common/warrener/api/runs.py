@@ -312,7 +312,7 @@ class RunView(ResponseModel):
     failure: RunFailureView | None = Field(
         default=None, description="Why a failed run failed. It is set in lists of runs and in a run's details."
     )
-    progress: RunProgressView | None = Field(default=None, description="It is set in lists of runs, on request.")
+    progress: RunProgressView | None = Field(default=None, description="It is set only on request.")
 
     @property
     def is_finished(self) -> bool:
@@ -345,7 +345,7 @@ class RunDetailView(RunView):
     etag: LongString = ""
 
 
-DryRunAction = Literal["run", "cached", "skip", "unknown"]
+DryRunAction = Literal["run", "cached", "skip", "fail", "unknown"]
 
 
 class DryRunTaskView(ResponseModel):
@@ -353,7 +353,7 @@ class DryRunTaskView(ResponseModel):
 
     name: LongString = Field(description="The task, such as `plot`, `align[B]`, or `qc/trim` in a sub-workflow.")
     action: DryRunAction = Field(
-        description="Whether the task would run, get a cached result or be skipped. "
+        description="Whether the task would run, get a cached result, be skipped or fail. "
         "It is `unknown` if that depends on a value that only running a task can provide."
     )
     reason: LongString = Field(default="", description="Why, such as `data/B.fastq changed`.")

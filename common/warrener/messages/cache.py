@@ -89,3 +89,5 @@ class CacheProbeResponse(MessageBody):
     inputs: InputDigests | None = None
     items: list[Json] | None = Field(default=None, max_length=MAX_DRY_RUN_TASKS + 1)
     problem: MessageText = ""
+    is_task_error: bool = False
+    """Whether `problem` would make the task fail, as a missing input does."""

@@ -234,14 +234,14 @@ class _KnownRun:
             is_waiting = "awaits" in written or raw.get("awaits") or task.policy.approve or task.policy.delay_s
             if is_preceded or is_waiting or task.policy.is_finally or not creators.isdisjoint(task.needs):
                 self.preceded.add(n)
-            if n in self.preceded or _may_create_any_file(self.templates[n]):
+            if n in self.preceded or may_create_any_file(self.templates[n]):
                 creators.add(n)
             has_condition = "when" in written if self._known is None else _has_open_condition(task)
             if has_condition or task.kind is TaskKind.SWITCH or not self.optional.isdisjoint(task.needs):
                 self.optional.add(n)
 
     def list_items(self, n: int) -> list[Mapping[str, Json]]:
-        """Return the item variables for each instance of a task. If they are unknown, there is one without any."""
+        """Return the item variables for each instance of a task. One without any stands for the unknown ones."""
         task = self._planned[n]
         fields = task.spec.get("for_each") if task.is_unresolved and self._known is not None else None
         if fields is None:
@@ -249,12 +249,15 @@ class _KnownRun:
         first = n
         while "of" in self._planned[first].spec["for_each"]:
             first = self._planned[first].spec["for_each"]["of"]
+        glob = self._get_glob(first)
         if first not in self._items:
             self._items[first] = [item for _, chunk in self._planned[first].items for item in json.loads(chunk)]
-            if (glob := self._get_glob(first)) is not None and not glob.in_run:
+            if glob is not None and (not glob.in_run or (glob.directory and first not in self.preceded)):
                 with suppress(TaskFailedError, OSError):
                     self._items[first] = [*list_glob_items(glob, None, _OWN_FILES).values()]
-        return [bind_item(fields, item) for item in self._items[first]] or [{}]
+        items: list[Mapping[str, Json]] = [bind_item(fields, item) for item in self._items[first]]
+        # Upstream tasks may add matches to those in the workflow's directory.
+        return [*items, {}] if not items or (glob is not None and glob.in_run) else items
 
     def _get_glob(self, n: int) -> GlobListingSpec | None:
         task = self._planned[n]
@@ -308,18 +311,24 @@ class _KnownRun:
         index, writers = PathIndex(pattern for _, pattern in outputs), dict[object, set[int]]()
         for n, pattern in outputs:
             writers.setdefault(pattern, set()).add(n)
-        checked: set[str] = set()
+        checked, matched, missing = set[str](), set[JsonPath](), list[tuple[JsonPath, str]]()
         for n, location, name in self._iter_inputs():
-            if name in checked or n in self.preceded or n in self.optional:
+            if n in self.preceded or n in self.optional or len(missing) > MAX_PROBLEMS:
                 continue
-            if (directory or name.startswith("/")) and match_source_paths(Path(directory or "/"), name):
+            is_local = directory or name.startswith("/")
+            if name in checked or (is_local and match_source_paths(Path(directory or "/"), name)):
                 checked.add(name)
+                matched.add(location)
             elif not (
                 has_overlap(code_files, [name])
                 or any(writers[other] != {n} and compare_paths(name, other) for other in index.iter_candidates(name))
                 or (name.startswith("/") and self._may_exist_only_on_workers(name))
             ):
-                yield ValidationProblem((*self._prefix, *location), _describe_missing(name, directory))
+                missing += [] if (location, name) in missing else [(location, name)]
+        for location, name in missing:
+            # An entry that names an existing file for another item is not misspelled.
+            message = _describe_missing(name, directory, suggest=location not in matched)
+            yield ValidationProblem((*self._prefix, *location), message)
 
     def _find_unusable_names(self) -> Iterator[ValidationProblem]:
         """Yield a problem for each glob of a map that matches a file whose name cannot be an item."""
@@ -359,7 +368,7 @@ def _has_open_condition(task: TaskPlan) -> bool:
     return task.is_unresolved and ("when" in task.spec or "when" in task.spec.get("for_each", ()))
 
 
-def _may_create_any_file(task: TaskPlan) -> bool:
+def may_create_any_file(task: TaskPlan) -> bool:
     """Return whether a task may create files, in the run directory or in the workflow's, that it does not declare."""
     if task.kind is TaskKind.JOB:
         return not task.spec.get("outputs") or task.policy.generates_tasks
@@ -377,10 +386,10 @@ def _list_outputs(task: TaskPlan) -> Sequence[str]:
     return outputs
 
 
-def _describe_missing(name: str, directory: str | None) -> str:
+def _describe_missing(name: str, directory: str | None, *, suggest: bool) -> str:
     problem = f"no file matches {name}" if "*" in name else f"{name} does not exist"
     if is_external_path(name) and (directory or name.startswith("/")):
-        return problem + suggest_path(Path(directory or "/"), name)
+        return problem + (suggest_path(Path(directory or "/"), name) if suggest else "")
     if directory is None:
         return f"no task produces {name}, and {NO_DIRECTORY_MESSAGE}"
-    return f"{problem} in {directory}, and no task produces it{suggest_path(Path(directory), name)}"
+    return f"{problem} in {directory}, and no task produces it{suggest_path(Path(directory), name) if suggest else ''}"

@@ -67,7 +67,9 @@ from warrener.workflows.planning.unresolved_spec import (
     evaluate_when,
 )
 from warrener.workflows.scheduling_policy import apply_task_classes
+from warrener.workflows.sources import may_create_any_file
 from warrener.workflows.spec.globs import to_star_pattern
+from warrener.workflows.spec.task import CACHE_OFF_REASON
 from warrener.workflows.targets_config import apply_targets
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression, compile_template
@@ -355,7 +357,9 @@ class _RunPredictor:
             except NoWorkerError:
                 return _predict_unlisted(task, name, _NO_WORKER_REASON)
             if response.items is None:
-                return _predict_failure(name, response.problem)
+                if response.is_task_error and not self._may_files_appear(task, ancestors):
+                    return _predict_failure(name, response.problem)
+                return _predict_unlisted(task, name, response.problem)
             fields = {**fields, "over": response.items}
         return resolve_items(fields, context, budget)
 
@@ -457,7 +461,9 @@ class _RunPredictor:
                 is_fast=cache["inputs"] == "fast",
             )
             if response.inputs is None:
-                return _Prediction(name, "run", response.problem)
+                if response.is_task_error and not self._may_files_appear(task, ancestors):
+                    return _predict_failure(name, response.problem)
+                return _Prediction(name, "unknown", response.problem)
             files = response.inputs.files
         tickets = {need: [item.entry.ticket for item in items if item.entry] for need, items in after.items()}
         key = compute_cache_key(
@@ -475,6 +481,20 @@ class _RunPredictor:
         if prediction.action == "run":
             dry_run.computed[key.digest] = prediction
         return prediction
+
+    def _may_files_appear(self, task: TaskPlan, ancestors: int) -> bool:
+        """Return whether a file that no task declares may appear between now and the start of a task."""
+        if self._prefix or self._definition.definition.get("awaits"):
+            return True
+        written = self._definition.definition["tasks"]
+        return any(
+            other.policy.approve
+            or other.policy.delay_s
+            or "awaits" in written.get(other.name, ())
+            or (other is not task and may_create_any_file(self._definition.task_templates[other.n]))
+            for other in self._plan.tasks
+            if other is task or ancestors >> other.n & 1
+        )
 
     def _read_entry(self, tx: Transaction, name: str, key: CacheKey, cache: Mapping[str, Json]) -> _Prediction:
         entry = tx.events.results.get_one(key.digest)
@@ -498,7 +518,7 @@ class _RunPredictor:
 
 def _predict_recreation(reader: _Prediction) -> None:
     """Change the predictions for the cached tasks that would run again to give a task their temporary outputs."""
-    pending = [reader] if reader.action in ("run", "unknown") and reader.state is not TaskState.FAILED else []
+    pending = [reader] if reader.action in ("run", "unknown") else []
     while pending:
         reader = pending.pop()
         for producer in reader.producers:
@@ -595,13 +615,15 @@ def _predict_unlisted(task: TaskPlan, name: str, reason: str) -> _Prediction:
 
 
 def _predict_failure(name: str, error: Exception | str) -> _Prediction:
-    return _Prediction(name, "unknown", f"it would fail: {error}", state=TaskState.FAILED)
+    return _Prediction(name, "fail", str(error), state=TaskState.FAILED)
 
 
 def _explain_uncached(task: TaskPlan, spec: Mapping[str, Any]) -> str:
-    if task.uncached_reason:
+    is_function = "function" in spec["template"]
+    # A Python workflow gives a function with outputs `cache: false`, which its author has not written.
+    if task.uncached_reason and not (is_function and task.uncached_reason == CACHE_OFF_REASON):
         return task.uncached_reason
-    if task.kind is TaskKind.CALL or "function" in spec["template"]:
+    if task.kind is TaskKind.CALL or is_function:
         return "a function is cached only if it has `cache`"
     return "it declares no outputs" if task.kind is TaskKind.JOB else f"{task.kind} tasks always run"
 

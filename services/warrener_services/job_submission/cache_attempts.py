@@ -218,9 +218,12 @@ class CacheProber:
 
         def hash_inputs(run_dir: Path, code_files: Sequence[str]) -> CacheProbeResponse:
             placeholders = _create_placeholders(run_dir, records, spec.inputs)
-            inputs = self._files.hash_inputs(
-                spec, run_dir, code_files, is_fast=request.is_fast, placeholders=placeholders
-            )
+            try:
+                inputs = self._files.hash_inputs(
+                    spec, run_dir, code_files, is_fast=request.is_fast, placeholders=placeholders
+                )
+            except TaskFailedError as error:
+                return _build_error_response(error)
             return CacheProbeResponse(inputs=inputs)
 
         with tempfile.TemporaryDirectory(prefix="warrener-dry-run-") as directory:
@@ -230,8 +233,15 @@ class CacheProber:
     def _list_items(self, spec: GlobListingSpec, records: Sequence[OutputRecord]) -> CacheProbeResponse:
         with tempfile.TemporaryDirectory(prefix="warrener-dry-run-") as directory:
             _create_placeholders(Path(directory), records, [to_star_pattern(spec.pattern)])
-            items = list_glob_items(spec, Path(directory), self._access)
+            try:
+                items = list_glob_items(spec, Path(directory), self._access)
+            except TaskFailedError as error:
+                return _build_error_response(error)
         return CacheProbeResponse(items=[*items.values()][: MAX_DRY_RUN_TASKS + 1])
+
+
+def _build_error_response(error: TaskFailedError) -> CacheProbeResponse:
+    return CacheProbeResponse(problem=str(error)[:_MAX_PROBLEM_LENGTH], is_task_error=True)
 
 
 def _are_intact(store: CachedFileStore, directory: Path, files: Sequence[JobFile]) -> bool:

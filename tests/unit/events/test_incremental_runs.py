@@ -445,3 +445,17 @@ def test_sub_workflow_that_awaits_something_is_not_cached_by_default() -> None:
     tasks = {"outer": {"workflow": "inner", "awaits": [{"event": "loaded"}]}}
     definition = {"workflow": "w", "tasks": tasks, "workflows": {"inner": {"tasks": {"a": step("out")}}}}
     assert WorkflowDefinition.parse(definition).task_templates[0].uncached_reason == "it has awaits"
+
+
+def test_dry_run_predicts_failure_for_missing_input_unless_it_may_still_appear(harness: CacheHarness) -> None:
+    harness.run(PIPELINE)
+    (harness.project / "data/B").unlink()
+    found = harness.dry_run(PIPELINE)
+    assert [found[name].action for name in ("align[A]", "align[B]", "sort[B]")] == ["cached", "fail", "skip"]
+    assert "data/B" in found["align[B]"].reason
+    assert harness.dry_run(PIPELINE | {"align": PIPELINE["align"] | {"delay": "1h"}})["align[B]"].action == "unknown"
+
+
+def test_dry_run_does_not_blame_cache_field_that_python_workflow_adds(harness: CacheHarness) -> None:
+    task = {"job": {"function": "etl:load", "outputs": ["out"]}, "cache": False}
+    assert harness.dry_run({"a": task})["a"].reason == "not cacheable: a function is cached only if it has `cache`"

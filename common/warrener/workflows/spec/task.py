@@ -357,6 +357,8 @@ class TaskSpec:
 
 INHERITED_FIELD = "inherited"
 """The top-level field that the scheduler adds to the definition of a child run."""
+CACHE_OFF_REASON = "it has cache: false"
+"""The `uncached_reason` of a task that turns caching off itself."""
 _WORKER_FIELDS = (
     "slots",
     "lease",

@@ -51,6 +51,7 @@ from warrener.workflows.spec.job_forms import (
 )
 from warrener.workflows.spec.params import parse_params
 from warrener.workflows.spec.task import (
+    CACHE_OFF_REASON,
     KIND_FIELDS,
     InheritedSettingsSpec,
     TaskFieldsSpec,
@@ -391,7 +392,7 @@ class TaskParser:
             explicit_fields=frozenset(task.model_fields_set & {"priority", "retry"}),
             data=data,
             generated_by=task.generated_by,
-            uncached_reason="it has cache: false" if fields.get("cache") is False else "",
+            uncached_reason=CACHE_OFF_REASON if fields.get("cache") is False else "",
             templated_limits=tuple(use for use in limits if TEMPLATE_OPEN in use.name),
             is_short_form=is_short,
         )

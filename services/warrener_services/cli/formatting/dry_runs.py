@@ -5,8 +5,13 @@ from __future__ import annotations
 from warrener.api.runs import DryRunAction, DryRunView
 from warrener_services.cli.formatting.terminal import format_one_line, print_line
 
-_TASK_LABELS: dict[DryRunAction, str] = {"run": "will run", "skip": "will be skipped", "unknown": "not known yet"}
-_COUNT_LABELS: dict[DryRunAction, str] = {"skip": "skipped", "unknown": "not known yet"}
+_TASK_LABELS: dict[DryRunAction, str] = {
+    "run": "will run",
+    "skip": "will be skipped",
+    "fail": "will fail",
+    "unknown": "not known yet",
+}
+_COUNT_LABELS: dict[DryRunAction, str] = {"fail": "to fail", "skip": "skipped", "unknown": "not known yet"}
 _MAX_NAME_WIDTH = 40
 
 
