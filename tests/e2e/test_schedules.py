@@ -33,6 +33,7 @@ def test_deployed_workflow_fires_and_can_be_backfilled(tmp_path: Path) -> None:
         terminal.check_output("workflows", "schedules", "pause", "beat", "--reason", "enough")
         assert "paused" in terminal.check_output("workflows", "schedules")
         assert "3 of 3 done." in terminal.check_output("workflows", "backfills", "create", *RANGE)
+        assert "finished" in terminal.check_output("workflows", "backfills", "list")
         assert "would start 0 runs" in terminal.check_output("workflows", "backfills", "create", *RANGE, "--dry-run")
         assert "3 of 3 done, 3 skipped." in terminal.check_output(
             "workflows", "backfills", "create", *RANGE, "--failed"

@@ -21,16 +21,38 @@ _EPILOG = """
   warrener workflows backfills create daily --from 2026-11-01 --to 2026-11-30
   warrener workflows backfills create daily --from 2026-11-01 --to 2026-11-30 \\
       --failed --parallel 4
+  warrener workflows backfills list
 
 Dates are in the schedule's time zone. The exit code is 1 unless all runs succeed. Ctrl-C stops watching, but does not \
 cancel the backfill.
 """
 _POLL_INTERVAL_S = 0.5
 
-backfills = create_group("Run a scheduled workflow for past dates.", _EPILOG, has_default=False)
+backfills = create_group("Run a scheduled workflow for past dates.", _EPILOG)
 _BackfillArgument = Annotated[
-    str, typer.Argument(metavar="BACKFILL", help="A backfill ID, from `warrener workflows show`.")
+    str, typer.Argument(metavar="BACKFILL", help="A backfill ID, from `warrener workflows backfills list`.")
 ]
+
+
+@backfills.command("list")
+def list_backfills(
+    workflow: Annotated[str | None, typer.Argument(help="A deployed workflow. The default is all of them.")] = None,
+    *,
+    project: WorkflowProjectOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """List the latest backfills of each deployed workflow.
+
+    Example: warrener workflows backfills list daily
+    """
+    from warrener_services.cli.formatting.schedules import print_backfills
+
+    with open_client() as client:
+        names = [] if workflow is None else [workflow]
+        while workflow is None and (page := client.list_schedules(project=project, after=names[-1] if names else "")):
+            names += [item.workflow for item in page]
+        views = [view for name in names for view in client.get_schedule(name, project=project).backfills]
+    (print_json if as_json else print_backfills)(views)
 
 
 @backfills.command("create", epilog=_EPILOG)
@@ -76,6 +98,8 @@ def create_backfill(
             _confirm_large_backfill(create(dry_run=True))
         view = create(confirmed=True)
         if watch:
+            if not as_json:
+                print_stderr("Watching the backfill until it ends. To return at once instead, use --detach.")
             _watch_backfill(client, view, as_json=as_json)
         else:
             print_result(view, view.id, as_json=as_json)
@@ -165,7 +189,7 @@ def _watch_active_run(client: Client, view: BackfillView) -> None:
         if run.logical_time is not None and view.begins_at <= run.logical_time < view.ends_at:
             print_line(f"Watching run {run.id} for {format_timestamp(run.logical_time)}.")
             with display_progress("Ctrl-C stops watching; the backfill continues") as show:
-                RunFollower(client, show).follow(run.id)
+                RunFollower(client, show, show_output=False).follow(run.id)
             summary = summarize_run(client, run.id)
             print_line(
                 "\n".join([*(summary.failure.format_lines() if summary.failure else ()), summary.format_headline()])

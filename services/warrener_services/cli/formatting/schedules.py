@@ -133,8 +133,24 @@ def print_history(page: ScheduleOccurrencePage) -> None:
         print_stderr(f"For earlier occurrences, add --before {format_timestamp(page.next)}")
 
 
+def print_backfills(views: Sequence[BackfillView]) -> None:
+    """Print a table with one row per backfill."""
+    if not views:
+        print_line("There are no backfills.")
+        return
+    rows = [
+        (view.id, view.workflow, view.state, format_local_time(view.begins_at, view.zone), _format_counts(view))
+        for view in views
+    ]
+    print_table(("BACKFILL", "WORKFLOW", "STATE", "FROM", "PROGRESS"), rows)
+
+
 def format_backfill_progress(view: BackfillView) -> str:
     """Format the progress of a backfill."""
+    return f"Backfill {view.id} is {view.state}: {_format_counts(view)}."
+
+
+def _format_counts(view: BackfillView) -> str:
     done = view.started - view.active_runs + view.existing + view.rejected
     existing_label = "skipped" if view.only_failed else "already run"
     totals = {
@@ -144,7 +160,7 @@ def format_backfill_progress(view: BackfillView) -> str:
         "rejected": view.rejected,
     }
     counts = "".join(f", {number:,} {label}" for label, number in totals.items() if number)
-    return f"Backfill {view.id} is {view.state}: {done:,} of {view.total:,} done{counts}."
+    return f"{done:,} of {view.total:,} done{counts}"
 
 
 def _format_recurrence(view: ScheduleView) -> str:

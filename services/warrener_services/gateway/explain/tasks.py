@@ -371,7 +371,7 @@ def _explain_no_capacity(task: TaskRow, alive: Sequence[WorkerView]) -> str:
             f"{taken} for {_describe_queue(task)} {'is' if slots == 1 else 'are'} in use; "
             f"{_explain_queue_position(task)}"
         )
-    return f"other tasks for {_describe_queue(task)} go first; {_explain_queue_position(task)}"
+    return f"it has not been given a slot for {_describe_queue(task)} yet; {_explain_queue_position(task)}"
 
 
 def _explain_queue_position(task: TaskRow) -> str:

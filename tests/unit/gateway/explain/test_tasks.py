@@ -157,7 +157,7 @@ def test_explanation_counts_occupied_slots() -> None:
 def test_explanation_lists_criteria_that_order_queue(fields: Any, criteria: str) -> None:
     row = task(state=TaskState.READY, **fields)
     assert f"it will start in queue order {criteria}" in get_explanation(row, workers=[worker()])
-    assert f"other tasks for kind job go first; it will start in queue order {criteria}" in get_explanation(
+    assert f"not been given a slot for kind job yet; it will start in queue order {criteria}" in get_explanation(
         row, workers=[worker(free=1)]
     )
 
@@ -166,7 +166,7 @@ def test_explanation_lists_criteria_that_order_queue(fields: Any, criteria: str)
     ("slots", "free", "explanation"),
     [
         (8, 4, "it needs 8 slots on one worker, and the largest worker, job-a, has only 4"),
-        (1, 2, "other tasks for kind job go first"),
+        (1, 2, "not been given a slot for kind job yet"),
     ],
 )
 def test_explanation_compares_required_slots_with_largest_worker(slots: int, free: int, explanation: str) -> None:
