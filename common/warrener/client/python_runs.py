@@ -13,7 +13,7 @@ from typing import Any
 
 from warrener.client.results import load_run_result
 from warrener.client.run_progress import OutputLine, ProgressPrinter, RunProgress
-from warrener.client.run_summary import RunSummary
+from warrener.client.run_summary import OMITTED_FRAMES, RunSummary
 from warrener.client.runner import run_to_end
 from warrener.client.tracing.errors import format_line, locate_caller
 from warrener.client.workflow_files import load_python_workflow
@@ -46,7 +46,9 @@ def run_workflow(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kw
 def _build_error(summary: RunSummary, printed: set[OutputLine]) -> TaskFailedError:
     """Return the error for an unsuccessful run. It repeats the end of the log only if some of that was not printed."""
     failure = summary.failure
-    if failure is not None and printed.issuperset(OutputLine(failure.label, line) for line in failure.log_tail):
+    if failure is not None and all(
+        line == OMITTED_FRAMES or OutputLine(failure.label, line) in printed for line in failure.log_tail
+    ):
         summary = replace(summary, failure=replace(failure, log_tail=()))
     return summary.build_error()
 

@@ -461,14 +461,15 @@ class _WaitExplainer:
 class ProgressPrinter:
     """A progress callback that prints plain lines, for logs, pipes and notebooks."""
 
-    def __init__(self, stream: TextIO | None = None, *, show_tasks: bool = True) -> None:
+    def __init__(self, stream: TextIO | None = None, *, show_tasks: bool = True, show_waits: bool = True) -> None:
         """Create a printer.
 
         Args:
             stream: Where the lines go. The default is standard error.
             show_tasks: Whether to print a line when a task starts or ends. Notices and problems are always printed.
+            show_waits: Whether to print why a task or the run makes no progress.
         """
-        self._stream, self._show_tasks = stream, show_tasks
+        self._stream, self._show_tasks, self._show_waits = stream, show_tasks, show_waits
         self._states: dict[str, str] = {}
         self._counts: dict[str, tuple[str, float]] = {}
         self._explained: set[tuple[str, int]] = set()
@@ -497,7 +498,7 @@ class ProgressPrinter:
         if run is not None:
             if run.omitted and self._show_tasks:
                 yield from self._repeat_counts("", "{:,} of {:,} tasks have ended".format(*count_progress(run)))
-            yield from self._describe_waits(run, progress.waits)
+            yield from self._describe_waits(run, progress.waits) if self._show_waits else ()
         if progress.problem and not self._problem:
             yield progress.problem
         if run is not None or progress.problem:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -23,6 +24,13 @@ from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState
 
 LOG_TAIL_LINES = 20
+OMITTED_FRAMES = "  … (frames in libraries)"
+"""The line that replaces consecutive frames of installed packages in a long traceback."""
+_MAX_TRACEBACK_LINES = 1_000
+_LIBRARY_FRAMES_PATTERN = re.compile(
+    r'(?:^  File "(?:[^"\n]*/(?:site|dist)-packages/[^"\n]*|[^"\n]*\.(?:pyx|pxi))", line .*\n(?:    .*\n)*)+',
+    re.MULTILINE,
+)
 _COUNT_LABELS = {
     TaskState.SUCCEEDED: "ran",
     TaskState.FAILED: "failed",
@@ -55,7 +63,8 @@ class TaskFailure:
 
     def format_lines(self, *, with_commands: bool = True) -> list[str]:
         """Return the lines that describe the failure, by default with the command that shows the full log."""
-        lines = [f"Task {self.label} failed: {self.reason}", *(f"  | {line}" for line in self.log_tail)]
+        attempts = f" after {self.task.tries} attempts" if self.task.tries > 1 else ""
+        lines = [f"Task {self.label} failed{attempts}: {self.reason}", *(f"  | {line}" for line in self.log_tail)]
         hint = f"Full log: {format_logs_command(self.run, self.task.name)}"
         return [*lines, hint] if self.has_log and with_commands else lines
 
@@ -156,5 +165,13 @@ def _read_failure(client: Client, run: RunDetailView) -> TaskFailure | None:
         return None
     task = client.get_task(failure.run, failure.task)
     reason, *details = map(clean_output_line, (task.message or task.cause or task.state).strip().split("\n"))
-    tail = read_log_tail(client, failure.run, task, LOG_TAIL_LINES)
-    return TaskFailure(failure.run, task, failure.label, reason, tail or details[-LOG_TAIL_LINES:], has_log=bool(tail))
+    tail = read_log_tail(client, failure.run, task, _MAX_TRACEBACK_LINES)
+    return TaskFailure(failure.run, task, failure.label, reason, shorten_log(tail or details), has_log=bool(tail))
+
+
+def shorten_log(lines: Sequence[str]) -> list[str]:
+    """Return the end of a log. The frames of libraries are left out first, so that a traceback shows the user's own."""
+    if len(lines) > LOG_TAIL_LINES:
+        text = "".join(f"{line}\n" for line in lines)
+        lines = _LIBRARY_FRAMES_PATTERN.sub(f"{OMITTED_FRAMES}\n", text).split("\n")[:-1]
+    return [*lines[-LOG_TAIL_LINES:]]

@@ -25,8 +25,8 @@ from warrener.client.run_progress import (
     clean_output_line,
     count_progress,
 )
-from warrener.client.run_summary import summarize_run
-from warrener_services.cli.formatting.live_view import _LiveRunView, render_tasks
+from warrener.client.run_summary import OMITTED_FRAMES, shorten_log, summarize_run
+from warrener_services.cli.formatting.live_view import _LiveRunView, display_progress, render_tasks
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)
 
@@ -125,6 +125,7 @@ def test_list_of_runs_counts_tasks_as_the_summary_does() -> None:
     counts = summarize_run(harness.client, run).counts
     progress = {view.id: view.progress for view in harness.client.list_runs(progress=True).runs}
     assert (progress[run].succeeded, progress[run].total) == (counts["ran"], sum(counts.values())) == (7, 9)
+    assert harness.client.get_status(run, progress=True).progress == progress[run]
     assert sorted(view.total for view in progress.values()) == [2, 2, 9]
 
 
@@ -145,3 +146,30 @@ def test_ctrl_c_during_a_write_does_not_repeat_the_line(monkeypatch: pytest.Monk
         signal.signal(signal.SIGINT, previous)
     view.update(RunProgress(notices=["Stopping"]))
     assert stream.getvalue().splitlines() == ["Thinking", "Stopping"]
+
+
+def test_quiet_display_shows_notices_but_not_waits(capsys: pytest.CaptureFixture[str]) -> None:
+    with display_progress("", quiet=True) as show:
+        show(RunProgress(make_run(make_task("a", "ready")), notices=["Started."], waits={"a": "No worker."}))
+    assert tuple(capsys.readouterr()) == ("", "Started.\n")
+
+
+def test_long_traceback_keeps_frames_of_user() -> None:
+    own = ["Traceback (most recent call last):", '  File "etl.py", line 18, in extract', "    read_csv(path)"]
+    library = ['  File "/env/lib/site-packages/pandas/io.py", line 1, in read', "    parse()", "    ^^^^^^^"]
+    compiled = '  File "pandas/_libs/parsers.pyx", line 2, in convert'
+    assert shorten_log([*own, *library * 9, compiled, "ValueError"]) == [*own, OMITTED_FRAMES, "ValueError"]
+    assert shorten_log([*own, *library, "ValueError"]) == [*own, *library, "ValueError"]
+
+
+@pytest.mark.parametrize(
+    ("retries", "start"),
+    [(0, "Task a failed: "), (1, "Task a failed after 2 attempts: "), (2, "Task a failed after 3 attempts: ")],
+)
+def test_failure_says_how_many_attempts_there_were(retries: int, start: str) -> None:
+    harness = EventsHarness()
+    run = harness.start_run({"a": call(retry=retries)})
+    for _ in range(retries + 1):
+        harness.finish_attempts(cause="exit", message="no")
+        harness.advance_and_settle(seconds=40)
+    assert summarize_run(harness.client, run).failure.format_lines()[0].startswith(start)

@@ -248,7 +248,7 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         )
 
     async def get_status(
-        self, run: str, *, wait_s: float = 0, etag: str = "", max_tasks: int | None = None
+        self, run: str, *, wait_s: float = 0, etag: str = "", max_tasks: int | None = None, progress: bool = False
     ) -> RunDetailView:
         """Return the current state of a run and its tasks.
 
@@ -257,8 +257,9 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             wait_s: How many seconds to wait for the run to differ from the version identified by `etag`.
             etag: The `etag` value of an earlier response.
             max_tasks: The maximum number of tasks to return. Failed and running tasks are returned first.
+            progress: Whether to count the run's tasks as its summary does, including those of child runs.
         """
-        query = {"wait_s": wait_s or None, "etag": etag or None, "max_tasks": max_tasks}
+        query = {"wait_s": wait_s or None, "etag": etag or None, "max_tasks": max_tasks, "progress": progress or None}
         request = HttpRequest("GET", build_path("runs", run), query, timeout_s=TIMEOUT_S + wait_s)
         return await self._send(RunDetailView, request)
 

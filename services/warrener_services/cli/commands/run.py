@@ -22,7 +22,7 @@ from warrener_services.cli.commands.submit import (
     print_schedule_hint,
     print_submitted_run,
 )
-from warrener_services.cli.formatting.terminal import format_one_line, print_json
+from warrener_services.cli.formatting.terminal import format_block, format_one_line, print_json
 from warrener_services.cli.options import CodeDirOption, EnvOption, JsonOption, ParamOption, ProfileOption
 
 if TYPE_CHECKING:
@@ -120,6 +120,8 @@ def _show_dry_run(workflow: LoadedWorkflow, profile: str | None, options: dict[s
 
     view = preview_run(workflow, profile=profile, **options)
     print_json(view) if as_json else print_dry_run(view)
+    if view.count("fail"):
+        raise typer.Exit(1)
 
 
 def _run_to_end(workflow: LoadedWorkflow, options: dict[str, Any], *, as_json: bool, quiet: bool) -> int:
@@ -158,4 +160,8 @@ def _format_return_value(done: FinishedRun, workflow: LoadedWorkflow) -> dict[st
     short = reprlib.Repr()
     short.maxstring = short.maxother = 400
     short.maxlist = short.maxtuple = short.maxdict = short.maxset = 20
-    return {} if value is None else {"Returned": format_one_line(short.repr(value), 1_000)}
+    if value is None:
+        return {}
+    text = short.repr(value)
+    is_table = "\n" in text and not isinstance(value, (list, tuple, dict, set))
+    return {"Returned": format_block(repr(value)) if is_table else format_one_line(text, 1_000)}

@@ -326,14 +326,14 @@ def status(
             if as_json:
                 print_json(needs)
             else:
-                print_graph(client.get_status(name), needs)
+                print_graph(client.get_status(name, progress=True), needs)
         elif watch:
             run_id = client.get_status(name, max_tasks=0).id
             raise typer.Exit(watch_run(client, run_id, as_json=as_json, output_since=now()))
         elif as_json:
             print_json(client.get_status(name))
         else:
-            print_run(client.get_status(name, max_tasks=MAX_LISTED_TASKS))
+            print_run(client.get_status(name, max_tasks=MAX_LISTED_TASKS, progress=True))
 
 
 @command(_CANCEL_EPILOG)

@@ -98,7 +98,7 @@ def display_progress(hint: str, *, as_json: bool = False, quiet: bool = False) -
         quiet: Whether to report only notices and problems.
     """
     if as_json or quiet:
-        yield ProgressPrinter(sys.stderr, show_tasks=False)
+        yield ProgressPrinter(sys.stderr, show_tasks=False, show_waits=not quiet)
     elif not sys.stdout.isatty() or create_console().is_dumb_terminal:
         yield ProgressPrinter(sys.stdout)
     else:
@@ -254,7 +254,7 @@ def print_summary(
     style = "bold green" if summary.has_succeeded else "bold red"
     create_console().print(Text(summary.format_headline(), style=style), soft_wrap=True)
     for label, value in (_format_outputs(client, run) if values is None else values).items():
-        print_line(f"{label}: {value}")
+        print_line(f"{label}:\n{value}" if "\n" in value else f"{label}: {value}")
     if summary.published:
         listed = ", ".join(
             format_one_line(_shorten_path(Path(path)), 1_000) for path in summary.published[:_MAX_LISTED]

@@ -20,11 +20,12 @@ from warrener.core.sizes import format_binary_size, format_size
 from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, NO_RESULT_REASON, TaskState
 from warrener.messages.usage_and_progress import ProgressSnapshot, ResourceUsage
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_NOT_FAILED, ON_SUCCEEDED
-from warrener.sdk.encoding import to_readable
+from warrener.sdk.encoding import VALUES_DIR, get_tag, iter_references, to_readable
 from warrener_services.cli.formatting.graph import TOO_WIDE, GraphDrawingLine, draw_graph
 from warrener_services.cli.formatting.terminal import (
     create_console,
     format_age,
+    format_block,
     format_failure_line,
     format_one_line,
     get_max_width,
@@ -85,6 +86,8 @@ _CONDITION_LABELS = {
 def print_run(run: RunDetailView) -> None:
     """Print a run and its tasks."""
     print_headline(run)
+    if run.omitted:  # The table cannot show the states of all tasks.
+        print_line(f"states   {format_state_counts(run)}")
     if run.params:
         print_line(f"params   {format_one_line(json.dumps(run.params, ensure_ascii=False))}")
     if run.tags:
@@ -203,9 +206,9 @@ def _format_changes(detail: Mapping[str, Json]) -> Iterator[str]:
 
 def print_headline(run: RunDetailView) -> None:
     """Print a run's state and its basic details."""
-    line = Text.assemble(
-        (run.id, "bold"), f"  {run.workflow}  ", render_state(run.state), f"  {format_state_counts(run)}"
-    )
+    counts = run.progress
+    done = f"  {counts.succeeded}/{counts.total} tasks done" if counts is not None and counts.total else ""
+    line = Text.assemble((run.id, "bold"), f"  {run.workflow}  ", render_state(run.state), done)
     create_console().print(line)
     ended = f", took {format_elapsed(run.accepted_at, run.finished_at)}" if run.finished_at else ""
     if run.paused_at is not None and run.state in FINAL_RUN_STATES:
@@ -307,13 +310,29 @@ def print_task(task: TaskDetailView) -> None:
             f"a report of attempt {stale_report.attempt} from {stale_report.worker} was not applied: "
             f"{format_one_line(stale_report.reason)}"
         )
-    for name, value in (("spec", task.spec), ("output", to_readable(task.output))):
-        if value is not None:
-            text = json.dumps(value, ensure_ascii=False, indent=2)
+    table = _format_table(task.output)
+    for name, content in (("spec", task.spec), ("output", None if table else to_readable(task.output))):
+        if content is not None:
+            text = json.dumps(content, ensure_ascii=False, indent=2)
             print_line(name)
             print_line(
                 text if len(text) <= _MAX_OUTPUT_CHARS else f"{text[:_MAX_OUTPUT_CHARS]}…\n(use --json for all of it)"
             )
+    if table:
+        print_line(f"output\n{table}")
+
+
+def _format_table(output: Json) -> str:
+    """Format an output as pandas would, or return "" unless it is a frame or series that is not stored in files."""
+    if get_tag(output) not in ("pandas.DataFrame", "pandas.Series") or any(iter_references(output)):
+        return ""
+    from warrener.sdk.serialization import Decoder
+    from warrener.sdk.storage import ValueStore
+
+    try:
+        return format_block(repr(Decoder(ValueStore(VALUES_DIR), may_import=False).decode(output)))
+    except (ValueError, TypeError):  # pandas is not installed here, or the output only looks like a frame.
+        return ""
 
 
 def _list_task_fields(task: TaskDetailView) -> list[tuple[str, str]]:

@@ -183,6 +183,13 @@ def render_state(state: str, *, sign: bool = False) -> Text:
     return Text(f"{STATE_SYMBOLS.get(state, ' ')} {label}" if sign else label, style=STATE_STYLES.get(state, ""))
 
 
+def format_block(text: str, max_lines: int = 70, max_chars: int = 400) -> str:
+    """Format untrusted text whose layout matters, such as a table: indented, and without control characters."""
+    lines = strip_control_characters(text).rstrip().split("\n")
+    shown = [line if len(line) <= max_chars else f"{line[: max_chars - 1]}…" for line in lines[:max_lines]]
+    return "\n".join(f"  {line}" for line in [*shown, *["…"] * (len(lines) > max_lines)])
+
+
 def print_table(headings: Sequence[str], rows: Iterable[Sequence[str | Text]], *, right: Iterable[str] = ()) -> None:
     """Print a table. `right` lists the headings of the columns to right-align, such as numbers."""
     print_rendered_table(build_table(headings, rows, right=right))

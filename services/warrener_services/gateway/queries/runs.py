@@ -191,7 +191,9 @@ def build_run_page(tx: Transaction, criteria: RunFilter, *, with_progress: bool 
     return RunPage(runs=views, next=cursor)
 
 
-def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None) -> RunDetailView:
+def build_run_detail(
+    tx: Transaction, run: RunRow, max_tasks: int | None = None, *, with_progress: bool = False
+) -> RunDetailView:
     """Build the detail view of a run with all of its tasks, or with at most `max_tasks` of them.
 
     The view's `etag` field is a digest that changes whenever the run does.
@@ -229,6 +231,9 @@ def build_run_detail(tx: Transaction, run: RunRow, max_tasks: int | None = None)
         audit_log=build_views(tx.commands.list_audit_entries(run.id), _build_audit_entry_view),
         omitted=sum(counts.values()) - item_count - top_level_count if truncated else 0,
     )
+    if with_progress:
+        done, total = tx.monitoring.count_progress([run.id])[run.id]
+        detail = detail.model_copy(update={"progress": RunProgressView(succeeded=done, total=total)})
     # Exclude due times, because they change with every lease renewal.
     content = detail.model_dump_json(exclude={"tasks": {"__all__": {"due_at"}}})
     return detail.model_copy(update={"etag": hashlib.blake2b(content.encode(), digest_size=8).hexdigest()})

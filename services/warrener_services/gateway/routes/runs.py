@@ -165,15 +165,17 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
             description="The maximum number of tasks to return. Failed and running tasks are included first.",
         ),
     ] = None,
+    *,
+    progress: Annotated[bool, Query(description="Whether to set `progress`. This reads all tasks.")] = False,
 ) -> Any:
     """Return a run with its tasks.
 
     For long polling, set `wait_s` and pass the `etag` value of the previous response. The response is then delayed
     until the run has changed or `wait_s` seconds have passed.
     """
-    detail = await gateway.read(lambda tx: build_run_detail(tx, find_run(tx, run), max_tasks))
+    build_view = partial(build_run_detail, max_tasks=max_tasks, with_progress=progress)
+    detail = await gateway.read(lambda tx: build_view(tx, find_run(tx, run)))
     if wait_s and detail.etag == etag:
-        build_view = partial(build_run_detail, max_tasks=max_tasks)
         detail = await _poll_run(gateway, detail.id, build_view, lambda view: view.etag != etag, wait_s)
     etag_header = f'"{detail.etag}"'
     # Serializing this many tasks can take seconds, which would block all other requests.

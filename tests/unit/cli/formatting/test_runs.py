@@ -7,11 +7,13 @@ from typing import Any
 
 import pytest
 
-from warrener.api.runs import AuditEntryView, RunDetailView
-from warrener.api.tasks import DependencyView, MapItemsView, TaskView
+from warrener.api.runs import AuditEntryView, RunDetailView, RunProgressView
+from warrener.api.tasks import DependencyView, MapItemsView, TaskDetailView, TaskView
 from warrener.client.run_progress import format_map_progress
 from warrener.core.task_states import TaskState
-from warrener_services.cli.formatting.runs import format_task_note, print_graph, print_run
+from warrener.sdk.serialization import Encoder
+from warrener.sdk.storage import ConstantStore
+from warrener_services.cli.formatting.runs import format_task_note, print_graph, print_run, print_task
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)
 TASK = TaskView(
@@ -117,3 +119,14 @@ def test_message_of_succeeded_task_is_shown_only_for_cache_hit_or_note(fields: d
 )
 def test_cache_miss_is_shown_only_if_there_was_an_earlier_result(reason: str, note: str) -> None:
     assert format_task_note(TASK.model_copy(update={"state": TaskState.SUCCEEDED, "cache_miss": reason})) == note
+
+
+def test_headline_counts_tasks_as_the_list_of_runs_does(capsys: pytest.CaptureFixture[str]) -> None:
+    print_run(RUN.model_copy(update={"counts": {"succeeded": 8}, "progress": RunProgressView(succeeded=3, total=6)}))
+    assert capsys.readouterr().out.splitlines()[0].endswith("failed  3/6 tasks done")
+
+
+def test_small_frame_is_shown_as_table(capsys: pytest.CaptureFixture[str]) -> None:
+    frame = pytest.importorskip("pandas").DataFrame({"cat": ["fruit", "veg"], "revenue": [130.0, 24.0]})
+    print_task(TaskDetailView(**TASK.model_dump(), run=RUN.id, output=Encoder(ConstantStore()).encode(frame)))
+    assert capsys.readouterr().out.endswith("output\n       cat  revenue\n  0  fruit    130.0\n  1    veg     24.0\n")
