@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections.abc import Collection, Sequence
@@ -172,4 +173,4 @@ async def test_example_in_documentation_runs_job(tmp_path: Path, monkeypatch: py
     register_plugin(monkeypatch, "warrener.targets", "nice", "warrener_nice:NiceProvider")
     spec = plan_job({"type": "nice", "config": {"niceness": 19}}, "nice")
     _, stdout = await run_job(Settings(state=tmp_path, target_url="nice://"), spec)
-    assert stdout == "19\n"
+    assert int(stdout) == min(os.nice(0) + 19, 19)  # `nice` adds to the niceness of the test process.
