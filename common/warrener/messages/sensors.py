@@ -30,7 +30,7 @@ class SensorCheck(MessageModel):
     location: _Location
     done_marker: _Location = ""
     directory: Annotated[str, Field(max_length=4_096)] | None = None
-    directory_inode: int | None = None
+    directory_inode: int | None = Field(default=None, ge=0, le=2**64 - 1)
     external_system: ShortString = ""
     job: Json = None
 
