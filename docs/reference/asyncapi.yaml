@@ -3935,7 +3935,9 @@ components:
           title: Directory
         directory_inode:
           anyOf:
-          - type: integer
+          - maximum: 18446744073709551615
+            minimum: 0
+            type: integer
           - type: 'null'
           default: null
           title: Directory Inode
