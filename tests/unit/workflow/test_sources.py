@@ -1,22 +1,22 @@
 """Which files of its directory a workflow reads, and which missing ones are reported before a run."""
 
 from __future__ import annotations
+
 import shlex
 from pathlib import Path
 from typing import Any
+
 import pytest
 import yaml
 from hypothesis import given
 from hypothesis import strategies as st
+
 from warrener.client.workflow_files import load_workflow_file
-from warrener.core.errors import FailureCause
-from warrener.core.errors import InvalidWorkflowError
-from warrener.core.errors import TaskFailedError
+from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
 from warrener.core.shell_and_paths import CACHED_ENV_VAR
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.transfers.local_access import LocalAccess
-from warrener.workflows.command_words import CommandWord
-from warrener.workflows.command_words import list_script_words
+from warrener.workflows.command_words import CommandWord, list_script_words
 from warrener.workflows.glob_items import list_glob_items
 from warrener.workflows.job_inputs import resolve_inputs
 from warrener.workflows.loader import load_workflow
