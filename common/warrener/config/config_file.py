@@ -306,7 +306,7 @@ def _locate_keys(text: str) -> Iterator[tuple[tuple[str, ...], int]]:
     """Yield the path and the line number of each key and section of a TOML document, which `tomllib` does not keep."""
     section: tuple[str, ...] = ()
     for number, line in enumerate(text.split("\n"), 1):
-        if found := re.match(r"\s*(?:\[+([^\]]+)\]|([^=#\[]+)=)", line):
+        if found := re.match(r"\[{1,2}([^\]]+)\]|([^=#\[]+)=", line.lstrip()):
             names = tuple(
                 "".join(part) for part in re.findall(r"\"([^\"]*)\"|'([^']*)'|([\w-]+)", found[1] or found[2])
             )

@@ -15,10 +15,10 @@ _TOKEN_PATTERN = re.compile(
     r"""(?P<comment>\#[^\n]*)
     |(?P<write>[0-9&]?>[>|&]?)
     |(?P<separator>[;|&()`\n])
-    |(?P<word>(?:[^\s;|&()<>`'"\\]|\\.|'[^']*'|"(?:[^"\\]|\\.)*+")++)""",
+    |(?P<word>(?:[^\s;|&()<>`'"\\]|\\.|'[^']*'|"(?:[^"\\]|\\.)*")+)""",
     re.VERBOSE | re.DOTALL,
 )
-_QUOTING_PATTERN = re.compile(r"""'([^']*)'|"((?:[^"\\]|\\.)*+)"|\\(.)|([^'"\\]+)""", re.DOTALL)
+_QUOTING_PATTERN = re.compile(r"""'([^']*)'|"((?:[^"\\]|\\.)*)"|\\(.)|([^'"\\]+)""", re.DOTALL)
 _VARIABLE_PATTERN = re.compile(r"\$(?:(\w+)|\{(\w+)\})")
 _FRAGMENT_PATTERN = re.compile(r"""[^\s'"`()\[\]{}<>|&;,=:@]+""")
 _SHELL_PATTERN = re.compile(r"(?:.*/)?(?:ba|da|z|k)?sh")

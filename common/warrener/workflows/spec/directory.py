@@ -22,7 +22,7 @@ from warrener.workflows.spec.job_forms import list_paths
 WORKFLOW_DIRECTORY_FIELDS: Final = ("directory", "directory_inode", "source_paths")
 """The top-level fields that describe the workflow's directory. Sub-workflows inherit them."""
 MAX_SOURCE_PATHS: Final = 1_000
-_TEMPLATE_PATTERN = re.compile(r"\{\{(?:(?!\}\}|\{\{).)*+\}\}", re.DOTALL)
+_TEMPLATE_PATTERN = re.compile(r"\{\{(?:(?!\}\}|\{\{).)*\}\}", re.DOTALL)
 
 
 def _validate_directory(path: str) -> str:

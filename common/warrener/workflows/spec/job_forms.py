@@ -114,7 +114,7 @@ def resolve_temporary(job: Mapping[str, Json], path: JsonPath, problems: list[Va
 
 
 def _get_path_key(text: str) -> str:
-    return re.sub(r"(?<=\{\{)\s+|\s+(?=\}\})", "", normalize_path(text))
+    return re.sub(r"(?<=\{\{)\s+|(?<!\s)\s+(?=\}\})", "", normalize_path(text))
 
 
 def _build_layout(files: Json) -> Json:

@@ -31,7 +31,9 @@ _ESCAPED_TEXTS = ("{{", "}}", "{%")
 """A string constant that contains one of these, as in `{{ '{{' }}`, is part of the script and not a value."""
 _SORT_BY_CODE_POINT = "LC_COLLATE=C; "
 """Makes the order of the files that match a pattern independent of the host's language. It is not exported."""
-_TEMPLATE_PATTERN = re.compile(r"""\{\{(?:'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+"|[^}]|\}(?!\}))*+\}\}""", re.DOTALL)
+_TEMPLATE_PATTERN = re.compile(
+    r"""\{\{(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|[^{}'"]|\{(?!\{)|\}(?!\}))*\}\}""", re.DOTALL
+)
 _MAX_SHOWN_CHARS = 200
 
 
