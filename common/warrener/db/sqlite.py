@@ -100,8 +100,10 @@ class SqliteDriver:
         self._reader = ThreadPoolExecutor(1, thread_name_prefix="sqlite-reader")
 
     async def run(self, work: Callable[[Connection], T], mode: TransactionMode) -> T:
-        thread = self._reader if mode == "read" else self._writer
-        job = asyncio.get_running_loop().run_in_executor(thread, self._run_checked, work, mode)
+        # In a local variable, the writer would be kept alive by the traceback of any error or cancellation.
+        job = asyncio.get_running_loop().run_in_executor(
+            self._reader if mode == "read" else self._writer, self._run_checked, work, mode
+        )
         return await await_uninterruptibly(job)  # The thread cannot be stopped, so wait for its write.
 
     def _run_checked(self, work: Callable[[Connection], T], mode: TransactionMode) -> T:
@@ -114,9 +116,11 @@ class SqliteDriver:
         return await _apply_after(self, read, previous)
 
     async def close(self) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._writer, self._engine.dispose)
-        self._reader.shutdown(wait=False)
-        self._writer = self._reader  # Reject further work, and release the shared writer thread.
+        try:
+            await asyncio.get_running_loop().run_in_executor(self._writer, self._engine.dispose)
+        finally:
+            self._reader.shutdown(wait=False)
+            self._writer = self._reader  # Reject further work, and release the shared writer thread.
 
 
 class InlineSqliteDriver:
