@@ -18,7 +18,7 @@ async def test_writer_thread_ends_although_error_of_a_write_is_still_referenced(
         raise LookupError
 
     with pytest.raises(LookupError) as raised:
-        await driver.run(fail, "write")
+        await driver.run(fail, "transact")
     await driver.close()
     threads[0].join(10)
     assert not threads[0].is_alive(), raised
