@@ -60,7 +60,7 @@ _RECREATE_POLICY = {
 
 def is_helper(row: TaskRow) -> bool:
     """Return whether a task only deletes, checks or recreates the temporary outputs of its parent."""
-    return TaskFlag.TEMPORARY_HELPER in row.flags
+    return TaskFlag.TEMPORARY_HELPER in row.flags and row.parent is not None  # A corrupt row may have any flags.
 
 
 def check_temporary_inputs(tick: Tick, row: TaskRow) -> bool:
