@@ -146,3 +146,11 @@ async def test_cloned_file_is_hashed_and_not_written_again(testbed: Testbed, mon
     monkeypatch.delattr(receiver.IncomingFile, "write")
     assert await testbed.stage(items=[{"from": "file:in", "to": "x"}]) == copied
     assert (testbed.run_dir / "x").read_text() == "data"
+
+
+async def test_publish_names_the_matching_files_that_the_run_did_not_produce(testbed: Testbed) -> None:
+    earlier = dict.fromkeys(("calls/a.vcf", "calls/old/c.vcf", "calls/.hidden", "plots/r.svg", "plots/mine.txt"), "x")
+    write(testbed.results, earlier)
+    output = await testbed.stage(publish={"files": ["calls/", "plots/*.svg"]})
+    assert (output["leftovers"], output["leftover_count"]) == (["calls/old/c.vcf", "plots/r.svg"], 2)
+    assert read(testbed.results).keys() >= earlier.keys()

@@ -20,11 +20,15 @@ class PublishedFiles(NamedTuple):
         directory: The absolute path of the directory that they were delivered to.
         paths: The absolute paths of the files, sorted. Files that were already up to date are included.
         omitted: The number of further files. Only about the first thousand are listed.
+        leftovers: The first few files in the directory that `publish` matches, but that the run did not produce.
+        leftover_count: The number of all such files.
     """
 
     directory: Path
     paths: list[Path]
     omitted: int
+    leftovers: list[Path]
+    leftover_count: int
 
 
 def list_published_files(client: Client, run: str) -> PublishedFiles | None:
@@ -42,4 +46,7 @@ def list_published_files(client: Client, run: str) -> PublishedFiles | None:
         return None
     directory = Path(task.output["directory"])
     paths = [directory / file["path"] for file in task.output["files"]]
-    return PublishedFiles(directory, paths, task.output.get("omitted", 0))
+    leftovers = [directory / name for name in task.output.get("leftovers", ())]
+    return PublishedFiles(
+        directory, paths, task.output.get("omitted", 0), leftovers, task.output.get("leftover_count", 0)
+    )

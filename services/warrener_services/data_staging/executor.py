@@ -54,6 +54,7 @@ from warrener_services.data_staging.transfers.file import FileUrlTransfer, RunDi
 from warrener_services.data_staging.transfers.registry import TransferRegistry
 
 _PROGRESS_INTERVAL_S: Final = 1.0
+_MAX_LOGGED_LEFTOVERS: Final = 1_000
 
 
 class StagingProgressTracker:
@@ -198,7 +199,12 @@ class StageExecutor:
         unchanged = len(publisher.files) - changed
         assignment.log("stdout", f"published to {publisher.destination}: {changed:,} new, {unchanged:,} unchanged\n")
         files = [{"path": file.name, "size_bytes": file.size_bytes} for file in publisher.files]
-        return _build_output(files, publisher.destination)
+        output = _build_output(files, publisher.destination)
+        if leftovers := await run_in_thread(publisher.list_leftovers):
+            names = [os.fsencode(name).decode("utf-8", "replace") for name in leftovers[:_MAX_LOGGED_LEFTOVERS]]
+            assignment.log("stdout", "".join(f"not from this run: {name}\n" for name in names))
+            output |= {"leftovers": [name[:200] for name in names[:5]], "leftover_count": len(leftovers)}
+        return output
 
     def _plan_copy(self, item: StageItemSpec, run: RunDirectoryTransfer, spec: StageTaskSpec) -> _StageItemTransfer:
         reader, writer = (

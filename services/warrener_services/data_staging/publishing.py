@@ -20,6 +20,7 @@ from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import copy_file, open_file
 from warrener.fs.safe_io import open_directory, open_regular_file, sync_filesystem
 from warrener.fs.source_copies import MARKERS_DIR, is_source_copy
+from warrener.sdk.file_access import list_file_versions
 from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.job_inputs import match_source_paths
 from warrener.workflows.spec.task_kinds import StageTaskSpec
@@ -86,6 +87,16 @@ class Publisher:
             for descriptor in descriptors:
                 sync_filesystem(descriptor)
         self._renames.clear()
+
+    def list_leftovers(self) -> list[str]:
+        """Return the visible files at the destination that `publish` matches, but this run did not produce."""
+        found: set[str] = set()
+        for name in (name for entry in self._entries for name in match_source_paths(self.destination, entry)):
+            with suppress(TaskFailedError):
+                path = self._access.resolve(self.destination / name)
+                below = (f"{name}/{child}" for child in list_file_versions(str(path)) if "/." not in f"/{child}")
+                found.update(below if path.is_dir() else [name])
+        return sorted(found - {file.name for file in self.files})
 
     def discard(self) -> None:
         """Remove the temporary files, unless they have been committed."""
