@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import CACHED_ENV_VAR
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import describe_value
 from warrener.db.rows.runs import RunRow
@@ -84,8 +85,10 @@ def render_cached_spec(
 
 def needs_input_digests(unresolved_spec: Mapping[str, Any], body: Mapping[str, Json]) -> bool:
     """Return whether a worker must hash a task's input files before its key can be computed."""
-    sources = ("inputs",) if "function" in body else ("inputs", "directory", "code")
-    has_files = unresolved_spec["kind"] == TaskKind.JOB and any(map(body.get, sources))
+    if "function" in body and unresolved_spec["kind"] == TaskKind.JOB:
+        may_name_files = body.get("directory") and body.get("env", {}).keys() - {CACHED_ENV_VAR}
+        return bool(body.get("inputs") or may_name_files)
+    has_files = unresolved_spec["kind"] == TaskKind.JOB and any(map(body.get, ("inputs", "directory", "code")))
     return has_files and unresolved_spec["data"]["cache"]["key"] == "auto"
 
 
@@ -139,6 +142,8 @@ def compute_cache_key(
     else:
         key = _render_key(cache["key"], context, unresolved_spec.get("item", {}), eval_budget)
         values = {"key": key, "declared outputs": body.get("outputs")}
+        if "function" in body and unresolved_spec["kind"] == TaskKind.JOB:
+            values |= _group_fields(body)  # The key replaces only what the function cannot see, such as the time.
     values["cache version"] = cache["version"]
     parts = {name: _compute_digest(value)[:32] for name, value in values.items() if value is not None}
     parts |= {_FILE_PREFIX + name: digest for name, digest in files.items()}
@@ -222,4 +227,6 @@ def _describe_part(name: str, before: Mapping[str, str], after: Mapping[str, str
     if name.startswith(_UPSTREAM_PREFIX):
         change = "ran again" if name in before and name in after else "was added to or removed from its needs"
         return f"{name.removeprefix(_UPSTREAM_PREFIX)} {change}"
+    if name == "logical time" and "code" in after:
+        return "the logical time changed (to ignore it, give `cache` a `key`)"
     return f"the {name} changed"

@@ -84,8 +84,8 @@ class TaskOptions(TypedDict, total=False):
     """The delay before the first retry, which doubles with each further one. The default is 10 seconds."""
     timeout: Duration | None
     """How long one attempt may run."""
-    cache: bool | Duration | None
-    """Whether to reuse the result of an identical call, or for how long."""
+    cache: bool | Duration | Mapping[str, Any] | None
+    """Whether to reuse the result of an identical call, for how long, or the fields of `cache`, such as `key`."""
     cpus: float | None
     """The number of CPU cores."""
     memory: str | int | None

@@ -59,12 +59,14 @@ def drop_empty(fields: Mapping[str, Json]) -> dict[str, Json]:
 def build_task_fields(options: TaskOptions, placeholders: Placeholders) -> dict[str, Json]:
     """Return the fields for the options that apply to the task as a whole."""
     cache, limits = to_json(options.get("cache")), to_json(options.get("limits"))
+    if isinstance(cache, dict) and "key" in cache:
+        cache["key"] = _format(cache["key"], placeholders).template
     units = limits.items() if isinstance(limits, dict) else ((name, 1) for name in as_list(limits))
     return drop_empty({
         "retry": to_json({"count": options.get("retries"), "delay": options.get("retry_delay")}),
         **{name: to_json(options.get(name)) for name in ("timeout", "priority", "deadline")},
         "class": to_json(options.get("task_class")),
-        "cache": cache if cache is None or isinstance(cache, bool) else {"ttl": cache},
+        "cache": cache if cache is None or isinstance(cache, (bool, dict)) else {"ttl": cache},
         "limits": [{"name": _format(name, placeholders).template, "units": count} for name, count in units],
         "awaits": [_build_condition(condition, placeholders) for condition in as_list(options.get("wait_for"))],
         "produces": [_format(dataset, placeholders).template for dataset in as_list(options.get("produces"))],
