@@ -1211,6 +1211,10 @@ components:
           default: false
           title: Is Uncacheable
           type: boolean
+        has_warning:
+          default: false
+          title: Has Warning
+          type: boolean
         started:
           default: true
           title: Started

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.job_executor_harness import JobExecutorHarness
-from warrener.core.errors import FailureCause
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission import input_links
 
@@ -169,7 +169,11 @@ async def test_command_that_writes_to_name_of_large_source_file_does_not_change_
     (project.path / "large.dat").chmod(0o644)
     project.write("write.sh", "cat small.txt > large.dat; cat large.dat")
     await project.run("wc large.dat")  # This leaves a link in the run directory.
-    await project.run(script, **files)
+    if files:  # What it wrote would be discarded with its private directory.
+        with pytest.raises(TaskFailedError, match=r"it wrote large\.dat in its private directory"):
+            await project.run(script, **files)
+    else:
+        await project.run(script)
     assert (project.path / "large.dat").read_text() == LARGE
 
 

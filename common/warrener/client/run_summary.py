@@ -19,6 +19,7 @@ from warrener.client.run_progress import (
 )
 from warrener.client.sync_client import Client
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.kept_files import format_kept_dir, split_kept_dir
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState
@@ -52,6 +53,7 @@ class TaskFailure:
         reason: The first line of its error message.
         log_tail: The last lines of its log, or the rest of its error message if it printed nothing.
         has_log: Whether the task printed anything.
+        kept_dir: The directory with the files that it wrote, on its worker's host, or an empty string.
     """
 
     run: str
@@ -60,11 +62,13 @@ class TaskFailure:
     reason: str
     log_tail: Sequence[str]
     has_log: bool
+    kept_dir: str = ""
 
     def format_lines(self, *, with_commands: bool = True) -> list[str]:
         """Return the lines that describe the failure, by default with the command that shows the full log."""
         attempts = f" after {self.task.tries} attempts" if self.task.tries > 1 else ""
         lines = [f"Task {self.label} failed{attempts}: {self.reason}", *(f"  | {line}" for line in self.log_tail)]
+        lines += [format_kept_dir(self.kept_dir)] if self.kept_dir else []
         hint = f"Full log: {format_logs_command(self.run, self.task.name)}"
         return [*lines, hint] if self.has_log and with_commands else lines
 
@@ -79,12 +83,19 @@ class RunSummary:
             or were `not started`. The tasks of child runs are included, and those that Warrener added are not.
         published: The absolute paths of the files that the run published.
         failure: The first failure, if the run failed because of a task.
+        warnings: The warnings of tasks that succeeded, each after the name of its task. Of a map, the first thousand
+            items that succeeded are considered.
+        leftovers: The absolute paths of the first few files among the results that the run did not produce.
+        leftover_count: The number of all such files.
     """
 
     run: RunDetailView
     counts: dict[str, int]
     published: Sequence[str]
     failure: TaskFailure | None
+    warnings: Sequence[str] = ()
+    leftovers: Sequence[str] = ()
+    leftover_count: int = 0
 
     @property
     def has_succeeded(self) -> bool:
@@ -114,26 +125,39 @@ class RunSummary:
 def summarize_run(client: Client, run: str) -> RunSummary:
     """Read the summary of a finished run, given its ID."""
     detail = client.get_status(run)
-    counts = _count_tasks(client, detail)
+    noted: list[TaskView] = []
+    counts = _count_tasks(client, detail, noted)
     failure = _read_failure(client, detail)
     has_publish = any(task.name == PUBLISH_TASK_NAME for task in detail.tasks)
     published = list_published_files(client, detail.id) if has_publish else None
     # If not all files are known, their directory stands for them.
     paths = [] if published is None else [published.directory] if published.omitted else published.paths
-    return RunSummary(detail, {label: counts[label] for label in _COUNT_ORDER}, [*map(str, paths)], failure)
+    return RunSummary(
+        detail,
+        {label: counts[label] for label in _COUNT_ORDER},
+        [*map(str, paths)],
+        failure,
+        warnings=[clean_output_line(f"{task.name}: {task.message}") for task in noted],
+        leftovers=[*map(str, published.leftovers)] if published else (),
+        leftover_count=published.leftover_count if published else 0,
+    )
 
 
-def _count_tasks(client: Client, run: RunDetailView) -> Counter[str]:
+def _count_tasks(client: Client, run: RunDetailView, noted: list[TaskView]) -> Counter[str]:
+    """Count a run's tasks, and append those that succeeded with a warning to `noted`."""
     counts = Counter[str]()
     for task in list_top_level_tasks(run):
         if task.items is None:
-            counts += _count_task(client, task)
+            counts += _count_task(client, task, noted)
             continue
         counts["not started"] += task.items.size - sum(task.items.counts.values())
         if task.kind == "workflow":
             for item in _list_items(client, run.id, task.name):
-                counts += _count_task(client, item)
+                counts += _count_task(client, item, noted)
             continue
+        if task.items.counts.get(TaskState.SUCCEEDED, 0) > task.items.cached:
+            page = client.list_tasks(run.id, group=task.name, state=[TaskState.SUCCEEDED], limit=1_000)
+            noted += (item for item in page.tasks if item.has_note)
         for state, number in task.items.counts.items():
             counts[_COUNT_LABELS.get(TaskState(state), "not started")] += number
         counts["ran"] -= task.items.cached
@@ -141,9 +165,11 @@ def _count_tasks(client: Client, run: RunDetailView) -> Counter[str]:
     return counts
 
 
-def _count_task(client: Client, task: TaskView) -> Counter[str]:
+def _count_task(client: Client, task: TaskView, noted: list[TaskView]) -> Counter[str]:
+    if task.has_note and task.state is TaskState.SUCCEEDED:
+        noted.append(task)
     if task.child_run is not None and not task.cache_hit:
-        return _count_tasks(client, client.get_status(task.child_run))
+        return _count_tasks(client, client.get_status(task.child_run), noted)
     if task.state is TaskState.SUCCEEDED and not (task.attempt or task.cache_hit or task.cache_miss):
         return Counter()  # There was nothing to run, as for a switch or a map without items.
     return Counter(["cached" if task.cache_hit else _COUNT_LABELS.get(task.state, "not started")])
@@ -164,9 +190,18 @@ def _read_failure(client: Client, run: RunDetailView) -> TaskFailure | None:
     if failure is None or not failure.task:
         return None
     task = client.get_task(failure.run, failure.task)
-    reason, *details = map(clean_output_line, (task.message or task.cause or task.state).strip().split("\n"))
+    message, kept_dir = split_kept_dir(task.message or task.cause or task.state)
+    reason, *details = map(clean_output_line, message.strip().split("\n"))
     tail = read_log_tail(client, failure.run, task, _MAX_TRACEBACK_LINES)
-    return TaskFailure(failure.run, task, failure.label, reason, shorten_log(tail or details), has_log=bool(tail))
+    return TaskFailure(
+        failure.run,
+        task,
+        failure.label,
+        reason,
+        shorten_log(tail or details),
+        has_log=bool(tail),
+        kept_dir=clean_output_line(kept_dir),
+    )
 
 
 def shorten_log(lines: Sequence[str]) -> list[str]:

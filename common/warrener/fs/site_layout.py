@@ -11,6 +11,7 @@
 <root>/work/<run>-<n>-<attempt>/      the private working directory of a job that declares its files
 <root>/replaced/<run>/<n>/            inputs that a job overwrote with outputs, kept for its next attempt
 <root>/replaced/<run>/<n>-<attempt>.cached  the digests of the outputs that an attempt cached or restored
+<root>/failed/<run>/<n>/              the files that a task's last attempt wrote, if it failed
 <root>/digests/<inode>-<size>         the remembered digest of a large file
 <root>/logs/<run>-<n>-<attempt>       the full text of a long log, kept for a limited time
 <root>/inputs/<sha256>                the cache of staged files, shared between runs
@@ -58,6 +59,10 @@ class SiteLayout:
     @property
     def replaced_dir(self) -> Path:
         return self.root / REPLACED_DIR_NAME
+
+    @property
+    def failed_dir(self) -> Path:
+        return self.root / "failed"
 
     @property
     def removed_runs_dir(self) -> Path:

@@ -61,7 +61,9 @@ class EnvironmentUsage:
 def list_run_entries(site: SiteLayout) -> dict[RunId, list[DirectoryEntry]]:
     """Return the directory entries that belong to each run at a site."""
     found: dict[RunId, list[DirectoryEntry]] = {}
-    directories = [(directory, _RUN_PATTERN) for directory in (*list_project_dirs(site), site.replaced_dir)]
+    directories = [
+        (directory, _RUN_PATTERN) for directory in (*list_project_dirs(site), site.replaced_dir, site.failed_dir)
+    ]
     directories += [(directory, _ATTEMPT_PATTERN) for directory in (site.attempts_dir, site.outputs_dir, site.work_dir)]
     for directory, pattern in directories:
         for run, name in _iter_matching_names(directory, pattern):
@@ -324,6 +326,7 @@ class LocalSiteCleaner:
             site.input_cache_dir,
             site.work_dir,
             site.replaced_dir,
+            site.failed_dir,
         )
         for directory in (*list_project_dirs(site), *directories):
             try:

@@ -78,6 +78,8 @@ class AttemptReport(AttemptScopedModel):
     progress: ProgressReport | None = None
     is_uncacheable: bool = False
     """Whether the result must not be cached, for example because an input has changed since it was hashed."""
+    has_warning: bool = False
+    """Whether the message of a successful attempt is a warning for the user."""
     started: bool = True
     """Whether the attempt started. It is false if the grant arrived too late, so that the attempt had no effect."""
 

@@ -12,9 +12,12 @@ variable is limited to 128 KiB:
     is_private  whether the current directory is deleted after the job
     is_item     whether the task is an item of a map
     note        why the function does not run in the workflow's directory
+    outputs     the declared outputs
+    watch       the arguments of a `ReadWatcher`, if the function runs in a private directory beside the workflow's
 
 The job answers in `WARRENER_OUTPUT`, with `{"result": …}` and exit code 0, or with `{"error": …, "retry": …}` and exit
-code 1.
+code 1. A result can come with `"undeclared": {kind: [count, first paths]}`, for the kinds `written`, `read` and
+`missed`.
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ from typing import Any
 
 from warrener.sdk.conversion import describe_type, find_object, get_field_types
 from warrener.sdk.encoding import TAG, VALUE, VALUES_DIR, SerializationError, get_tag
+from warrener.sdk.file_access import ReadWatcher, is_declared, list_file_versions, list_written_files
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.sdk.storage import ValueStore, list_tree
 
@@ -56,6 +60,7 @@ The rest of Warrener comes from the environment, if it is installed there.
 _CLOCK_SLACK_S = 0.05
 """How far the timestamps of files may lag behind the clock."""
 _MAX_MESSAGE_LENGTH = 4_000
+_MAX_REPORTED_PATHS, _MAX_PATH_LENGTH = 10, 200
 _VARARGS_FLAG = 0x04
 _SDK_DIR = os.path.dirname(os.path.abspath(__file__))
 
@@ -63,7 +68,8 @@ _SDK_DIR = os.path.dirname(os.path.abspath(__file__))
 class _PackageFinder:
     """Imports top-level modules from the code package, even if the function adds its project to `sys.path`.
 
-    A module of the workflow's directory gets its original `__file__`, so that it finds the data files next to it.
+    A module of the workflow's directory gets its original `__file__`, so that it finds the data files next to it. In a
+    private directory, `__file__` points there instead, so that the module finds exactly the declared inputs.
     """
 
     def __init__(self, code: str, origins: dict[str, str], directory: str | None) -> None:
@@ -88,6 +94,11 @@ class _Call:
         self._location = request["function"]
         self._origins: dict[str, str] = {}
         self.is_retryable = True
+        self._is_private = bool(request.get("is_private"))
+        self._placed = list_file_versions(self._directory) if self._is_private else {}
+        self._returned: list[str] = []
+        self._watcher = ReadWatcher(*request["watch"]) if request.get("watch") else None
+        self._undeclared: dict[str, list[str]] = {}
 
     def run(self) -> Any:
         """Call the function, and return its encoded result."""
@@ -98,7 +109,11 @@ class _Call:
             plain = plain.__wrapped__
         if (code := getattr(plain, "__code__", None)) is not None:
             self._location = f"{self._get_display_name(code.co_filename)}:{code.co_firstlineno}: {plain.__name__}()"
+        if self._watcher is not None:
+            self._watcher.allow_reads()
         kwargs = {name: self._decode_argument(plain, name, node) for name, node in self._request["kwargs"].items()}
+        if self._watcher is not None:
+            self._watcher.watch_call(kwargs)
         if code is not None and "logging" in code.co_names:
             importlib.import_module("logging")
         _configure_logging()
@@ -108,12 +123,36 @@ class _Call:
             import asyncio
 
             result = asyncio.run(_await(result))
+        if self._watcher is not None:
+            self._undeclared["read"], self._undeclared["missed"] = self._watcher.finish()
         limit = INLINE_ITEM_BYTES if self._request.get("is_item") else INLINE_BYTES
         try:
             return Encoder(self._store, capture_path=self._capture_path).encode(result, limit, name="result")
         except SerializationError as error:
             self.is_retryable = False
             raise SerializationError(f"{self._location}: {error}") from None
+
+    def describe_undeclared(self) -> dict[str, Any]:
+        """Return the part of the answer about the files that a finished call has used without declaring them."""
+        if self._is_private:
+            kept = [*self._request.get("outputs", ()), *self._returned, VALUES_DIR]
+            written = [
+                name for name in list_written_files(self._directory, self._placed) if not is_declared(name, kept)
+            ]
+            if self._request.get("watch"):  # The worker must get those that the workflow's directory also has.
+                written.sort(key=lambda name: not os.path.exists(os.path.join(self._request["watch"][0], name)))
+            self._undeclared["written"] = written
+        found = {
+            kind: [len(names), [_shorten(name, _MAX_PATH_LENGTH) for name in names[:_MAX_REPORTED_PATHS]]]
+            for kind, names in self._undeclared.items()
+            if names
+        }
+        return {"undeclared": found} if found else {}
+
+    def describe_error(self, error: BaseException) -> str:
+        """Return an exception's message, in which the paths of a private directory are relative."""
+        message = _describe_error(error)
+        return message.replace(f"{self._directory}/", "") if self._is_private else message
 
     def _prepare_imports(self) -> None:
         if note := self._request.get("note"):
@@ -125,7 +164,9 @@ class _Call:
             with open(path, "rb") as file:
                 self._origins = json.load(file)
         sys.path.insert(1, self._code)
-        sys.meta_path.insert(0, _PackageFinder(self._code, self._origins, directory))
+        sys.meta_path.insert(
+            0, _PackageFinder(self._code, self._origins, self._directory if self._is_private else directory)
+        )
 
     def _load_function(self) -> Any:
         module, _, name = self._request["function"].partition(":")
@@ -159,9 +200,11 @@ class _Call:
             return None
         if _is_inside(full, self._store.directory) or _is_inside(full, os.path.realpath(self._request["inputs"])):
             return {TAG: "file", VALUE: self._store.add_path(full, link=True)}
-        is_private = bool(self._request.get("is_private")) and _is_inside(full, self._directory)
+        is_private = self._is_private and _is_inside(full, self._directory)
         if not (is_private or self._is_new(full)):
             return None
+        if is_private:
+            self._returned.append(os.path.relpath(full, self._directory))
         # An absolute path in the private directory would differ in every attempt, and so would cache keys.
         original = {} if is_private and os.path.isabs(path) else {"path": str(path)}
         return {TAG: "file", VALUE: self._store.add_path(full, link=is_private), **original}
@@ -226,6 +269,10 @@ def _is_inside(path: str, directory: str) -> bool:
     return f"{path}{os.sep}".startswith(f"{directory.rstrip(os.sep)}{os.sep}")
 
 
+def _shorten(text: str, length: int) -> str:
+    return text.encode("utf-8", "replace").decode()[:length]
+
+
 def _is_internal(filename: str) -> bool:
     return _is_inside(filename, _SDK_DIR) or filename.startswith("<frozen importlib") or filename == importlib.__file__
 
@@ -260,15 +307,12 @@ def main() -> None:
         parts.append(os.environ.pop(name))
     call = _Call(json.loads("".join(parts)))
     try:
-        answer, details = {"result": call.run()}, ""
+        answer, details = {"result": call.run(), **call.describe_undeclared()}, ""
     except BaseException as error:
         if os.getpid() != process:
             raise  # This is a child that the function has forked.
-        message = _describe_error(error)
-        answer = {
-            "error": message.encode("utf-8", "replace").decode()[:_MAX_MESSAGE_LENGTH],
-            "retry": call.is_retryable,
-        }
+        message = call.describe_error(error)
+        answer = {"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": call.is_retryable}
         details = call.format_traceback(error) if call.is_retryable else f"{message}\n"
     if os.getpid() == process:
         with open(output, "w", encoding="ascii") as file:

@@ -188,6 +188,10 @@ def _finalize(attempt: ActiveAttempt) -> None:
             attempt.result = attempt.result._replace(is_uncacheable=True)
         if assignment.failure_note:
             attempt.result = results.append_note(attempt.result, assignment.failure_note)
+        if assignment.warning:
+            attempt.result = results.add_warning(attempt.result, assignment.warning)
+        if assignment.kept_dir is not None:
+            attempt.result = results.add_kept_dir(attempt.result, str(assignment.kept_dir))
         if assignment.redact is not None:
             attempt.result = results.redact_result(attempt.result, assignment.redact)
     attempt.finished = True

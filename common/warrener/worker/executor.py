@@ -16,6 +16,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Literal, Protocol, TypeVar, runtime_checkable
 
 from pydantic import BaseModel, ValidationError
@@ -78,6 +79,10 @@ class AssignedAttempt:
     """A user-facing summary of how the attempt's steps ended, if it has several. It is reported for every outcome."""
     failure_note: str = ""
     """A user-facing note about how the attempt was run. It is reported only if the attempt fails."""
+    warning: str = ""
+    """Something that the user should know although the attempt has succeeded. It is reported only then."""
+    kept_dir: Path | None = None
+    """Where the files that a failed attempt has written are kept."""
     is_uncacheable: bool = False
     """Whether the result must not be cached, although the dispatch asks for that."""
     usage: ResourceUsage | None = None

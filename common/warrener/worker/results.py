@@ -16,6 +16,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.field_types import MAX_INT32, sanitize_for_storage
 from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
+from warrener.core.kept_files import insert_kept_dir
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.messages.reports import AttemptOutcome, AttemptReport
 from warrener.messages.usage_and_progress import ProgressReport, ResourceUsage
@@ -51,12 +52,13 @@ class AttemptResult(NamedTuple):
     usage: ResourceUsage | None = None
     progress: ProgressReport | None = None
     is_uncacheable: bool = False
+    has_warning: bool = False
 
     def to_report(self, ref: AttemptRef, token: str) -> AttemptReport:
         report = AttemptReport(
             run=ref.run, n=ref.n, attempt=ref.attempt, token=token, outcome=self.outcome, cause=self.cause,
             message=self.message, output=self.output, exit_code=self.exit_code, seconds=self.seconds,
-            blames_host=self.blames_host, is_uncacheable=self.is_uncacheable,
+            blames_host=self.blames_host, is_uncacheable=self.is_uncacheable, has_warning=self.has_warning,
         )  # fmt: skip
         if self.usage is None and self.progress is None:
             return report
@@ -227,6 +229,22 @@ def append_note(result: AttemptResult, note: str) -> AttemptResult:
     first, line_end, rest = result.message.partition("\n")
     message = f"{first}; {note}{line_end}{rest}"[:MAX_MESSAGE_CHARS]
     return result._replace(message=message, size_bytes=BASE_REPORT_BYTES + 6 * len(message))
+
+
+def add_warning(result: AttemptResult, warning: str) -> AttemptResult:
+    """Make a warning the message of a success. Other results are returned unchanged."""
+    if result.outcome is not AttemptOutcome.SUCCEEDED:
+        return result
+    message = "; ".join(filter(None, (f"warning: {warning}", result.message)))[:MAX_MESSAGE_CHARS]
+    return result._replace(message=message, has_warning=True, size_bytes=result.size_bytes + 6 * len(message))
+
+
+def add_kept_dir(result: AttemptResult, directory: str) -> AttemptResult:
+    """Say in a failure's message where its files are kept. Other results are returned unchanged."""
+    if result.outcome is not AttemptOutcome.FAILED:
+        return result
+    message = insert_kept_dir(result.message, directory)[:MAX_MESSAGE_CHARS]
+    return result._replace(message=message, size_bytes=result.size_bytes + 6 * (len(message) - len(result.message)))
 
 
 def redact_result(result: AttemptResult, redact: Callable[[str], str]) -> AttemptResult:

@@ -49,6 +49,22 @@ def list_command_words(argv: Sequence[str], env: Mapping[str, str]) -> list[Comm
     return list_script_words(argv[-1], env) if _is_script(argv) else list(_split_command(argv))
 
 
+def list_stderr_targets(argv: Sequence[str], env: Mapping[str, str]) -> list[str]:
+    """Return the relative paths to which a script redirects standard error, as in `2> a`, `&> a` or `> a 2>&1`."""
+    targets, operator, stdout = [], "", ""
+    for token in _TOKEN_PATTERN.finditer(argv[-1].replace("\\\n", "")) if _is_script(argv) else ():
+        if token.lastgroup == "separator":
+            stdout = ""
+        elif token.lastgroup == "word" and operator == "2>&":
+            targets.append(stdout)
+        elif token.lastgroup == "word" and operator.startswith(("2>", "&>")):
+            targets.append(_unquote(token[0], env))
+        elif token.lastgroup == "word" and operator and not operator.endswith("&"):
+            stdout = _unquote(token[0], env)
+        operator = token[0] if token.lastgroup == "write" else ""
+    return [*dict.fromkeys(name.removeprefix("./") for name in targets if name and not name.startswith("/"))]
+
+
 def _is_script(argv: Sequence[str]) -> bool:
     return tuple(argv[-2:-1]) == ("-c",) and any(map(_SHELL_PATTERN.fullmatch, argv[:2]))
 

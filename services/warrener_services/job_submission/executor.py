@@ -20,6 +20,7 @@ from warrener.core.ids import AttemptRef, InstanceId, WorkerName
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
+from warrener.fs.threads import run_in_thread
 from warrener.messages.cache import CACHE_ATTEMPT_FIELD, CacheProbeRequest, CacheProbeResponse
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import FullLogPage
@@ -27,6 +28,7 @@ from warrener.messages.run_files import RunFilePage, RunFileRequest, read_run_fi
 from warrener.messages.usage_and_progress import RequestedResources, ResourceUsage
 from warrener.runtime.crash_points import crash_point
 from warrener.scheduling.attempt_progress import AttemptProgressSample
+from warrener.sdk.file_access import is_declared
 from warrener.targets.base import (
     NEVER_STARTED,
     Job,
@@ -42,6 +44,7 @@ from warrener.targets.base import (
 from warrener.targets.host_checks import get_base_env
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
+from warrener.workflows.command_words import list_stderr_targets
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.cache_attempts import CacheProber, ResultCacheFileHandler
 from warrener_services.job_submission.file_stager import JobFileStager
@@ -49,14 +52,17 @@ from warrener_services.job_submission.functions import FunctionJobs, get_staging
 from warrener_services.job_submission.job_builder import build_job, extract_setup_error
 from warrener_services.job_submission.logs import FullLogStore, JobLogFollower
 from warrener_services.job_submission.outcome import (
+    UndeclaredFiles,
     get_function_result,
     get_job_output,
+    get_undeclared_files,
     raise_function_error,
     select_deciding_step,
 )
 from warrener_services.job_submission.poller import JobStatusPoller
 from warrener_services.job_submission.progress import JobProgressTracker, report_wait
 from warrener_services.job_submission.redaction import SecretRedactor
+from warrener_services.job_submission.undeclared_files import WrittenFiles, format_names
 
 log = structlog.get_logger(__name__)
 
@@ -72,6 +78,8 @@ Starting a job takes more memory than waiting for it, on both hosts, and Python 
 system.
 """
 _MAX_CONCURRENT_BUILDS = 100
+_ERROR_FILE_LINES = 15
+_ERROR_FILE_TIMEOUT_S = 30.0
 _NO_JOB = Job((), Path())
 _NO_SECRETS = SecretRedactor(())
 
@@ -187,19 +195,68 @@ class JobExecutor:
             raise
         reading = partial(_resolve_output, assignment, job, ended, reader, log_follower.stderr_tail, redactor=redactor)
         errors = log_follower.stderr_tail.replace(f"{job.directory}/", "")
-        return await self._collect_result(assignment, progress.read_with_retry(reading), errors)
+        try:
+            return await self._collect_result(assignment, progress.read_with_retry(reading), errors)
+        except TaskFailedError as error:
+            if error.cause is not FailureCause.LOST:
+                await _shield_from_stop(assignment, self._keep_written_files(assignment, redactor, errors))
+            raise
+
+    async def _keep_written_files(self, assignment: AssignedAttempt, redactor: SecretRedactor, errors: str) -> None:
+        """Keep what a failed job has written. If its errors went to a file, add the end of that file to its log."""
+        spec = assignment.parse_spec(JobSpec)
+        if not spec.has_private_dir:
+            return
+        written = WrittenFiles(self._site, assignment.ref, spec)
+        targets = [] if errors else list_stderr_targets(spec.argv, spec.env)
+        if self._remote_site is not None and (
+            declared := [name for name in targets if is_declared(name, spec.outputs)]
+        ):
+            with contextlib.suppress(TaskFailedError, UnavailableError, TimeoutError):
+                async with asyncio.timeout(_ERROR_FILE_TIMEOUT_S):
+                    await self._stager.download_outputs(assignment.dispatch, declared)
+        for name in targets:
+            if lines := redactor.redact_text(await run_in_thread(written.read_end, name)).strip().splitlines():
+                assignment.log("stderr", "\n".join([f"note: the end of {name}:", *lines[-_ERROR_FILE_LINES:], ""]))
+        assignment.kept_dir = await run_in_thread(written.keep)
+
+    async def _check_undeclared(self, assignment: AssignedAttempt, spec: JobSpec, found: UndeclaredFiles) -> bool:
+        """Report the files that a successful job has used without declaring them. Return whether it can be cached.
+
+        Raises:
+            TaskFailedError: If the job evidently meant to change a file of the workflow's directory.
+        """
+        written, (count, names) = WrittenFiles(self._site, assignment.ref, spec), found.written
+        if spec.function is None:
+            names = await run_in_thread(written.list_undeclared)
+        if names:
+            await run_in_thread(written.reject_lost_changes, names, self._stager.access)
+        warnings = [f"discarded {format_names(names, count)}; to keep a file, add it to outputs"] if names else []
+        if found.missed[0]:
+            missed = format_names(found.missed[1], found.missed[0])
+            warnings.append(f"it looked for {missed}, but got only its declared inputs; add the rest to inputs")
+        if found.read[0] and assignment.dispatch.cache is not None:
+            read = format_names(found.read[1], found.read[0])
+            warnings.append(f"not cached, because it used {read} in the workflow's directory; add that to inputs")
+        for warning in warnings:
+            assignment.log("stderr", f"{'warning' if spec.function else 'note'}: {warning}\n")
+        assignment.warning = "; ".join(warnings) if spec.function else ""
+        return not (found.read[0] or found.missed[0])
 
     async def _collect_result(
-        self, assignment: AssignedAttempt, reading: Coroutine[Any, Any, Json], errors: str
+        self, assignment: AssignedAttempt, reading: Coroutine[Any, Any, tuple[Json, UndeclaredFiles]], errors: str
     ) -> Json:
         """Return the output of an ended job, after checking its inputs and committing its output files."""
         spec = assignment.parse_spec(JobSpec)
         try:
-            output = await _shield_from_stop(assignment, reading)
+            output, undeclared = await _shield_from_stop(assignment, reading)
         except TaskFailedError as error:
-            is_exception = spec.function is not None and spec.declares_files and error.cause is FailureCause.ERROR
+            is_exception = spec.function is not None and spec.has_private_dir and error.cause is FailureCause.ERROR
             if (error.cause is FailureCause.EXIT or is_exception) and not assignment.failure_note:
-                text = str(error) if is_exception else errors
+                text = errors
+                if is_exception:  # A database that is missing is created empty, so the error does not name it.
+                    listing = run_in_thread(WrittenFiles(self._site, assignment.ref, spec).list_undeclared)
+                    text = "\n".join([str(error), *(await _shield_from_stop(assignment, listing))[:100]])
                 hint = self._stager.explain_failure(assignment.dispatch, get_staging_spec(spec), text)
                 assignment.failure_note = await _shield_from_stop(assignment, hint)
             await _shield_from_stop(assignment, self._stager.check_inputs(assignment.ref))
@@ -207,12 +264,17 @@ class JobExecutor:
         assignment.timeout_start_s = float("inf")
         await _shield_from_stop(assignment, self._stager.check_inputs(assignment.ref))
         dispatch = assignment.dispatch
+        is_reproducible = not spec.has_private_dir or await _shield_from_stop(
+            assignment, self._check_undeclared(assignment, spec, undeclared)
+        )
         if dispatch.recreates is not None:
             await _shield_from_stop(assignment, self._stager.detach_outputs(dispatch, spec))
             await self._stager.download_outputs(dispatch, spec.temporary)
             return await _await_uninterrupted(self._stager.put_back_outputs(dispatch, spec))
-        is_cacheable = dispatch.cache is not None and await _shield_from_stop(
-            assignment, self._cache_attempts.are_inputs_unchanged(dispatch)
+        is_cacheable = (
+            dispatch.cache is not None
+            and is_reproducible
+            and await _shield_from_stop(assignment, self._cache_attempts.are_inputs_unchanged(dispatch))
         )
         values = await self._functions.collect_values(assignment.dispatch, output) if spec.function else ()
         if spec.declares_files or values:
@@ -435,8 +497,8 @@ def _resolve_output(
     stderr_tail: str,
     *,
     redactor: SecretRedactor,
-) -> Json:
-    """Return a finished job's output, and record its exit summary and resource usage in the assignment.
+) -> tuple[Json, UndeclaredFiles]:
+    """Return a finished job's output and the undeclared files that it reports, and record its exits and usage.
 
     Raises:
         TaskFailedError: If the job failed.
@@ -458,7 +520,9 @@ def _resolve_output(
         ended, reader, stderr_tail, redactor, timeout_s=job.timeout_s, part=part, resources=job.resources
     )
     has_run = isinstance(ended, JobFinished) and (not ended.parts or any(step.part == "main" for step in ended.parts))
-    return output if spec.function is None else get_function_result(output) if has_run else None
+    if spec.function is None:
+        return output, UndeclaredFiles()
+    return get_function_result(output) if has_run else None, get_undeclared_files(output)
 
 
 async def _poll_output(log_follower: JobLogFollower, progress: JobProgressTracker, *, ended: bool = False) -> None:

@@ -62,6 +62,7 @@ from warrener_services.job_submission.input_links import (
     record_originals,
     remove_unsafe_copies,
 )
+from warrener_services.job_submission.undeclared_files import WrittenFiles
 
 _MAX_UPLOAD_ROUNDS = 4
 """The maximum number of upload rounds, in case files vanish from the remote cache before the job has its copies."""
@@ -105,7 +106,7 @@ class JobFileStager:
 
     def locate_job(self, job: Job, ref: AttemptRef, spec: JobSpec) -> Job:
         """Return a job, which was built for the run directory, with the directories that staging uses for it."""
-        if spec.declares_files:
+        if spec.has_private_dir:
             return replace(job, directory=get_job_dir(self.get_work_dir(ref), spec))
         if self._remote_store is not None and spec.directory is not None:
             return replace(job, source_dir=str(self.get_work_dir(ref)))
@@ -120,8 +121,9 @@ class JobFileStager:
             TaskFailedError: If an input is missing or cannot be copied.
         """
         with _translate_os_errors("cannot stage the job's inputs"):
-            if spec.declares_files:
+            if spec.has_private_dir:
                 await self._stage_private_inputs(dispatch, spec, report_wait)
+                await run_in_thread(WrittenFiles(self._site, dispatch.ref, spec).start)
             elif spec.code is not None or spec.directory is not None:
                 await self._stage_shared_inputs(dispatch, spec, report_wait)
 

@@ -74,7 +74,9 @@ class FunctionJobs:
             "values": str((own_dir if self._is_away(dispatch) else run_dir) / VALUES_DIR),
             "inputs": str(source / VALUES_DIR),
             "directory": directory,
-            "is_private": spec.declares_files,
+            "is_private": spec.has_private_dir,
+            "outputs": spec.outputs,
+            "watch": self._build_watch_request(spec),
             "is_item": dispatch.task_name.endswith("]"),
             "note": note,
         }
@@ -83,6 +85,13 @@ class FunctionJobs:
         env = {**spec.env, **{f"{CALL_ENV_PREFIX}{n}": part for n, part in enumerate(parts)}}
         argv = (self._choose_interpreter(spec), "-u", "-c", BOOTSTRAP, str(source / CODE_DIR / _read_sdk()[0]))
         return spec.model_copy(update={"argv": argv, "env": env})
+
+    def _build_watch_request(self, spec: JobSpec) -> Json:
+        """Return the arguments of the job's `ReadWatcher`, or None if it needs none."""
+        if not spec.has_private_dir or spec.directory is None or self._stager.remote_site is not None:
+            return None
+        sources = [name for name in spec.inputs if name not in spec.produced]
+        return [spec.directory, sources, str(self._site.root.absolute())]
 
     def _choose_interpreter(self, spec: JobSpec) -> str:
         if spec.environment is not None:
@@ -94,7 +103,7 @@ class FunctionJobs:
 
     def _choose_directory(self, spec: JobSpec) -> tuple[str | None, str]:
         """Return the workflow's directory if the function can run there, and otherwise a note for its log."""
-        if spec.declares_files or spec.directory is None:
+        if spec.has_private_dir or spec.directory is None:
             return None, ""
         try:
             if self._stager.remote_site is None:
@@ -117,7 +126,7 @@ class FunctionJobs:
         run_dir, work_dir = self._stager.get_run_dir(dispatch), AttemptWorkDirectory(self._site.work_dir, dispatch.ref)
         code_dir = run_dir / CODE_DIR / (spec.code or "none")
         with _translate_errors("cannot stage the function's code and arguments"):
-            if self._is_away(dispatch) and not spec.declares_files:
+            if self._is_away(dispatch) and not spec.has_private_dir:
                 await run_in_thread(work_dir.prepare, run_dir, dispatch.iteration)
                 if dispatch.run_site is not None:  # This also prepares the attempt at the run's site.
                     await self._stager.get_cross_site_stager(dispatch).stage_inputs(dispatch, (), run_dir, report_wait)
@@ -199,7 +208,7 @@ def get_staging_spec(spec: JobSpec) -> JobSpec:
     a private directory also needs the files that functions have returned, if it names them.
     """
     if spec.function is not None:
-        return spec.model_copy(update={"code": None} | ({} if spec.declares_files else {"directory": None}))
+        return spec.model_copy(update={"code": None} | ({} if spec.has_private_dir else {"directory": None}))
     texts = (*spec.argv, *spec.args, *spec.env.values()) if spec.declares_files else ()
     named = tuple(dict.fromkeys(name for text in texts for name in _RETURNED_FILE_PATTERN.findall(text)))
     update = {"inputs": (*spec.inputs, *named), "produced": (*spec.produced, *named)}

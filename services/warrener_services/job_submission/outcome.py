@@ -13,8 +13,11 @@ from __future__ import annotations
 
 import json
 import signal
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NamedTuple, NoReturn
+
+from pydantic import BaseModel, ValidationError
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
@@ -86,6 +89,28 @@ def get_function_result(output: Json) -> Json:
     if not isinstance(output, dict) or "result" not in output:
         raise TaskFailedError(FailureCause.ERROR, "the function's process exited before the function had returned")
     return output["result"]
+
+
+class UndeclaredFiles(BaseModel):
+    """The files that a job has used without declaring them, each kind as their number and the first paths.
+
+    Attributes:
+        written: What it wrote in its private directory.
+        read: What it read in the workflow's directory.
+        missed: What it looked for in its private directory, but only the workflow's directory has.
+    """
+
+    written: tuple[int, list[str]] = (0, [])
+    read: tuple[int, list[str]] = (0, [])
+    missed: tuple[int, list[str]] = (0, [])
+
+
+def get_undeclared_files(output: Json) -> UndeclaredFiles:
+    """Return the undeclared files from the output of a function job."""
+    with suppress(ValidationError):
+        if isinstance(output, dict) and "undeclared" in output:
+            return UndeclaredFiles.model_validate(output["undeclared"])
+    return UndeclaredFiles()
 
 
 def _check_target_failure(status: JobFinished | JobLost) -> None:

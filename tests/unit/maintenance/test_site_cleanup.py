@@ -47,7 +47,7 @@ def site(tmp_path: Path) -> SiteLayout:
     site = SiteLayout("node", tmp_path)
     for run in (RUNNING, SUCCEEDED, FAILED, UNKNOWN):
         of_attempt = [directory / f"{run}-0-1" for directory in (site.attempts_dir, site.outputs_dir, site.work_dir)]
-        for directory in (site.get_run_dir(run), site.replaced_dir / run, *of_attempt):
+        for directory in (site.get_run_dir(run), site.replaced_dir / run, site.failed_dir / run, *of_attempt):
             directory.mkdir(parents=True)
             (directory / "result").write_text("7")
     (site.runs_dir / "notes").mkdir()
@@ -88,7 +88,7 @@ def test_all_files_of_finished_runs_are_removed(site: SiteLayout) -> None:
         == names(site.work_dir)
         == {f"{RUNNING}-0-1", f"{UNKNOWN}-0-1"}
     )
-    assert names(site.replaced_dir) == {RUNNING, UNKNOWN}
+    assert names(site.replaced_dir) == names(site.failed_dir) == {RUNNING, UNKNOWN}
     assert "submit a new run" in site.get_removal_hint(FAILED)
     assert site.get_removal_hint(SUCCEEDED) == ""
 

@@ -34,7 +34,7 @@ from pydantic.json_schema import SkipJsonSchema
 
 from warrener.core.json_utils import Json
 from warrener.core.redaction import SecretReference
-from warrener.core.shell_and_paths import build_script_command, normalize_path
+from warrener.core.shell_and_paths import CACHED_ENV_VAR, build_script_command, normalize_path
 from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import is_target_name
@@ -736,8 +736,13 @@ class JobSpec(WorkflowDirectorySpec, JobCommandSpec):
 
     @property
     def declares_files(self) -> bool:
-        """Whether the job declares inputs or outputs, and therefore runs in its own directory."""
+        """Whether the job declares inputs or outputs."""
         return bool(self.inputs or self.outputs)
+
+    @property
+    def has_private_dir(self) -> bool:
+        """Whether the job runs in its own directory. A cached function must not find files that its key lacks."""
+        return self.declares_files or (self.function is not None and CACHED_ENV_VAR in self.env)
 
     @model_validator(mode="after")
     def _validate_path_limits(self) -> Self:

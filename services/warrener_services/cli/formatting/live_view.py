@@ -9,6 +9,7 @@ import sys
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
@@ -247,20 +248,24 @@ def print_summary(
             run.model_dump(mode="json")
             | {"outputs": _get_outputs(client, run), "summary": summary.counts, "published": summary.published}
             | {"directory": directory and str(directory), "failure": failed}
+            | {"warnings": summary.warnings, "leftovers": summary.leftovers}
         )
         return 0 if summary.has_succeeded else EXIT_RUN_FAILED
     if failure is not None:
+        failure = replace(failure, kept_dir=failure.kept_dir and _shorten_path(Path(failure.kept_dir)))
         print_line("\n".join(["", *failure.format_lines(), ""]))
     style = "bold green" if summary.has_succeeded else "bold red"
     create_console().print(Text(summary.format_headline(), style=style), soft_wrap=True)
     for label, value in (_format_outputs(client, run) if values is None else values).items():
         print_line(f"{label}:\n{value}" if "\n" in value else f"{label}: {value}")
+    for warning in summary.warnings[:_MAX_LISTED]:
+        print_line(f"Task {warning}")
+    if summary.warnings[_MAX_LISTED:]:
+        print_line(f"… and {len(summary.warnings) - _MAX_LISTED:,} more warnings; see `warrener tasks list {run.id}`")
     if summary.published:
-        listed = ", ".join(
-            format_one_line(_shorten_path(Path(path)), 1_000) for path in summary.published[:_MAX_LISTED]
-        )
-        more = len(summary.published[_MAX_LISTED:])
-        print_line(f"Results: {listed}{f' and {more:,} more' if more else ''}")
+        print_line(f"Results: {_format_paths(summary.published, len(summary.published))}")
+    if summary.leftovers:
+        print_line(f"Not from this run: {_format_paths(summary.leftovers, summary.leftover_count)}")
     if directory is not None:
         print_line(f"Run directory: {_shorten_path(directory)}")
     if summary.has_succeeded:
@@ -268,6 +273,12 @@ def print_summary(
     print_line(f"To see all tasks: warrener status {run.id}")
     print_line(retry_hint or f"To retry: warrener rerun {run.id} (add --with FILE if you have edited the workflow)")
     return EXIT_RUN_FAILED
+
+
+def _format_paths(paths: Sequence[str], count: int) -> str:
+    """Format the first few of `count` paths."""
+    listed = [format_one_line(_shorten_path(Path(path)), 1_000) for path in paths[:_MAX_LISTED]]
+    return ", ".join(listed) + (f" and {count - len(listed):,} more" if count > len(listed) else "")
 
 
 def _get_outputs(client: Client, run: RunDetailView) -> dict[str, Json]:

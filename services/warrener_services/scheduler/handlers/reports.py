@@ -167,6 +167,8 @@ def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
         fail_attempt(tick, row, FailureCause.ERROR, problem)
         return
     code = 0 if row.kind == TaskKind.JOB else report.exit_code
+    if report.has_warning:
+        tick.tasks.set_flag(row, TaskFlag.HAS_NOTE)
     succeed_task(
         tick, row, TaskTransition.SUCCEED, started_at=started_at, output=output, exit_code=code, cause=None,
         message=report.message or None, worker=worker,
