@@ -52,6 +52,7 @@ TASKS: dict[str, Any] = {
         "together": {"with": "job", "by": "host"},
         "needs": ["job"],
     },
+    "function": {"job": {"function": "m:f", "kwargs": {"a": ["a"]}, "outputs": ["t"], "temporary": ["t"]}},
     "timed": call(
         timeout="1h",
         lease="1m",
@@ -98,7 +99,7 @@ TOP: dict[str, Any] = {
     "schedule": {"cron": "0 0 * * *", "zone": "UTC", "except": ["closed"], "params": {"p": "a"}},
     "calendars": {"closed": ["2026-01-01"]}, "defaults": {"limits": ["a"], "timeout": "1h"},
     "on": {"datasets": ["in"], "filter": "true", "key": "'a'", "batch": {"key": "'a'"}, "params": {"p": "a"}},
-    "groups": {"g": {"max": 1}}, "publish": {"to": "a", "files": ["o"]}, "source_paths": ["a"],
+    "groups": {"g": {"max": 1}}, "publish": {"to": "a", "files": ["o"]}, "source_paths": ["a"], "returns": ["a"],
     "finally": ["last"], "workflows": {"sub": {"params": {"q": "a"}, "tasks": {"a": call(group="a")}}},
 }  # fmt: skip
 EVERYTHING = {"workflow": "w", **TOP, "tasks": TASKS}
