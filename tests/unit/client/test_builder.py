@@ -228,7 +228,7 @@ def test_every_yaml_field_is_available_in_python() -> None:
         name.removeprefix("task_"): item for name, item in text.items()
     }
     by_methods = {"workflow", "tasks", "finally_tasks", "workflows"}
-    set_by_client = {"directory_inode", "source_paths", "returns"}
+    set_by_client = {"directory_inode", "source_paths"}
     assert WorkflowFieldsSpec.model_fields.keys() - by_methods - set_by_client == inspect.signature(
         WorkflowBuilder
     ).parameters.keys() - {"name"}
