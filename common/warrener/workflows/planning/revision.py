@@ -10,14 +10,14 @@ from collections.abc import Collection, Mapping
 from typing import Any, TypeGuard
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.json_utils import Json
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import describe_value, suggest_name
 from warrener.workflows.planning.plan import TaskPlan
 from warrener.workflows.planning.sub_workflow_validation import list_called_workflows
 from warrener.workflows.spec.job_forms import JOB_FIELDS, get_job_section, is_short_form, to_long_form
 from warrener.workflows.spec.secrets import find_secret_references
-from warrener.workflows.spec.task_kinds import COMMAND_FIELDS
+from warrener.workflows.spec.task_kinds import COMMAND_FIELDS, DIRECTORY_FIELDS
 from warrener.workflows.spec.workflow import MAX_GENERATOR_TASKS
 
 _ADDABLE_FIELDS = frozenset({"workflow", "description", "tasks", "workflows"})
@@ -314,8 +314,16 @@ def has_plan_changed(first: TaskPlan, second: TaskPlan) -> bool:
 
 def has_work_changed(first: TaskPlan, second: TaskPlan) -> bool:
     """Return whether two plans of a task differ in a way that can affect its result."""
+    # Where results are published cannot affect them. Neither can a directory that only one plan has, unless the task
+    # uses it, in which case `needs_directory` differs.
+    has_directories = all("directory" in _get_kind_spec(task) for task in (first, second))
+    ignored = {"results_dir"} if has_directories else DIRECTORY_FIELDS - {"needs_directory"}
     first_key, second_key = (
-        (*_get_structure_key(task), _get_spec_key(task), task.policy.model_dump(exclude=_RESULT_NEUTRAL_FIELDS))
+        (
+            *_get_structure_key(task),
+            _get_spec_key(task, ignored),
+            task.policy.model_dump(exclude=_RESULT_NEUTRAL_FIELDS),
+        )
         for task in (first, second)
     )
     return first_key != second_key
@@ -338,9 +346,21 @@ def _get_structure_key(task: TaskPlan) -> tuple[object, ...]:
     return task.kind, task.is_unresolved, {need: task.conditions.get(need) for need in task.needs}, task.items
 
 
-def _get_spec_key(task: TaskPlan) -> str:
+def _get_kind_spec(task: TaskPlan) -> Mapping[str, Json]:
+    """Return the fields of a task's `job`, `stage` or similar section, whether or not they are rendered."""
+    fields: Mapping[str, Json] = task.spec["template"] if task.is_unresolved else task.spec
+    return fields
+
+
+def _get_spec_key(task: TaskPlan, ignored: Collection[str]) -> str:
     """Return a task's spec as a string for comparison, without the `for_each` settings that cannot affect results.
 
-    Strings are compared instead of dictionaries, because `1 == True` in Python.
+    The `ignored` fields of its section are left out too. Strings are compared instead of dictionaries, because
+    `1 == True` in Python.
     """
-    return repr({**task.spec, "for_each": get_item_source(task.spec)}) if task.is_unresolved else task.spec_json
+    fields = {name: value for name, value in _get_kind_spec(task).items() if name not in ignored}
+    return (
+        repr({**task.spec, "template": fields, "for_each": get_item_source(task.spec)})
+        if task.is_unresolved
+        else dump_json(fields)
+    )

@@ -8,7 +8,13 @@ import pytest
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.revision import add_all_generated_tasks, add_generated_tasks, restore_generated_tasks
+from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.planning.revision import (
+    add_all_generated_tasks,
+    add_generated_tasks,
+    has_work_changed,
+    restore_generated_tasks,
+)
 
 CALL = {"call": {"function": "demo.f"}}
 ADDS = {**CALL, "generates_tasks": True}
@@ -73,3 +79,24 @@ def test_dependency_on_generated_tasks_inherits_condition() -> None:
 def test_sub_workflow_task_cannot_generate_tasks_or_abort(text: dict[str, Any]) -> None:
     with pytest.raises(InvalidWorkflowError, match=r"a sub-workflow .*; move it to a task of the sub-workflow"):
         WorkflowDefinition.parse({**FILE, **MORE, "tasks": {"a": {"workflow": "part", **text}}})
+
+
+@pytest.mark.parametrize("script", ["cat data.txt", "cat data.txt; echo {{ attempt }}"], ids=["rendered", "unresolved"])
+@pytest.mark.parametrize(
+    ("before", "after", "is_changed"),
+    [
+        ({}, {"directory": "/a", "directory_inode": 7}, False),
+        ({"directory": "/a"}, {"directory": "/a", "publish": ["out.txt"]}, False),
+        ({}, {"directory": "/a", "source_paths": ["data.txt"]}, True),
+        ({"directory": "/a"}, {"directory": "/b"}, True),
+    ],
+)
+def test_workflow_directory_changes_a_jobs_work_only_if_it_can_affect_the_result(
+    script: str, before: dict, after: dict, is_changed: bool
+) -> None:
+    tasks = {"a": {"shell": script, "outputs": "out.txt"}}
+    first, second = (
+        WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, **fields}).plan({}, run=RunAttributes("r1", "me"))
+        for fields in (before, after)
+    )
+    assert has_work_changed(first.tasks[0], second.tasks[0]) is is_changed
