@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -41,6 +42,10 @@ def test_deployed_workflow_fires_and_can_be_backfilled(tmp_path: Path) -> None:
         assert "2019-12-31 18:30:02Z" in terminal.check_output("runs")
         assert "--yes" in terminal.run("workflows", "backfills", "create", *RANGE[:-1], "2020-01-01T01:00").stderr
         assert "succeeded" in terminal.check_output("workflows", "trigger", "beat", "-p", "at=007", "--watch")
+        terminal.check_output("workflows", "trigger", "beat", "-p", "at=2020-01-01T00:00:04+05:30", "--watch")
+        notices = terminal.run("workflows", "backfills", "create", *RANGE[:-1], "2020-01-01T00:00:06", "--dry-run")
+        assert notices.stderr.startswith("Using version 1 of beat, deployed ")
+        assert re.findall(r"(\S+) IST: run ", notices.stderr) == ["00:00:04"]
         file.write_text(file.read_text().replace("1s", "1h"))
         assert "~ schedule.every" in terminal.check_output("deploy", "beat.yaml")
         assert "enough" in terminal.check_output("workflows", "show", "beat")

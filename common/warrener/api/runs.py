@@ -312,6 +312,10 @@ class RunView(ResponseModel):
     failure: RunFailureView | None = Field(
         default=None, description="Why a failed run failed. It is set in lists of runs and in a run's details."
     )
+    superseded_by: LongString | None = Field(
+        default=None,
+        description="For a failed run in a list: a run that later succeeded with the same logical time and parameters.",
+    )
     progress: RunProgressView | None = Field(default=None, description="It is set only on request.")
 
     @property

@@ -127,12 +127,20 @@ class WorkflowVersionView(ResponseModel):
     at: UtcDatetime
 
 
+class ManualRunView(ResponseModel):
+    """A successful run that a user started, with the parameters that a backfill would use for `logical_time`."""
+
+    logical_time: UtcDatetime
+    run: LongString
+
+
 class BackfillView(ResponseModel):
     """A backfill. Each of its `total` logical times is eventually counted in `started`, `existing` or `rejected`."""
 
     id: LongString
     workflow: LongString
     version: Int64
+    deployed_at: UtcDatetime | None = Field(default=None, description="When that version was deployed.")
     zone: LongString = "UTC"
     state: LongString = Field(description="planned, running, paused, cancelled, or finished.")
     begins_at: UtcDatetime
@@ -148,6 +156,11 @@ class BackfillView(ResponseModel):
     failed: Int64 = Field(default=0, description="The number of runs that failed or were cancelled.")
     times: list[UtcDatetime] = Field(
         default=[], max_length=MAX_PAGE_SIZE, description="In a dry run, the first logical times that would run."
+    )
+    manual_runs: list[ManualRunView] = Field(
+        default=[],
+        max_length=MAX_PAGE_SIZE,
+        description="In a dry run without `force`, the successful manual runs that the runs for `times` would repeat.",
     )
 
 

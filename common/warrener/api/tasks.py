@@ -219,6 +219,9 @@ class TaskExplanationView(ResponseModel):
     task: LongString
     state: TaskState
     explanation: LongString
+    is_stuck: bool = Field(
+        default=False, description="The task is ready, but no running worker could take it, even if it were idle."
+    )
 
 
 class RunExplanationView(ResponseModel):

@@ -11,7 +11,7 @@ import shlex
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -69,6 +69,7 @@ class RunProgress:
         waits: Why tasks cannot start or finish, by task name. The name "" stands for the run itself.
         needs: The names of each task's dependencies. It is empty for a large run.
         problem: What is currently wrong with the server, if anything.
+        stuck: The names in `waits` of the tasks that no running worker could take, even if it were idle.
     """
 
     run: RunDetailView | None = None
@@ -77,6 +78,7 @@ class RunProgress:
     waits: Mapping[str, str] = field(default_factory=dict)
     needs: Mapping[str, Sequence[str]] = field(default_factory=dict)
     problem: str = ""
+    stuck: Collection[str] = ()
 
 
 ProgressCallback = Callable[[RunProgress], None]
@@ -207,7 +209,7 @@ class RunFollower:
                     output.read(detail)
                 waits.update(detail, time.monotonic())
                 lines, notices = output.take()
-                self._on_progress(RunProgress(detail, notices, lines, waits.reasons, waits.needs, problem))
+                self._on_progress(RunProgress(detail, notices, lines, waits.reasons, waits.needs, problem, waits.stuck))
             return detail
 
         while not (detail := self.retry(poll)).is_finished:
@@ -405,6 +407,7 @@ class _WaitExplainer:
         """The wait of the innermost item or task that was last found to hold up each map or child run."""
         self._has_needs = False
         self.reasons: dict[str, str] = {}
+        self.stuck: set[str] = set()
         self.needs: dict[str, list[str]] = defaultdict(list)
 
     def update(self, run: RunDetailView, now_s: float) -> None:
@@ -420,29 +423,34 @@ class _WaitExplainer:
         self._due_s = {name: self._due_s[name] if name in same else now_s + _EXPLAIN_AFTER_S for name in blocked}
         self._blocked_parts = {name: wait for name, wait in self._blocked_parts.items() if name in same}
         reasons = {name: reason for name, reason in self.reasons.items() if name in same}
+        stuck = self.stuck & same
         # A map that follows another map is blocked too, but has nothing to explain, so it must not take the turn.
         due = sorted((name for name in blocked if self._due_s[name] <= now_s), key=self._due_s.__getitem__)
         for name in islice(due, _MAX_EXPLAINED):
             self._due_s[name] = now_s + _EXPLAIN_EVERY_S * (1 + len(blocked) // _MAX_EXPLAINED)
             with suppress(NotFoundError):
-                reasons[name] = self._explain(run.id, blocked[name])
-        self.reasons = {name: reason for name, reason in reasons.items() if reason}
+                reasons[name], is_stuck = self._explain(run.id, blocked[name])
+                stuck = stuck | {name} if is_stuck else stuck - {name}
+        self.reasons, self.stuck = {name: reason for name, reason in reasons.items() if reason}, stuck
 
-    def _explain(self, run: str, task: TaskView | None) -> str:
+    def _explain(self, run: str, task: TaskView | None) -> tuple[str, bool]:
+        """Return why a task or the run is waiting, or an empty string, and whether it is stuck."""
         if task is None:
-            return self._client.explain_run(run).explanation
+            return self._client.explain_run(run).explanation, False
         prefix, part = "", task
         while (found := self._list_parts(run, part)) is not None:
             run, parts = found
             if (first := next(filter(_is_blocked, parts), None)) is None:
                 self._blocked_parts.pop(task.name, None)
-                return ""
+                return "", False
             prefix, part = f"{prefix}{first.name}: ", first
         if prefix and self._blocked_parts.get(task.name) != (wait := (run, _identify_wait(part))):
             self._blocked_parts[task.name] = wait
-            return ""
+            return "", False
         view = self._client.explain_task(run, part.name)
-        return prefix + view.explanation if view.state is part.state else ""  # It may have moved on just now.
+        if view.state is not part.state:  # It has moved on just now.
+            return "", False
+        return prefix + view.explanation, view.is_stuck
 
     def _list_parts(self, run: str, task: TaskView) -> tuple[str, Sequence[TaskView]] | None:
         """Return the run and the tasks or items that a task is waiting for, or `None` if it has no parts."""
@@ -467,7 +475,7 @@ class ProgressPrinter:
         Args:
             stream: Where the lines go. The default is standard error.
             show_tasks: Whether to print a line when a task starts or ends. Notices and problems are always printed.
-            show_waits: Whether to print why a task or the run makes no progress.
+            show_waits: Whether to print why a task or the run makes no progress. Stuck tasks are always reported.
         """
         self._stream, self._show_tasks, self._show_waits = stream, show_tasks, show_waits
         self._states: dict[str, str] = {}
@@ -498,7 +506,8 @@ class ProgressPrinter:
         if run is not None:
             if run.omitted and self._show_tasks:
                 yield from self._repeat_counts("", "{:,} of {:,} tasks have ended".format(*count_progress(run)))
-            yield from self._describe_waits(run, progress.waits) if self._show_waits else ()
+            waits = {name: why for name, why in progress.waits.items() if self._show_waits or name in progress.stuck}
+            yield from self._describe_waits(run, waits)
         if progress.problem and not self._problem:
             yield progress.problem
         if run is not None or progress.problem:

@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from itertools import islice
 
 from warrener.api.base import MAX_PAGE_SIZE
-from warrener.api.schedules import MAX_UNCONFIRMED_RUNS, BackfillRequest, BackfillView
+from warrener.api.schedules import MAX_UNCONFIRMED_RUNS, BackfillRequest, BackfillView, ManualRunView
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
-from warrener.core.ids import new_token
+from warrener.core.ids import RunId, new_token
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.timezones import SECOND, format_timestamp, parse_datetime
 from warrener.core.validation_messages import format_name
 from warrener.db.base import Transaction
 from warrener.db.rows.schedules import BACKFILL_CLASS, BackfillDesiredState, BackfillRow
 from warrener.scheduling.timetables.schedule import EPSILON, Schedule
-from warrener.workflows.spec.schedule import find_self_dependency, load_schedule
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.spec.schedule import find_self_dependency, load_schedule, render_schedule_params
+from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import (
     build_backfill_view,
@@ -85,6 +91,10 @@ async def create_backfill(gateway: GatewayContext, name: str, request: BackfillR
     if request.dry_run:
         first = sorted(to_run, reverse=request.newest_first)[:MAX_PAGE_SIZE]
         plan = {"id": "", "state": "planned", "existing": len(times) - len(to_run), "times": first}
+        if not request.force and (
+            manual := await gateway.read(lambda tx: tx.monitoring.list_manual_successes(deployed))
+        ):
+            plan["manual_runs"] = await asyncio.to_thread(_match_manual_runs, definition, schedule, first, manual)
         return build_backfill_view(row, {}).model_copy(update=plan)
     if len(to_run) > MAX_UNCONFIRMED_RUNS and not request.confirmed:
         raise ConflictError(
@@ -171,6 +181,35 @@ async def _filter_times_to_run(gateway: GatewayContext, row: BackfillRow, times:
 
     batches = (times[n : n + _QUERY_BATCH_SIZE] for n in range(0, len(times), _QUERY_BATCH_SIZE))
     return [item for batch in batches for item in await gateway.read(partial(filter_batch, batch))]
+
+
+def _match_manual_runs(
+    definition: Json,
+    schedule: Schedule,
+    times: Sequence[datetime],
+    manual: Sequence[tuple[RunId, datetime | None, str]],
+) -> list[ManualRunView]:
+    """Return, for each logical time that has one, the latest manual run with the parameters of that time.
+
+    If the schedule's parameters do not depend on the time, the run must also have that logical time.
+    """
+    workflow, budget = WorkflowDefinition.load_stored(dump_json(definition)), TemplateCostBudget()
+    params_identify_time = TEMPLATE_OPEN in dump_json(schedule.params)
+
+    def identify(logical_time: datetime | None, params: dict[str, Json]) -> tuple[datetime | None, str]:
+        return None if params_identify_time else logical_time, json.dumps(
+            workflow.resolve_params(params), sort_keys=True
+        )
+
+    runs, matches = {}, []
+    for run, logical_time, params in manual:
+        with suppress(InvalidWorkflowError, ValueError):  # The run may have used another version's parameters.
+            runs[identify(logical_time, json.loads(params))] = run
+    for moment in times:
+        with suppress(InvalidWorkflowError):  # The scheduler rejects this logical time, and records why.
+            if found := runs.get(identify(moment, render_schedule_params(schedule, moment, budget))):
+                matches.append(ManualRunView(logical_time=moment, run=found))
+    return matches
 
 
 def _insert_backfill(tx: Transaction, row: BackfillRow) -> BackfillView:

@@ -243,6 +243,7 @@ def build_backfill_view(row: BackfillRow, run_counts: Mapping[str, int]) -> Back
         row,
         workflow=row.deployed.workflow,
         version=row.deployed.version,
+        deployed_at=row.deployed.at,
         zone="UTC" if schedule is None else schedule.zone.key,
         state=row.desired_state if row.finished_at is None or row.desired_state == "cancelled" else "finished",
         active_runs=sum(number for state, number in run_counts.items() if state not in FINAL_RUN_STATES),

@@ -26,6 +26,7 @@ from warrener.client.run_progress import (
     count_progress,
 )
 from warrener.client.run_summary import OMITTED_FRAMES, shorten_log, summarize_run
+from warrener.db.rows.workers import WorkerRow
 from warrener_services.cli.formatting.live_view import _LiveRunView, display_progress, render_tasks
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)
@@ -152,6 +153,35 @@ def test_quiet_display_shows_notices_but_not_waits(capsys: pytest.CaptureFixture
     with display_progress("", quiet=True) as show:
         show(RunProgress(make_run(make_task("a", "ready")), notices=["Started."], waits={"a": "No worker."}))
     assert tuple(capsys.readouterr()) == ("", "Started.\n")
+
+
+@pytest.mark.parametrize(
+    ("task", "reason"),
+    [
+        (call("absent.f"), "no worker for app absent"),
+        (call("absent.f", for_each=[1]), "no worker for app absent"),
+        (call(slots=3_000), "it needs 3000 slots"),
+        (call(requires="host == 'absent'"), "no known worker can run it"),
+        (call(slots=2_000), ""),
+    ],
+)
+def test_quiet_display_reports_a_stuck_task_once(
+    capsys: pytest.CaptureFixture[str], task: dict[str, Any], reason: str
+) -> None:
+    harness = EventsHarness()
+    harness.start_run({"busy": call(slots=2_000)})  # It takes all slots of the only worker.
+    harness.transact(lambda tx: tx.workers.save([WorkerRow.from_heartbeat(harness.worker.heartbeat(), harness.now)]))
+    run = harness.client.get_status(harness.start_run({"a": task}))
+    assert run.counts["ready"] == 1
+    explainer = _WaitExplainer(harness.client)
+    capsys.readouterr()
+    with display_progress("", quiet=True) as show:
+        for now_s in (0, 4, 20, 21, 40):
+            explainer.update(run, now_s)
+            show(RunProgress(run, waits=explainer.reasons, stuck=explainer.stuck))
+    out, err = capsys.readouterr()
+    assert "a" in explainer.reasons
+    assert (out, err.count("a is waiting: "), reason in err) == ("", int(bool(reason)), True), err
 
 
 def test_long_traceback_keeps_frames_of_user() -> None:

@@ -25,12 +25,15 @@ from warrener.core.task_states import AWAITED_RUN_FAILED, FINAL_TASK_STATES, IN_
 from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.map_tasks import IS_REPLACED
 from warrener.db.rows.monitoring import FinishedTaskTimes, RunCandidate, RunEndPosition, RunFailure, TimedTask
+from warrener.db.rows.runs import RunRow
+from warrener.db.rows.schedules import WorkflowDeploymentRow
 from warrener.db.tables import (
     IS_FAILED,
     IS_IN_FLIGHT,
     alerts,
     build_creation_key,
     maps,
+    occurrences,
     runs,
     shards,
     tasks,
@@ -163,6 +166,41 @@ class MonitoringQueries(BaseQueries):
                 return replace(inner, label=f"{task.name}/{inner.label}".removesuffix("/"))
         message = self._connection.scalar(select(tasks.c.message).where(tasks.c.run == run, tasks.c.n == task.n))
         return RunFailure(run, str(task.name), str(task.name), str(task.cause or task.state), str(message or ""))
+
+    def find_later_success(self, run: RunRow) -> RunId | None:
+        """Return a top-level run that succeeded after `run` ended, with the same logical time and parameters."""
+        if run.logical_time is None or run.finished_at is None:
+            return None
+        query = select(runs.c.id).where(
+            runs.c.workflow == run.workflow,
+            runs.c.logical_time == run.logical_time,
+            runs.c.project == run.project,
+            runs.c.params == run.params,
+            runs.c.parent.is_(None),
+            runs.c.state == RunState.SUCCEEDED,
+            runs.c.finished_at > run.finished_at,
+        )
+        return self._connection.scalar(query.order_by(runs.c.accepted_at.desc()).limit(1))
+
+    def list_manual_successes(self, deployed: WorkflowDeploymentRow) -> list[tuple[RunId, datetime | None, str]]:
+        """Return the ID, logical time and JSON parameters of a workflow's successful runs that users started.
+
+        Only the workflow's latest runs are examined.
+        """
+        triggered = select(occurrences.c.origin).where(
+            occurrences.c.schedule == deployed.schedule, occurrences.c.origin_type == "manual"
+        )
+        latest = [
+            row.id for query in build_select_by_workflow(deployed.workflow) for row in self._connection.execute(query)
+        ]
+        is_match = and_(
+            runs.c.project == deployed.project,
+            runs.c.state == RunState.SUCCEEDED,
+            runs.c.parent.is_(None),
+            runs.c.origin_type.is_(None) | runs.c.id.in_(triggered),
+        )
+        query = select(*runs.c["id", "logical_time", "params"]).where(self._is_in(runs.c.id, latest), is_match)
+        return [(run, at, params) for run, at, params in self._connection.execute(query.order_by(runs.c.accepted_at))]
 
     def list_longest_tasks(
         self, states: Collection[TaskState], workflow: str | None, now: datetime, limit: int

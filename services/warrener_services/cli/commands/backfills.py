@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
@@ -9,7 +10,14 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener_services.cli.command_groups import create_group
-from warrener_services.cli.formatting.terminal import confirm, print_json, print_line, print_result, print_stderr
+from warrener_services.cli.formatting.terminal import (
+    confirm,
+    format_age,
+    print_json,
+    print_line,
+    print_result,
+    print_stderr,
+)
 from warrener_services.cli.options import JsonOption, WorkflowArgument, WorkflowProjectOption, open_client
 
 if TYPE_CHECKING:
@@ -27,6 +35,7 @@ Dates are in the schedule's time zone. The exit code is 1 unless all runs succee
 cancel the backfill.
 """
 _POLL_INTERVAL_S = 0.5
+_MAX_LISTED_RUNS = 10
 
 backfills = create_group("Run a scheduled workflow for past dates.", _EPILOG)
 _BackfillArgument = Annotated[
@@ -70,7 +79,7 @@ def create_backfill(
         typer.Option("--class", help="The class of all tasks. Default: batch, without that class's retries."),
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show what would run, without starting anything.")] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation above 1,000 runs.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
     watch: Annotated[
         bool, typer.Option("--watch/--detach", "-w/-d", help="Watch the backfill until it ends, or only print its ID.")
     ] = True,
@@ -91,11 +100,13 @@ def create_backfill(
             failed=failed,
             task_class=task_class,
         )
+        plan = create(dry_run=True)
+        _print_notices(plan)
         if dry_run:
-            (print_json if as_json else _print_plan)(create(dry_run=True))
+            (print_json if as_json else _print_plan)(plan)
             return
         if not yes:
-            _confirm_large_backfill(create(dry_run=True))
+            _confirm_backfill(plan)
         view = create(confirmed=True)
         if watch:
             if not as_json:
@@ -153,6 +164,24 @@ def _print_progress(view: BackfillView, *, as_json: bool) -> None:
     print_result(view, format_backfill_progress(view), as_json=as_json)
 
 
+def _print_notices(plan: BackfillView) -> None:
+    """Say which version a backfill uses, and which manual runs it repeats."""
+    from warrener_services.cli.formatting.schedules import format_local_time
+
+    print_stderr(
+        f"Using version {plan.version} of {plan.workflow}, deployed {format_age(plan.deployed_at)}. "
+        "Later edits need `warrener deploy`."
+    )
+    if not plan.manual_runs:
+        return
+    print_stderr("warning: this backfill repeats successful manual runs with the same parameters:")
+    for item in plan.manual_runs[:_MAX_LISTED_RUNS]:
+        print_stderr(f"  {format_local_time(item.logical_time, plan.zone)}: run {item.run}")
+    if len(plan.manual_runs) > _MAX_LISTED_RUNS:
+        print_stderr(f"  … and {len(plan.manual_runs) - _MAX_LISTED_RUNS:,} more")
+    print_stderr("To avoid that, choose --from and --to so that these times are left out.")
+
+
 def _print_plan(plan: BackfillView) -> None:
     from warrener_services.cli.formatting.schedules import format_local_time
 
@@ -170,12 +199,14 @@ def _format_summary(plan: BackfillView) -> str:
     return f"This backfill would start {runs:,} run{'s' * (runs != 1)} of {plan.workflow}{others}."
 
 
-def _confirm_large_backfill(plan: BackfillView) -> None:
+def _confirm_backfill(plan: BackfillView) -> None:
     from warrener.api.schedules import MAX_UNCONFIRMED_RUNS
 
     if plan.total - plan.existing > MAX_UNCONFIRMED_RUNS:
         summary = _format_summary(plan)
         confirm(f"{summary} Continue?", without_terminal=f"{summary} Add --yes to confirm.")
+    elif plan.manual_runs and sys.stdin and sys.stdin.isatty():  # A script only gets the warning.
+        confirm("Run them again?", without_terminal="Add --yes to run them again.")
 
 
 def _watch_active_run(client: Client, view: BackfillView) -> None:

@@ -96,7 +96,7 @@ def display_progress(hint: str, *, as_json: bool = False, quiet: bool = False) -
     Args:
         hint: The last line of the live table, which says what Ctrl-C does.
         as_json: Whether the standard output is reserved for JSON.
-        quiet: Whether to report only notices and problems.
+        quiet: Whether to report only notices, problems and tasks that no worker can take.
     """
     if as_json or quiet:
         yield ProgressPrinter(sys.stderr, show_tasks=False, show_waits=not quiet)

@@ -42,7 +42,7 @@ def print_failed_runs(runs: Sequence[RunView]) -> None:
     }
     if not any(columns["LOGICAL DATE"]):
         del columns["LOGICAL DATE"]
-    errors = [format_one_line(run.failure.error, _MAX_CELL_CHARS) if run.failure else "" for run in runs]
+    errors = [_format_error(run) for run in runs]
     lines, width = _format_columns(columns | {"ERROR": errors}), create_console().width
     if max(map(cell_len, lines)) > width:
         heading, *rows = _format_columns(columns, names=("WORKFLOW", "FAILED TASK"))
@@ -50,8 +50,14 @@ def print_failed_runs(runs: Sequence[RunView]) -> None:
         for row, error in zip(rows, errors, strict=True):
             lines += [row, _GAP + _shorten(error, width - len(_GAP))] if error else [row]
     print_line("\n".join(lines))
-    if (failure := runs[0].failure) and failure.task:
+    failure = next((run.failure for run in runs if run.superseded_by is None), None)
+    if failure and failure.task:
         print_stderr(f"\nDetails: warrener status {shlex.quote(format_one_line(f'{failure.run}/{failure.task}', 400))}")
+
+
+def _format_error(run: RunView) -> str:
+    mark = f"[succeeded since, in run {run.superseded_by}] " if run.superseded_by else ""
+    return format_one_line(mark + (run.failure.error if run.failure else ""), _MAX_CELL_CHARS)
 
 
 def _format_logical_date(moment: datetime | None) -> str:

@@ -17,6 +17,7 @@ from warrener.core.field_types import MAX_DURATION_S
 from warrener.core.ids import TaskRef, WorkerName
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
+from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.suspensions import ActiveSuspensions, SuspensionKey, list_worker_suspension_keys
@@ -78,6 +79,20 @@ def list_fair_share_views(tx: Transaction, policy: SchedulingPolicy, now: dateti
     ]
 
 
+def _get_need(task: TaskRow) -> ResourceVector:
+    return task.scheduling_key.need._replace(slots=task.slots)
+
+
+def _build_task_candidate(task: TaskRow, run: RunRow) -> PlacementCandidate:
+    site = task.site or (run.site if task.task_queue in SITE_BOUND_QUEUES else None)
+    return build_candidate(
+        task.policy,
+        _get_need(task),
+        SiteLocation(site) if site else None,
+        build_dedication_selectors(task.policy.task_class, run.owner, run.project),
+    )
+
+
 class PlacementExplainer:
     """Explains which workers could run a task and why none has it yet, from a snapshot of the database."""
 
@@ -115,21 +130,24 @@ class PlacementExplainer:
             f"resume it with `warrener runs resume {pause.scope}={pause.name}`"
         )
 
+    def is_stuck(self, task: TaskRow, run: RunRow) -> bool:
+        """Return whether a task is ready, but no worker that is up could take it, even if it were idle."""
+        if task.state is not TaskState.READY:
+            return False
+        up = [node for node in self.list_nodes(task.task_queue) if self.is_up(node)]
+        return not up or bool(
+            explain_no_match(_build_task_candidate(task, run), up)
+            or self.describe_reserve_conflict(task.task_queue, task.slots, task.policy.task_class)
+        )
+
     def explain_placement(self, task: TaskRow, run: RunRow) -> str | None:
         """Explain why a ready task has not been assigned to a worker.
 
         Return `None` if any worker could run the task and no capacity is reserved.
         """
         policy, nodes = task.policy, self.list_nodes(task.task_queue)
-        need = task.scheduling_key.need._replace(slots=task.slots)
-        site = task.site or (run.site if task.task_queue in SITE_BOUND_QUEUES else None)
-        candidate = build_candidate(
-            policy,
-            need,
-            SiteLocation(site) if site else None,
-            build_dedication_selectors(policy.task_class, run.owner, run.project),
-        )
-        is_plain = need == ONE_SLOT and not (
+        candidate = _build_task_candidate(task, run)
+        is_plain = _get_need(task) == ONE_SLOT and not (
             candidate.requires or candidate.prefer or any(node.dedicated for node in nodes)
         )
         reservations = [*self._list_reservations(task, nodes)]

@@ -68,7 +68,8 @@ def explain_tasks(
             context=context,
             explainer=explainer,
         )
-        views.append(TaskExplanationView(task=task.name, state=task.state, explanation=explanation))
+        is_stuck = explainer.is_stuck(task, run)
+        views.append(TaskExplanationView(task=task.name, state=task.state, explanation=explanation, is_stuck=is_stuck))
     return views
 
 

@@ -180,10 +180,20 @@ def build_failure_view(tx: Transaction, run: RunRow) -> RunFailureView | None:
     return None if failure is None else RunFailureView.from_row(failure)
 
 
+def _build_listed_run_view(tx: Transaction, run: RunRow) -> RunView:
+    view, root = build_run_view(run, failure=build_failure_view(tx, run)), run
+    if run.state != RunState.FAILED:
+        return view
+    # A child run is superseded together with its top-level run.
+    while root.parent is not None and (parent := tx.runs.load([root.parent]).get(root.parent)):
+        root = parent
+    return view.model_copy(update={"superseded_by": tx.monitoring.find_later_success(root)})
+
+
 def build_run_page(tx: Transaction, criteria: RunFilter, *, with_progress: bool = False) -> RunPage:
     """Build a page of runs, with the first failure of each failed run."""
     rows, cursor = tx.runs.search(criteria)
-    views = build_views(rows, lambda run: build_run_view(run, failure=build_failure_view(tx, run)))
+    views = build_views(rows, lambda run: _build_listed_run_view(tx, run))
     if with_progress:
         counts = tx.monitoring.count_progress([run.id for run in rows])
         progress = {str(run): RunProgressView(succeeded=done, total=total) for run, (done, total) in counts.items()}

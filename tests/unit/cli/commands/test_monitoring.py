@@ -70,6 +70,7 @@ def test_invalid_past_time_shows_the_valid_forms(text: str) -> None:
     ("args", "response", "expected"),
     [
         (["runs", "--failed"], {"runs": [FAILED_RUN]}, "\n  ValueError"),
+        (["runs", "--failed"], {"runs": [FAILED_RUN | {"superseded_by": "r2"}]}, "[succeeded since, in run r2] Value"),
         (["tasks", "--state", "ready", "--state", "running"], RESPONSE, "59 min 59 s"),
         (["stats"], RESPONSE, "59m59s"),
         (["runs", "--failed", "--since", "2026-12-04T12:00"], {"runs": []}, "no failed runs since 2026-12-04 12:00"),

@@ -201,3 +201,62 @@ def test_failures_are_backfilled_after_deploy_changes_schedule_hour(newest_first
     assert sorted((run.logical_time, run.params) for run in events_harness.list_runs_of("w")[3:]) == failed
     progress = events_harness.get_backfill(backfill)
     assert (progress.started, progress.existing) == (2, progress.total - 2)
+
+
+def test_plan_lists_successful_manual_runs_with_the_same_parameters() -> None:
+    harness, tasks = EventsHarness(), {"a": call(retry=0)}
+    top = {"params": {"day": {"type": "string"}, "region": "eu"}}
+    harness.deploy_workflow("w", tasks, schedule={"cron": "@daily", "params": {"day": "{{ logical | date }}"}}, **top)
+
+    def run_by_hand(day: int, name: str = "w", **params: str) -> str:
+        return harness.start_run(tasks, name, top, params={**params, "day": f"2026-01-0{day}"})
+
+    expected = {1: run_by_hand(1), 2: run_by_hand(2, region="eu")}
+    run_by_hand(3, region="us")
+    run_by_hand(4, "other")
+    harness.finish_attempts(run_by_hand(5), cause="exit")
+    harness.finish_attempts()
+    run_by_hand(6)  # It is still running.
+
+    def find_manual_runs(**options: bool) -> dict[int, str]:
+        plan = harness.backfill("2026-01-01", "2026-01-08", dry_run=True, **options)
+        return {item.logical_time.day: item.run for item in plan.manual_runs}
+
+    assert find_manual_runs() == expected
+    assert find_manual_runs(force=True) == find_manual_runs(failed=True) == {}
+
+
+def test_manual_run_needs_the_logical_time_if_the_parameters_are_constant() -> None:
+    harness = EventsHarness()
+    harness.deploy_workflow("w", schedule="@daily")
+    deployed_at = harness.client.get_schedule("w").versions[0].at
+    harness.start_run({"a": call()})
+    run = harness.start_run({"a": call()}, logical_time="2026-01-02T00:00:00Z")
+    harness.finish_attempts()
+    harness.advance_and_settle(seconds=40)
+    plan = harness.backfill("2026-01-01", "2026-01-03", dry_run=True)
+    assert [(item.logical_time.day, item.run) for item in plan.manual_runs] == [(2, run)]
+    assert plan.deployed_at == deployed_at
+
+
+def test_failed_run_is_superseded_by_a_later_success_of_its_logical_time() -> None:
+    harness, tasks = EventsHarness(), {"outer": {"workflow": "inner", "retry": 0}}
+    top = {"params": {"region": "eu"}, "workflows": {"inner": {"tasks": {"a": call(retry=0)}}}}
+    harness.deploy_workflow("w", tasks, schedule="@daily", **top)
+
+    def finish(**report: str) -> None:
+        harness.advance_and_settle(seconds=1)
+        harness.finish_attempts(**report)
+        harness.advance_and_settle(seconds=1)
+
+    harness.start_run(tasks, top=top, logical_time="2026-01-02T00:00:00Z")  # It succeeds before the failure.
+    finish()
+    harness.backfill("2026-01-01", "2026-01-02", parallel=2)
+    finish(cause="exit")
+    harness.start_run(tasks, top=top, logical_time="2026-01-02T00:00:00Z", params={"region": "us"})
+    harness.backfill("2026-01-01", "2026-01-01", failed=True)
+    finish()
+    runs = harness.client.list_runs().runs
+    (repair,) = (run.id for run in runs if (run.state, run.parent, run.logical_time.day) == ("succeeded", None, 1))
+    failed = [(run.logical_time.day, run.superseded_by) for run in runs if run.state == "failed"]
+    assert sorted(failed) == [(1, repair), (1, repair), (2, None), (2, None)]
