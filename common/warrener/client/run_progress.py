@@ -300,7 +300,7 @@ class _OutputReader:
         for task in list_top_level_tasks(run):
             if task.items is None:
                 self._add_task(run.id, task, prefix)
-            elif (run.id, task.name) not in self._finished and self._has_room(run.id):
+            elif (run.id, task.name) not in self._finished and self._can_show_more(run.id):
                 items = self._client.list_tasks(run.id, group=task.name, limit=MAX_OUTPUT_ITEMS).tasks
                 for item in items:
                     self._add_task(run.id, item, prefix)
@@ -324,7 +324,7 @@ class _OutputReader:
         if is_old or task.cache_hit or not task.attempt:
             return
         if task.child_run is not None:
-            if (task.child_run, "") not in self._finished and self._has_room(run):
+            if (task.child_run, "") not in self._finished and self._can_show_more(run):
                 child = self._client.get_status(task.child_run, max_tasks=MAX_FOLLOWED_TASKS)
                 self._find_attempts(child, f"{prefix}{task.name}/")
                 if child.is_finished:
@@ -333,14 +333,14 @@ class _OutputReader:
         # A task that waits for a retry has printed something, too.
         has_run = task.started_at is not None or task.tries > 0
         key = (run, task.name, task.attempt)
-        if has_run and key not in self._attempts and self._has_room(run):
+        if has_run and key not in self._attempts and self._can_show_more(run):
             self._attempts[key] = _AttemptOutput(run, task.name, prefix + task.name, task.attempt)
 
-    def _has_room(self, run: str) -> bool:
-        has_room = len(self._attempts) < MAX_OUTPUT_TASKS
-        if not has_room and self._line_count:
+    def _can_show_more(self, run: str) -> bool:
+        can_show_more = len(self._attempts) < MAX_OUTPUT_TASKS
+        if not can_show_more and self._line_count:
             self._report_limit(run)
-        return has_room
+        return can_show_more
 
     def _read_attempt(self, attempt: _AttemptOutput) -> None:
         try:

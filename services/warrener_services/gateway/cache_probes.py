@@ -63,7 +63,7 @@ class CacheProbeClient:
         run = near or next((holder.run for holder in holders), None)
         for worker in await gateway.read(lambda tx: self._list_workers(tx, task_queue, run)):
             try:
-                return await self._ask(worker, request)
+                return await self._send_probe(worker, request)
             except (TimeoutError, BrokerUnavailableError, InvalidMessageError):
                 self._silent.add(worker.name)
         raise NoWorkerError
@@ -87,7 +87,7 @@ class CacheProbeClient:
         workers.sort(key=lambda worker: (worker.site != site, task_queue not in worker.task_queues, worker.name))
         return [worker for worker in workers[:2] if worker.name not in self._silent]
 
-    async def _ask(self, worker: WorkerRow, request: CacheProbeRequest) -> CacheProbeResponse:
+    async def _send_probe(self, worker: WorkerRow, request: CacheProbeRequest) -> CacheProbeResponse:
         gateway = self._gateway
         while True:
             response = await request_reply(

@@ -71,7 +71,7 @@ class FunctionJobs:
             "function": spec.function,
             "kwargs": spec.kwargs,
             "code": str(source / CODE_DIR / (spec.code or "none")),
-            "values": str((own_dir if self._is_away(dispatch) else run_dir) / VALUES_DIR),
+            "values": str((own_dir if self._is_remote(dispatch) else run_dir) / VALUES_DIR),
             "inputs": str(source / VALUES_DIR),
             "directory": directory,
             "is_private": spec.has_private_dir,
@@ -113,7 +113,7 @@ class FunctionJobs:
             reason = str(error)
         return None, f"and not in the workflow's directory, because {reason}"
 
-    def _is_away(self, dispatch: Dispatch) -> bool:
+    def _is_remote(self, dispatch: Dispatch) -> bool:
         """Return whether a job cannot see its run directory."""
         return self._stager.remote_site is not None or dispatch.run_site is not None
 
@@ -126,7 +126,7 @@ class FunctionJobs:
         run_dir, work_dir = self._stager.get_run_dir(dispatch), AttemptWorkDirectory(self._site.work_dir, dispatch.ref)
         code_dir = run_dir / CODE_DIR / (spec.code or "none")
         with _translate_errors("cannot stage the function's code and arguments"):
-            if self._is_away(dispatch) and not spec.has_private_dir:
+            if self._is_remote(dispatch) and not spec.has_private_dir:
                 await run_in_thread(work_dir.prepare, run_dir, dispatch.iteration)
                 if dispatch.run_site is not None:  # This also prepares the attempt at the run's site.
                     await self._stager.get_cross_site_stager(dispatch).stage_inputs(dispatch, (), run_dir, report_wait)
@@ -156,7 +156,7 @@ class FunctionJobs:
             if reference.keys() & {"task", "parameter"} and not await run_in_thread(store.contains, digest):
                 await self._download_value(dispatch, store, reference, report_wait)
         constants = ValueStore(code_dir / VALUES_DIR)
-        while pending and self._is_away(dispatch):
+        while pending and self._is_remote(dispatch):
             new = await run_in_thread(lambda: {d: r for d, r in pending.items() if not constants.contains(d)})  # noqa: B023
             needed.update(new)
             if dispatch.run_site is not None:
@@ -189,7 +189,7 @@ class FunctionJobs:
         Returns:
             The additional outputs to deliver, if the run directory is at another site.
         """
-        if not self._is_away(dispatch) or not any(iter_references(output)):
+        if not self._is_remote(dispatch) or not any(iter_references(output)):
             return ()
         await self._stager.download_outputs(dispatch, [_NEW_VALUES])
         if dispatch.run_site is not None:
