@@ -44,7 +44,7 @@ async def test_worker_hashes_allowed_files_however_long_it_takes(
         for n, directory in enumerate((allowed, tmp_path)):
             job = {"argv": ["x"], "inputs": [str(directory / "in")]}
             request = CacheProbeRequest(token="t", probe=str(n), project="default", holders=[], job=job)
-            responses.append(await CacheProbeClient(gateway, "default")._ask(worker, request))
+            responses.append(await CacheProbeClient(gateway, "default")._send_probe(worker, request))
     await scheduler.close()
     assert [*responses[0].inputs.files] == [str(allowed / "in")]
     assert responses[1].inputs is None
