@@ -27,14 +27,14 @@ def test_label_in_a_list_parameter_is_not_read_as_another_number(tmp_path):
 @pytest.mark.parametrize(("kind", "warns"), [("stage", True), ("job", False)])
 def test_failed_run_warns_that_a_retry_keeps_staged_files(kind, warns):
     tasks = [
-        SimpleNamespace(name="fetch", kind=kind, state=TaskState.SUCCEEDED, worker="a"),
-        SimpleNamespace(name="count", kind="job", state=TaskState.FAILED, worker="a"),
+        SimpleNamespace(message=None, name="fetch", kind=kind, state=TaskState.SUCCEEDED, worker="a"),
+        SimpleNamespace(message=None, name="count", kind="job", state=TaskState.FAILED, worker="a"),
     ]
     lines = suggest_next_commands(SimpleNamespace(id="r1", state="failed", tasks=tasks))
     assert any("does not stage files again" in line for line in lines) is warns
 
 
 def test_failed_run_explains_how_to_rerun_an_edited_workflow():
-    tasks = [SimpleNamespace(name="count", kind="job", state=TaskState.FAILED, worker="a")]
+    tasks = [SimpleNamespace(message=None, name="count", kind="job", state=TaskState.FAILED, worker="a")]
     lines = suggest_next_commands(SimpleNamespace(id="r1", state="failed", tasks=tasks))
     assert lines[-2:] == ["Run it again: warrener rerun r1", "If you have edited the workflow, add --with FILE."]

@@ -74,7 +74,7 @@ def test_both_forms_give_the_same_job() -> None:
         ("inputs: [a]\n    shell: ls {{ inputs.reads }}", "write inputs: {reads: PATH}"),
         ("shell: ls {{ outputs }}", "4: tasks.t.shell: the task has no outputs"),
         ("shell: ls\n    inputs: a\n    outputs: '{{ inputs }}'", "6: tasks.t.outputs: unknown name 'inputs'"),
-        ("shell: ls\n    before: {shell: 'eval {{ run.id }}'}", "5: tasks.t.before.shell: the template would be run"),
+        ("shell: ls\n    before: {shell: 'eval {{ run.id }}'}", "5: tasks.t.before.shell: {{ run.id }} would be run"),
         ("shell: ls {{ params.key }}", "4: tasks.t.shell: params.key is a secret"),
         ("env: {python: '{{ params.key }}'}", "4: tasks.t.env.python: params.key is a secret"),
         ("inputs: '*.a'\n    argv: [ls, '{{ inputs }}']", "5: tasks.t.argv[1]: the input '*.a' is a pattern"),
