@@ -176,7 +176,10 @@ _REJECTED_METHODS: Mapping[tuple[str, str], str] = {
     ("changed", "pass it to a task that returns the changed value"): "setitem delitem setattr delattr",
     ("awaited", "remove await; Warrener runs async tasks itself"): "await",
     ("used in a with statement", TASK_ADVICE): "enter exit aenter aexit",
-    ("inspected or converted", TASK_ADVICE): "dir reduce reduce_ex getstate buffer array instancecheck subclasscheck",
+    (
+        "inspected or converted",
+        TASK_ADVICE,
+    ): "dir reduce reduce_ex getstate buffer array replace instancecheck subclasscheck",
 }
 """The special methods that need the real value, without their underscores, by the use and the advice in the error."""
 

@@ -157,7 +157,7 @@ def test_every_special_method_is_supported_or_rejected() -> None:
     not_operations = set(
         "new init init_subclass subclasshook class_getitem get set delete set_name del getnewargs getformat setstate "  # noqa: SIM905
         "prepare subclasses base alloc mro_entries concat iconcat inv not loader build_class import origin "
-        "objclass self func wrapped".split()
+        "objclass self func wrapped release_buffer".split()
     )
     pending = WorkflowTracer(__file__, {}).create_parameter("x", int)
     pending._reference.owner.is_in_user_code = True  # type: ignore[attr-defined]
