@@ -100,7 +100,7 @@ class LocalServerSession:
         self._connection: ControlConnection | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self._gateway: str | None = None
-        self._kept: set[tuple[str, ...]] = set()
+        self._detached_runs: set[tuple[str, ...]] = set()
         self._start_times_s: list[float] = []
         self._lock, self._pid = threading.RLock(), os.getpid()
 
@@ -132,11 +132,11 @@ class LocalServerSession:
 
     def keep_running(self, runs: Sequence[str] = ()) -> None:
         """Require a full server, which keeps running until these runs, or by default all runs, have finished."""
-        if tuple(runs) in self._kept:
+        if tuple(runs) in self._detached_runs:
             return
         with self._lock:
             self.require_full_server()
-            self._kept.add(tuple(runs))
+            self._detached_runs.add(tuple(runs))
             if self._connection is not None and self.live_gateway:
                 self._connection.send(keep=runs)
 
@@ -290,7 +290,7 @@ class LocalServerSession:
             ) from None
         if message is not None and "gateway" in message:
             self._gateway, self.settings = str(message["gateway"]), message["settings"]
-            for runs in self._kept:
+            for runs in self._detached_runs:
                 self._connection.send(keep=runs)
             if message["has_interrupted_runs"]:
                 self.on_interrupted_runs()

@@ -107,7 +107,7 @@ def test_server_on_other_host_is_refused_even_if_its_lock_is_not_visible(
     ours.close()
 
 
-async def test_server_stays_for_its_clients_and_then_for_kept_runs(claim: states.ServerClaim) -> None:
+async def test_server_stays_for_its_clients_and_then_for_detached_runs(claim: states.ServerClaim) -> None:
     first, last = (states.connect_to_control_socket(claim.record) for _ in range(2))
     unfinished, asked = {"kept", "other"}, asyncio.Event()
 

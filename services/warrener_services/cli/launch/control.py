@@ -25,8 +25,8 @@ class ControlServer:
         self._clients: set[ControlConnection] = set()
         self._leaving: list[ControlConnection] = []
         self._greeting: dict[str, Any] | None = None
-        self._kept_runs: set[str] = set()
-        self._keeps_all = self._is_replaced = False
+        self._detached_runs: set[str] = set()
+        self._waits_for_all_runs = self._is_replaced = False
         self._changed = asyncio.Event()
         claim.listener.setblocking(False)
 
@@ -76,8 +76,10 @@ class ControlServer:
         if self._is_replaced:
             return False
         if self._claim.record.mode != "up" and not self._clients:
-            is_kept = self._keeps_all or bool(self._kept_runs)
-            is_busy = is_kept and await has_unfinished(None if self._keeps_all else set(self._kept_runs))
+            has_detached_runs = self._waits_for_all_runs or bool(self._detached_runs)
+            is_busy = has_detached_runs and await has_unfinished(
+                None if self._waits_for_all_runs else set(self._detached_runs)
+            )
             if not (is_busy or self._clients or self._changed.is_set()):  # A client may have come in the meantime.
                 return False
         while self._leaving:
@@ -106,8 +108,8 @@ class ControlServer:
             messages = None
         for message in messages or ():
             if "keep" in message and self._claim.record.mode == "embedded":
-                self._kept_runs.update(message["keep"])
-                self._keeps_all |= not message["keep"]
+                self._detached_runs.update(message["keep"])
+                self._waits_for_all_runs |= not message["keep"]
             if "stop" in message and self._claim.record.mode == "read-only":
                 self._is_replaced = True
                 self._changed.set()
