@@ -8,7 +8,6 @@ too high.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Mapping, Sequence
 from http import HTTPStatus
 from importlib.metadata import version
@@ -26,13 +25,6 @@ from warrener.api.alerts import AckAlertRequest
 from warrener.api.base import API_PREFIX
 from warrener.api.runs import SubmitRequest
 from warrener.core.errors import (
-    ConflictError,
-    ForgedMessageError,
-    InvalidRequestError,
-    InvalidWorkflowError,
-    NotFoundError,
-    OverloadedError,
-    UnavailableError,
     WarrenerError,
 )
 from warrener.plugins import PluginError, PluginGroup
@@ -47,7 +39,7 @@ from warrener_services.gateway.middleware.request_guard import (
     is_submission,
 )
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
-from warrener_services.gateway.request_errors import MalformedRequestError, build_request_error
+from warrener_services.gateway.request_errors import NO_SUCH_ENDPOINT, OPENAPI_PATH, build_request_error, describe_error
 from warrener_services.gateway.routes import (
     admin_files,
     alerts,
@@ -92,8 +84,6 @@ A command for a single run, such as a retry or a rerun, returns once the run's s
 the response has status 202 and the field `pending`. The command is stored in that case, so do not repeat it. Its
 `ticket` will appear in the run's `audit_log`.
 """
-_OPENAPI_PATH = f"{API_PREFIX}/openapi.json"
-_RETRY_AFTER_S = "2"
 
 ROUTERS = PluginGroup("warrener.routes", "router", APIRouter)
 """The routers of plug-ins. They are served under the API prefix, with the same authentication as all other routes."""
@@ -121,8 +111,6 @@ _ERROR_DESCRIPTIONS = {
 
 _BODY_FIELDS = [*SubmitRequest.model_fields, *AckAlertRequest.model_fields]
 _QUERY_FIELDS = [*ListRunsRequest.model_fields, *ListAlertsRequest.model_fields, *ListTasksRequest.model_fields]
-
-_ERROR_STATUS: Mapping[type[Exception], int] = {ForgedMessageError: 401, NotFoundError: 404, ConflictError: 409}
 
 
 class _GatewayApp(FastAPI):
@@ -170,7 +158,7 @@ def _build_app(plugin_routers: Sequence[APIRouter]) -> FastAPI:
         title="Warrener",
         version=version("warrener"),
         description=_DESCRIPTION,
-        openapi_url=_OPENAPI_PATH,
+        openapi_url=OPENAPI_PATH,
         docs_url=None,  # These pages would load scripts from third-party servers.
         redoc_url=None,
         redirect_slashes=False,
@@ -211,11 +199,22 @@ def _build_app(plugin_routers: Sequence[APIRouter]) -> FastAPI:
     # These must come last. Otherwise they could receive the requests for a public route, which have no token.
     for router in plugin_routers:
         app.include_router(router, prefix=API_PREFIX, dependencies=[Depends(get_caller)])
+    app.router.default = _serve_web_ui
     app.add_exception_handler(WarrenerError, _handle_error)
     app.add_exception_handler(RequestValidationError, _handle_validation_error)
     app.add_exception_handler(HTTPException, _handle_http_error)
     app.add_exception_handler(Exception, _handle_error)
     return app
+
+
+async def _serve_web_ui(scope: Scope, receive: Receive, send: Send) -> None:
+    """Pass a request that matches no REST route to the web UI."""
+    if scope["path"].removeprefix(scope.get("root_path", "")).startswith("/api/"):
+        raise HTTPException(HTTPStatus.NOT_FOUND)
+    # Most embedded servers never serve a page, and should not take longer to start because of the UI.
+    from warrener_services.gateway.web.app import get_web_app
+
+    await get_web_app()(scope, receive, send)
 
 
 def _load_plugin_routers() -> Iterator[APIRouter]:
@@ -258,20 +257,7 @@ def _build_problem_response(
 
 def build_error_response(error: Exception, path: str) -> JSONResponse:
     """Build the HTTP response for an exception."""
-    match error:
-        case InvalidWorkflowError():
-            return _build_problem_response(422, error.problems)
-        case MalformedRequestError():
-            return _build_problem_response(error.status, error.problems)
-        case InvalidRequestError():
-            return _build_problem_response(_ERROR_STATUS.get(type(error), 422), [str(error)])
-        case OverloadedError():
-            return _build_problem_response(429, [str(error)], {"Retry-After": str(math.ceil(error.retry_after_s))})
-        case UnavailableError():
-            return _build_problem_response(503, [str(error)], {"Retry-After": _RETRY_AFTER_S})
-        case _:
-            log.error("unhandled error in request", path=path, exc_info=error)
-            return _build_problem_response(500, ["internal gateway error; see the gateway's log for details"])
+    return _build_problem_response(*describe_error(error, path))
 
 
 async def _handle_error(request: Request, error: Exception) -> JSONResponse:
@@ -303,7 +289,7 @@ async def _handle_http_error(request: Request, error: Exception) -> JSONResponse
     assert isinstance(error, HTTPException)
     match error.status_code:
         case HTTPStatus.NOT_FOUND:
-            message = f"there is no endpoint at this path; GET {_OPENAPI_PATH} lists the endpoints"
+            message = NO_SUCH_ENDPOINT
         case HTTPStatus.BAD_REQUEST:
             message = "the body is not valid JSON: it is not encoded in UTF-8, or it is nested too deeply"
         case HTTPStatus.METHOD_NOT_ALLOWED:

@@ -1,12 +1,32 @@
-"""Convert pydantic validation errors in requests into messages that name the field and say how to fix it."""
+"""Convert exceptions and validation errors into an HTTP status and messages, for the REST API and the web UI."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
-from warrener.core.errors import InvalidRequestError
+import structlog
+
+from warrener.api.base import API_PREFIX
+from warrener.core.errors import (
+    ConflictError,
+    ForgedMessageError,
+    InvalidRequestError,
+    InvalidWorkflowError,
+    NotFoundError,
+    OverloadedError,
+    UnavailableError,
+)
 from warrener.core.validation_messages import MAX_PROBLEMS, format_error_detail, format_path, suggest_name
+
+log = structlog.get_logger(__name__)
+
+OPENAPI_PATH = f"{API_PREFIX}/openapi.json"
+NO_SUCH_ENDPOINT = f"there is no endpoint at this path; GET {OPENAPI_PATH} lists the endpoints"
+INTERNAL_ERROR = "internal gateway error; see the gateway's log for details"
+_RETRY_AFTER_S = "2"
+_ERROR_STATUS: Mapping[type[Exception], int] = {ForgedMessageError: 401, NotFoundError: 404, ConflictError: 409}
 
 
 class MalformedRequestError(InvalidRequestError):
@@ -23,6 +43,32 @@ class InvalidJsonError(MalformedRequestError):
     """A request body is not valid JSON."""
 
     status = 400
+
+
+class ErrorDescription(NamedTuple):
+    """The HTTP status, the messages and the headers of an error response."""
+
+    status: int
+    problems: Sequence[str]
+    headers: Mapping[str, str] = {}
+
+
+def describe_error(error: Exception, path: str) -> ErrorDescription:
+    """Return what a client is told about an exception. An unexpected one is logged with `path`, and not revealed."""
+    match error:
+        case InvalidWorkflowError():
+            return ErrorDescription(422, error.problems)
+        case MalformedRequestError():
+            return ErrorDescription(error.status, error.problems)
+        case InvalidRequestError():
+            return ErrorDescription(_ERROR_STATUS.get(type(error), 422), [str(error)])
+        case OverloadedError():
+            return ErrorDescription(429, [str(error)], {"Retry-After": str(math.ceil(error.retry_after_s))})
+        case UnavailableError():
+            return ErrorDescription(503, [str(error)], {"Retry-After": _RETRY_AFTER_S})
+        case _:
+            log.error("unhandled error in request", path=path, exc_info=error)
+            return ErrorDescription(500, [INTERNAL_ERROR])
 
 
 def build_request_error(

@@ -1,0 +1,67 @@
+"""Assemble the web UI's application from its routers, and convert exceptions into error pages."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cache
+from http import HTTPStatus
+
+from fastapi import APIRouter, Depends, FastAPI, Request, Response
+from fastapi.exceptions import RequestValidationError
+from fastapi.responses import JSONResponse
+from starlette.exceptions import HTTPException
+
+from warrener.core.errors import WarrenerError
+from warrener_services.gateway.request_errors import (
+    INTERNAL_ERROR,
+    NO_SUCH_ENDPOINT,
+    build_request_error,
+    describe_error,
+)
+from warrener_services.gateway.routes.dependencies import get_caller
+from warrener_services.gateway.web import static_files
+from warrener_services.gateway.web.rendering import render_error
+
+_PAGE_ROUTERS: Sequence[APIRouter] = ()
+
+
+@cache
+def get_web_app() -> FastAPI:
+    """Return the application that serves the pages. It has no state, because each request carries its gateway."""
+    app = FastAPI(openapi_url=None, redirect_slashes=False)
+    app.include_router(static_files.router)
+    for router in _PAGE_ROUTERS:
+        app.include_router(router, dependencies=[Depends(get_caller)])
+    app.add_exception_handler(WarrenerError, _handle_error)
+    app.add_exception_handler(RequestValidationError, _handle_validation_error)
+    app.add_exception_handler(HTTPException, _handle_http_error)
+    app.add_exception_handler(Exception, _handle_unexpected_error)
+    return app
+
+
+async def _handle_error(request: Request, error: Exception) -> Response:
+    described = describe_error(error, request.url.path)
+    response = render_error(request, described.status, described.problems)
+    response.headers.update(described.headers)
+    return response
+
+
+async def _handle_unexpected_error(request: Request, error: Exception) -> Response:
+    del error  # Starlette raises it again, and the REST application then logs it.
+    return render_error(request, 500, [INTERNAL_ERROR])
+
+
+async def _handle_validation_error(request: Request, error: Exception) -> Response:
+    assert isinstance(error, RequestValidationError)
+    found = [{**problem, "loc": problem["loc"][1:]} for problem in error.errors()]
+    return await _handle_error(request, build_request_error(found, "query", []))
+
+
+async def _handle_http_error(request: Request, error: Exception) -> Response:
+    assert isinstance(error, HTTPException)
+    if error.status_code in (HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED):
+        if "text/html" not in request.headers.get("accept", ""):
+            # The client is a program, which has probably left out the API prefix.
+            return JSONResponse({"problems": [NO_SUCH_ENDPOINT]}, HTTPStatus.NOT_FOUND)
+        return render_error(request, HTTPStatus.NOT_FOUND, ["there is no page at this address"])
+    return render_error(request, error.status_code, [str(error.detail)])

@@ -1,0 +1,170 @@
+"""Render the templates of the web UI, and define the functions and filters that they can use.
+
+Templates are autoescaped, and an undefined name is an error. All links go through `url`, which adds the base path.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Mapping, Sequence
+from contextvars import ContextVar
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import cache
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from fastapi import Request
+from fastapi.responses import HTMLResponse
+from jinja2 import Environment, FileSystemLoader, StrictUndefined
+
+from warrener.api.base import API_PREFIX
+from warrener.core.durations import format_duration
+from warrener.core.sizes import format_binary_size, format_size
+from warrener_services.gateway.web.static_files import get_static_version
+
+
+@dataclass(frozen=True)
+class NavigationItem:
+    """A link in the sidebar. Pressing `g` and then `key` follows it."""
+
+    label: str
+    path: str
+    icon: str
+    key: str
+
+
+NAVIGATION = (NavigationItem("Runs", "/runs", "runs", "r"),)
+"""The links in the sidebar. A template selects its own with `{% set section = "Runs" %}`."""
+
+# These are context variables because imported macros, which Jinja caches, cannot see the variables of a template.
+_base_path: ContextVar[str] = ContextVar("base_path", default="")
+_has_inline_icons: ContextVar[bool] = ContextVar("has_inline_icons", default=False)
+
+
+def render(request: Request, template: str, /, *, status_code: int = 200, **context: Any) -> HTMLResponse:
+    """Render a page.
+
+    Args:
+        request: The request, which gives the base path and the CSRF token.
+        template: The name of a file in `templates/`.
+        status_code: The HTTP status of the response.
+        **context: The template's variables. It also gets `request` and `csrf_token`.
+    """
+    csrf_token = request.scope.get("warrener.csrf_token") or ""
+    variables = {"request": request, "csrf_token": csrf_token, **context}
+    return HTMLResponse(render_template(template, variables, base_path=get_base_path(request)), status_code)
+
+
+def render_template(
+    template: str, context: Mapping[str, Any], *, base_path: str = "", inline_icons: bool = False
+) -> str:
+    """Render a template without a request.
+
+    Args:
+        template: The name of a file in `templates/`.
+        context: The template's variables.
+        base_path: The prefix of all links, without a trailing slash.
+        inline_icons: Whether the document itself contains `icons.svg`, as a self-contained file must.
+    """
+    base_path_token, icons_token = _base_path.set(base_path), _has_inline_icons.set(inline_icons)
+    try:
+        return get_environment().get_template(template).render(context)
+    finally:
+        _base_path.reset(base_path_token)
+        _has_inline_icons.reset(icons_token)
+
+
+def render_error(request: Request, status_code: int, problems: Sequence[str]) -> HTMLResponse:
+    """Render the page for a request that failed, with one message for each problem."""
+    status = HTTPStatus(status_code)
+    return render(request, "error.html", status_code=status_code, status=status, problems=problems)
+
+
+def get_base_path(request: Request) -> str:
+    """Return the path under which a proxy serves the gateway, without a trailing slash."""
+    return str(request.scope.get("root_path", "")).rstrip("/")
+
+
+def build_url(path: str, /, **query: Any) -> str:
+    """Return the URL of a path under the base path. Templates call this function as `url`.
+
+    Args:
+        path: An absolute path that is already percent-encoded.
+        **query: Query parameters. A list repeats its parameter. `None` and empty strings are omitted.
+    """
+    given = {name: value for name, value in query.items() if value is not None and value != ""}
+    encoded = urlencode(given, doseq=True)
+    separator = "&" if "?" in path else "?"
+    return _base_path.get() + path + (separator + encoded if encoded else "")
+
+
+def _build_api_url(path: str, /, **query: Any) -> str:
+    return build_url(API_PREFIX + path, **query)
+
+
+def _build_static_url(name: str) -> str:
+    return build_url(f"/static/{get_static_version()}/{name}")
+
+
+def _build_icon_url(name: str) -> str:
+    return f"{'' if _has_inline_icons.get() else _build_static_url('icons.svg')}#icon-{name}"
+
+
+def _format_count(count: int, noun: str, plural: str = "") -> str:
+    return f"{count:,} {noun if count == 1 else plural or noun + 's'}"
+
+
+def _format_json(value: Any, indent: int | None = None) -> str:
+    return json.dumps(value, indent=indent, ensure_ascii=False)
+
+
+def _format_label(name: str) -> str:
+    """Convert an identifier or a message into sentence case, such as `Upstream failed`."""
+    return _capitalize(name.replace("_", " "))
+
+
+def _capitalize(text: str) -> str:
+    return text[:1].upper() + text[1:]
+
+
+def _format_iso_time(moment: datetime) -> str:
+    return moment.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+@cache
+def get_environment() -> Environment:
+    """Return the Jinja environment, which compiles each template when it is first used."""
+    environment = Environment(
+        loader=FileSystemLoader(Path(__file__).with_name("templates")),
+        autoescape=True,
+        undefined=StrictUndefined,
+        auto_reload=False,
+        trim_blocks=True,
+        lstrip_blocks=True,
+    )
+    environment.globals.update(
+        url=build_url,
+        api_url=_build_api_url,
+        static_url=_build_static_url,
+        icon_url=_build_icon_url,
+        navigation=NAVIGATION,
+    )
+    environment.filters.update(
+        number="{:,}".format,
+        count=_format_count,
+        duration=format_duration,
+        size=format_size,
+        binary_size=format_binary_size,
+        json=_format_json,
+        label=_format_label,
+        sentence=_capitalize,
+        iso_time=_format_iso_time,
+        utc_time=lambda moment: f"{moment.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC",
+        segment=lambda text: quote(text, safe=""),
+        shell_quote=lambda text: shlex.quote(str(text)),
+    )
+    return environment

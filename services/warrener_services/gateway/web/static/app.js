@@ -1,0 +1,3 @@
+/** The entry module of every page. */
+
+import "./preferences.js";
