@@ -30,7 +30,7 @@ async def test_short_token_is_rejected_with_hint_to_generate_one(tmp_path: Path,
 def test_old_and_new_tokens_are_both_accepted_during_rotation() -> None:
     both, one = TokenAuthenticator(f"{NEW},{OLD}"), TokenAuthenticator(NEW)
     for token in (NEW, OLD):
-        assert both.is_authenticated(scope(f"Bearer {token}"))
-    assert one.is_authenticated(scope(f"Bearer {NEW}"))
+        assert both.authenticate(scope(f"Bearer {token}")) == token
+    assert one.authenticate(scope(f"Bearer {NEW}")) == NEW
     for refused in ((f"Bearer {OLD}",), (f"Bearer {NEW},{OLD}",), (f"Bearer {NEW}", f"Bearer {NEW}"), (NEW,), ()):
-        assert not one.is_authenticated(scope(*refused))
+        assert one.authenticate(scope(*refused)) is None

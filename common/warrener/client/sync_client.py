@@ -219,6 +219,7 @@ class Client(_BlockingWrapper[_CombinedClientApi]):
 
     # Administration
     get_health = blocking(_CombinedClientApi.get_health)
+    create_login_url = blocking(AdminApi.create_login_url)
     list_config = blocking(_CombinedClientApi.list_config)
     set_config = blocking(_CombinedClientApi.set_config)
     unset_config = blocking(_CombinedClientApi.unset_config)

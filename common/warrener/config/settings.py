@@ -37,6 +37,11 @@ _TARGET_URL = re.compile(
     r"(?P<scheme>[a-z][a-z0-9+.-]*)://([A-Za-z0-9._-]+@)?(?P<host>[A-Za-z0-9._-]*)(:(?P<port>[0-9]{1,5}))?"
     r"(?P<path>/(?!~)\S*)?"
 )
+_HOST_PATTERN = r"([A-Za-z0-9._-]+|\[[0-9A-Fa-f]*:[0-9A-Fa-f:]+\])"
+_UI_LISTEN_URL = re.compile(rf"http://{_HOST_PATTERN}:(?P<port>[0-9]{{1,5}})")
+_PUBLIC_URL = re.compile(
+    rf"(?P<origin>https?://{_HOST_PATTERN}(:[0-9]{{1,5}})?)(?P<path>(/[A-Za-z0-9_~@-][A-Za-z0-9._~@-]*)*)/?"
+)
 
 
 class WorkerSettings(CommonSettings):
@@ -454,6 +459,18 @@ class GatewaySettings(CommonSettings):
 
     Enable this only on a container network or behind a TLS proxy.
     """
+    ui_listen: str = ""
+    """The port on which the gateway listens for browsers, an address `http://host:port`, or `off` to let none log in.
+
+    By default, a gateway on TCP serves the web UI at its own address. A gateway on a Unix socket chooses a free port of
+    127.0.0.1, and keeps it for its state directory.
+    """
+    public_url: str = ""
+    """The address at which browsers reach the gateway through a proxy, such as `https://example.org/warrener`.
+
+    It determines the links in emails and on the command line, the base path of all pages, the host name that the
+    gateway accepts from browsers, and whether the session cookie is restricted to HTTPS.
+    """
     backlog: int = Field(default=20_000, ge=1, le=1_000_000_000)
     """The maximum number of accepted runs that no scheduler has started yet. Beyond it, the gateway responds with 429.
 
@@ -465,6 +482,26 @@ class GatewaySettings(CommonSettings):
     Additional workers receive no work and raise an alert. The limit exists because any process that can publish to the
     broker can announce fake workers. A higher value needs more memory and makes scheduler ticks longer.
     """
+
+    @field_validator("ui_listen")
+    @classmethod
+    def _validate_ui_listen(cls, text: str) -> str:
+        url = f"http://127.0.0.1:{text}" if text.isdigit() else text.removesuffix("/")
+        found = _UI_LISTEN_URL.fullmatch(url)
+        if text not in ("", "off") and not (found and 0 < int(found["port"]) < 2**16):
+            raise ValueError("write a port such as 8080, an address such as http://127.0.0.1:8080, or off")
+        return url
+
+    @field_validator("public_url")
+    @classmethod
+    def _validate_public_url(cls, text: str) -> str:
+        if not text:
+            return text
+        if (url := _PUBLIC_URL.fullmatch(text)) is None:
+            raise ValueError("write an address such as https://example.org/warrener, without a user or a query")
+        if url["path"].split("/")[1:2] == ["api"]:
+            raise ValueError("the path must not start with /api, which is the path of the REST API")
+        return url["origin"].lower() + url["path"]
 
     @property
     def listen_url(self) -> str:

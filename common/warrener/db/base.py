@@ -40,6 +40,7 @@ from warrener.db.queries.retention import RunRetentionQueries
 from warrener.db.queries.run_commands import RunCommandQueries
 from warrener.db.queries.runs import CodePackageQueries, RunQueries
 from warrener.db.queries.schedules import ScheduleOccurrenceQueries, ScheduleQueries
+from warrener.db.queries.sessions import SessionQueries
 from warrener.db.queries.shards import SchedulerHeartbeatQueries, ShardLeaseQueries
 from warrener.db.queries.suspensions import SuspensionQueries
 from warrener.db.queries.tasks import TaskDurationQueries, TaskQueries
@@ -75,6 +76,7 @@ class Transaction:
         self.overdue = OverdueWorkQueries(connection)
         self.monitoring = MonitoringQueries(connection)
         self.suspensions = SuspensionQueries(connection)
+        self.sessions = SessionQueries(connection)
         self.limits = LimitQueries(connection)
         self.schedules = ScheduleQueries(connection)
         self.occurrences = ScheduleOccurrenceQueries(connection)

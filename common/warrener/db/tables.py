@@ -56,6 +56,7 @@ from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.run_commands import RunAuditEntry
 from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow
 from warrener.db.rows.schedules import BackfillRow, ScheduleOccurrenceRow, ScheduleRow, WorkflowDeploymentRow
+from warrener.db.rows.sessions import LoginCodeRow, SessionRow
 from warrener.db.rows.shards import SchedulerHeartbeatRow, ShardLeaseRow
 from warrener.db.rows.suspensions import SuspensionRow
 from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, TaskDurationRow
@@ -449,6 +450,10 @@ scheduling = _build_table("scheduling", ConfigFileRow, ["version"])
 run_times = _build_table("run_times", TaskDurationRow, ["workflow", "task"], Index("run_times_at", "at"))
 
 suspensions = _build_table("suspensions", SuspensionRow, ["scope", "name"])
+
+login_codes = _build_table("login_codes", LoginCodeRow, ["digest"], Index("login_codes_expires_at", "expires_at"))
+
+sessions = _build_table("sessions", SessionRow, ["digest"])
 
 limits = Table(
     "limits",

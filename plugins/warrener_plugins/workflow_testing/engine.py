@@ -79,6 +79,7 @@ def run_engine(state: Path, roots: Sequence[Path], stubs: Stubs) -> Iterator[tup
     """
     socket_dir = create_socket_dir()
     settings = _IsolatedSettings(
+        ui_listen="off",
         state=state, broker=f"memory://{Path(socket_dir).name}", listen=f"unix:{socket_dir}/{GATEWAY_SOCKET}",
         health=OFF, shards=1, placement_strategy="greedy", stop_timeout=timedelta(seconds=1), software=(),
         stage_roots=tuple(root for root in roots if root != Path("/")), trust_workflow_directories=True,

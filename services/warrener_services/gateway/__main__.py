@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import socket
 import sys
 from random import SystemRandom
+from urllib.parse import urlsplit
 
 import structlog
 
@@ -18,10 +20,13 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.config_sync import apply_dynamic_config
 from warrener.runtime.service import run_service
+from warrener.runtime.ui_address import format_socket_url, open_ui_socket
 from warrener_services.gateway.cluster_status import GossipMemberRegistry
 from warrener_services.gateway.context import CacheProbeHandler, FullLogReader, GatewayContext
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
+from warrener_services.gateway.middleware.browsers import BrowserAccess, UiAddress
 from warrener_services.gateway.middleware.connection_limits import open_listen_socket
+from warrener_services.gateway.middleware.sessions import SessionManager
 from warrener_services.gateway.service import serve
 from warrener_services.gateway.submissions.writer import RunBacklogLimiter
 
@@ -39,7 +44,10 @@ async def run(
     rng = SystemRandom()
     name = f"gateway-{settings.host}-{new_token(rng)[:6]}"
     tokens = TokenAuthenticator(settings.token)
-    with open_listen_socket(settings.listen_url, token=settings.token, trust_network=settings.trust_network) as sock:
+    with (
+        open_listen_socket(settings.listen_url, token=settings.token, trust_network=settings.trust_network) as sock,
+        open_ui_socket(settings) as ui_socket,
+    ):
         log.info("listening", at=settings.listen_url)
         async with (
             open_store(settings.store_url) as store,
@@ -65,7 +73,25 @@ async def run(
                 probe_cache=probe_cache,
             )
             async with monitor_service(settings, "gateway", f"gateway-{settings.host}", broker=connection, store=store):
-                await serve(gateway, sock, tokens=tokens, shards=settings.shards, stop_timeout=settings.stop_timeout)
+                await serve(
+                    gateway,
+                    [sock] if ui_socket is None else [sock, ui_socket],
+                    tokens=tokens,
+                    browsers=_create_browser_access(settings, gateway, tokens, ui_socket),
+                    shards=settings.shards,
+                    stop_timeout=settings.stop_timeout,
+                )
+
+
+def _create_browser_access(
+    settings: Settings, gateway: GatewayContext, tokens: TokenAuthenticator, ui_socket: socket.socket | None
+) -> BrowserAccess:
+    listen_hosts = frozenset(filter(None, (urlsplit(url).hostname for url in (settings.listen, settings.ui_listen))))
+    address = UiAddress(settings.public_url, "" if ui_socket is None else format_socket_url(ui_socket), listen_hosts)
+    # A proxy can also reach a Unix socket, where it needs a session if the gateway has a token.
+    is_reachable = ui_socket is not None or not settings.listen_url.startswith("unix:") or bool(settings.public_url)
+    serves_ui = is_reachable and settings.ui_listen != "off"
+    return BrowserAccess(address, SessionManager(gateway, tokens.accepted) if serves_ui else None)
 
 
 if __name__ == "__main__":

@@ -19,6 +19,7 @@ from fastapi.exceptions import RequestValidationError
 from fastapi.responses import JSONResponse, Response
 from pydantic import BaseModel
 from starlette.exceptions import HTTPException
+from starlette.middleware.gzip import GZipMiddleware
 from starlette.routing import Match
 
 from warrener.api.alerts import AckAlertRequest
@@ -30,6 +31,7 @@ from warrener.core.errors import (
 from warrener.plugins import PluginError, PluginGroup
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
+from warrener_services.gateway.middleware.browsers import BrowserAccess, is_ui_request
 from warrener_services.gateway.middleware.request_guard import (
     AsgiApp,
     Receive,
@@ -53,6 +55,7 @@ from warrener_services.gateway.routes import (
     email_addresses,
     events,
     limits,
+    login_codes,
     monitoring,
     run_commands,
     run_files,
@@ -98,6 +101,7 @@ class ErrorResponse(BaseModel):
 _ERROR_DESCRIPTIONS = {
     400: "The body is not valid JSON, or the request is not valid HTTP.",
     401: "The bearer token is missing or invalid (TCP connections only).",
+    403: "A browser's session may not make this request, or the request did not come from the web UI.",
     404: "The resource does not exist.",
     408: "The body did not arrive in time. The request was not processed.",
     409: "The resource's current state does not allow this request.",
@@ -138,14 +142,27 @@ application has no state, because each request carries its gateway.
 """
 
 
-def create_app(gateway: GatewayContext, *, tokens: TokenAuthenticator, rejections: RejectedRequestLogger) -> AsgiApp:
+def create_app(
+    gateway: GatewayContext,
+    *,
+    tokens: TokenAuthenticator,
+    rejections: RejectedRequestLogger,
+    browsers: BrowserAccess | None = None,
+) -> AsgiApp:
     """Create the ASGI application, wrapped in the request guard middleware."""
     plugin_routers = [*_load_plugin_routers()]
     if (key := tuple(map(id, plugin_routers))) not in _apps:
         _apps[key] = _build_app(plugin_routers), plugin_routers
     open_routes = [*events.public_router.routes, *code_packages.public_router.routes]
     app = _SubmitFastPath(cast("AsgiApp", _apps[key][0]), gateway)
-    return RequestGuardMiddleware(app, tokens=tokens, rejections=rejections, open_routes=open_routes)
+    return RequestGuardMiddleware(
+        app,
+        tokens=tokens,
+        rejections=rejections,
+        open_routes=open_routes,
+        browsers=browsers,
+        is_login_request=_is_login_request,
+    )
 
 
 def build_openapi_document() -> dict[str, Any]:
@@ -189,6 +206,7 @@ def _build_app(plugin_routers: Sequence[APIRouter]) -> FastAPI:
         cache,
         circuits,
         subscriptions,
+        login_codes,
     )
     for module in modules:
         app.include_router(module.router, prefix=API_PREFIX, dependencies=[Depends(get_caller)])
@@ -209,12 +227,19 @@ def _build_app(plugin_routers: Sequence[APIRouter]) -> FastAPI:
 
 async def _serve_web_ui(scope: Scope, receive: Receive, send: Send) -> None:
     """Pass a request that matches no REST route to the web UI."""
-    if scope["path"].removeprefix(scope.get("root_path", "")).startswith("/api/"):
+    if not is_ui_request(scope):
         raise HTTPException(HTTPStatus.NOT_FOUND)
     # Most embedded servers never serve a page, and should not take longer to start because of the UI.
     from warrener_services.gateway.web.app import get_web_app
 
-    await get_web_app()(scope, receive, send)
+    # Event streams are not compressed. Higher levels take much longer, and make a page only slightly smaller.
+    await GZipMiddleware(get_web_app(), compresslevel=6)(scope, receive, send)
+
+
+def _is_login_request(scope: Scope) -> bool:
+    from warrener_services.gateway.web.login import is_login_request
+
+    return is_login_request(scope)
 
 
 def _load_plugin_routers() -> Iterator[APIRouter]:

@@ -34,7 +34,9 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events.ingestion import consume_source
 from warrener_services.gateway.events.subscriptions import push_forever
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
+from warrener_services.gateway.middleware.browsers import BrowserAccess
 from warrener_services.gateway.middleware.connection_limits import HttpConnectionTracker
+from warrener_services.gateway.middleware.request_guard import AsgiApp
 from warrener_services.gateway.middleware.request_limits import MAX_CONNECTIONS
 
 log = structlog.get_logger(__name__)
@@ -44,11 +46,18 @@ _REFRESH_INTERVAL_S = 2.0
 
 
 async def serve(
-    gateway: GatewayContext, sock: socket.socket, *, tokens: TokenAuthenticator, shards: int, stop_timeout: timedelta
+    gateway: GatewayContext,
+    sockets: Sequence[socket.socket],
+    *,
+    tokens: TokenAuthenticator,
+    browsers: BrowserAccess,
+    shards: int,
+    stop_timeout: timedelta,
 ) -> None:
     """Serve until cancelled, then allow half of `stop_timeout` for the requests in progress to finish."""
-    connections = HttpConnectionTracker(tokens)
-    server = _UvicornServer(_build_server_config(gateway, connections, stop_timeout))
+    connections = HttpConnectionTracker()
+    app = create_app(gateway, tokens=tokens, rejections=connections.rejections, browsers=browsers)
+    server = _UvicornServer(_build_server_config(app, connections, stop_timeout))
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(connections.enforce_timeouts())
         tasks.create_task(gateway.submission_writer.run())
@@ -57,11 +66,13 @@ async def serve(
         tasks.create_task(run_with_restarts("status update consumer", lambda: _consume_status_updates(gateway)))
         tasks.create_task(run_with_restarts("run event consumer", lambda: _consume_run_events(gateway)))
         tasks.create_task(run_with_restarts("event ingestion and delivery", lambda: _supervise_event_streams(gateway)))
-        await _serve_until_cancelled(gateway, server, sock)
+        await _serve_until_cancelled(gateway, server, sockets)
 
 
-async def _serve_until_cancelled(gateway: GatewayContext, server: _UvicornServer, sock: socket.socket) -> None:
-    serving = asyncio.create_task(server.serve(sockets=[sock]))
+async def _serve_until_cancelled(
+    gateway: GatewayContext, server: _UvicornServer, sockets: Sequence[socket.socket]
+) -> None:
+    serving = asyncio.create_task(server.serve(sockets=[*sockets]))
     try:
         await asyncio.shield(serving)
     finally:
@@ -90,11 +101,9 @@ class _UvicornServer(uvicorn.Server):
         yield
 
 
-def _build_server_config(
-    gateway: GatewayContext, connections: HttpConnectionTracker, stop_timeout: timedelta
-) -> uvicorn.Config:
+def _build_server_config(app: AsgiApp, connections: HttpConnectionTracker, stop_timeout: timedelta) -> uvicorn.Config:
     return uvicorn.Config(
-        create_app(gateway, tokens=connections.tokens, rejections=connections.rejections),
+        app,
         http=cast("Any", connections.create_protocol),
         ws="none",
         lifespan="off",

@@ -122,7 +122,7 @@ async def test_oversized_rerun_definition_has_specific_error(client: AsyncClient
 
 
 async def test_responses_have_browser_security_headers(raw: httpx.AsyncClient) -> None:
-    for path in ("/api/v1/runs", "/nothing", "/health"):
+    for path in ("/api/v1/runs", "/api/v1/nothing", "/health"):
         headers = (await raw.get(path)).headers
         assert headers["X-Content-Type-Options"] == "nosniff"
         assert "default-src 'none'" in headers["Content-Security-Policy"]

@@ -27,6 +27,7 @@ from warrener.api.admin import (
     WorkerView,
 )
 from warrener.api.alerts import AlertDetailView, AlertView, DeadLetterDetailView, DeadLetterView, EmailAddressView
+from warrener.api.login import LoginUrlView
 from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.requests import as_list, build_path, build_run_request, build_submission
 from warrener.core.json_utils import Json
@@ -45,6 +46,17 @@ class AdminApi(CodePackageApi):
             GatewayUnavailableError: If the gateway itself is unreachable.
         """
         return await self._connection.get_health()
+
+    async def create_login_url(self, path: str = "/") -> LoginUrlView:
+        """Create a link that logs one browser in to the web UI. It works once, within 24 hours.
+
+        Args:
+            path: The page to open after the login, without the base path, such as `/runs`.
+
+        Raises:
+            ConflictError: If the gateway does not serve the web UI, or does not know its address for browsers.
+        """
+        return await self._post(LoginUrlView, "/login-codes", {"path": path})
 
     async def list_config(self) -> list[ConfigValueView]:
         """List the installation-wide settings that were configured at run time."""

@@ -5,27 +5,33 @@ the loopback interface unless the settings declare the network to be trusted.
 
 Every open connection uses a file descriptor, and descriptors are limited. A client therefore has only a few seconds to
 send the headers of a request, and to read each part of a response. The number of connections that have not presented a
-token is limited too: when new ones arrive, the oldest are closed. A legitimate client has sent its request by then.
-Timeouts for request bodies are enforced by `request_guard`.
+token or a session is limited too: when new ones arrive, the oldest are closed. A legitimate client has sent its request
+by then. Timeouts for request bodies are enforced by `request_guard`.
 """
 
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import socket
 import time
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol, RequestResponseCycle
 
 from warrener.core.errors import InvalidSettingsError
-from warrener.runtime.sockets import open_tcp_socket, open_unix_socket, parse_http_address, resolve_bind_address
-from warrener_services.gateway.middleware.auth import TokenAuthenticator
+from warrener.runtime.sockets import (
+    is_loopback,
+    open_tcp_socket,
+    open_unix_socket,
+    parse_http_address,
+    resolve_bind_address,
+)
+from warrener_services.gateway.middleware.auth import CONNECTION_SCOPE_KEY, ClientConnection
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
 
 IO_TIMEOUT_S = 10.0
@@ -40,13 +46,14 @@ MAX_PER_ADDRESS = 100
 _MIN_READ_BYTES = 64 * 1024
 """The minimum amount of a long response that a client must read within each `IO_TIMEOUT_S`."""
 _SWEEP_INTERVAL_S = 1.0
+_UNUSED = "the connection was never used"
+"""A reason to close a connection that is not logged, because browsers open connections in advance."""
 
 
 class HttpConnectionTracker:
     """Tracks the gateway's open connections, and closes those that exceed a limit or timeout."""
 
-    def __init__(self, tokens: TokenAuthenticator) -> None:
-        self.tokens = tokens
+    def __init__(self) -> None:
         self.rejections = RejectedRequestLogger()
         self._open: dict[TrackedHttpProtocol, None] = {}
         self._unauthenticated: dict[TrackedHttpProtocol, None] = {}
@@ -78,7 +85,7 @@ class HttpConnectionTracker:
             oldest.abort("too many unauthenticated connections")
 
     def mark_authenticated(self, connection: TrackedHttpProtocol) -> None:
-        """Record that a connection has sent a request with a valid token."""
+        """Record that a connection has sent a request with a valid token or session."""
         self._unauthenticated.pop(connection, None)
 
     def remove(self, connection: TrackedHttpProtocol) -> None:
@@ -108,7 +115,8 @@ class TrackedHttpProtocol(HttpToolsProtocol):
         super().__init__(**kwargs)
         self._tracker = tracker
         self.opened_s = time.monotonic()
-        self._is_unauthenticated = True
+        self._is_unix_socket = False
+        self._has_received_data = False
         self._incomplete_since_s: float | None = None
         """When the gateway started waiting for request headers or for the rest of a rejected body.
 
@@ -130,6 +138,7 @@ class TrackedHttpProtocol(HttpToolsProtocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
+        self._is_unix_socket = transport.get_extra_info("socket").family == socket.AF_UNIX
         self._incomplete_since_s = time.monotonic()
         self._tracker.add(self)
 
@@ -138,6 +147,7 @@ class TrackedHttpProtocol(HttpToolsProtocol):
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
+        self._has_received_data = True
         if self._incomplete_since_s is None and self.idle:
             self._incomplete_since_s = time.monotonic()
         super().data_received(data)
@@ -148,14 +158,13 @@ class TrackedHttpProtocol(HttpToolsProtocol):
 
     def on_message_begin(self) -> None:
         super().on_message_begin()
+        connection = ClientConnection(self._is_unix_socket, partial(self._tracker.mark_authenticated, self))
+        cast("dict[str, Any]", self.scope)[CONNECTION_SCOPE_KEY] = connection
         self._incomplete_since_s = self._incomplete_since_s or time.monotonic()
 
     def on_headers_complete(self) -> None:
         super().on_headers_complete()
         self._incomplete_since_s, self._head_bytes, self._in_body = None, 0, True
-        if self._is_unauthenticated and self._tracker.tokens.is_authenticated(self.scope):
-            self._is_unauthenticated = False
-            self._tracker.mark_authenticated(self)
 
     def on_message_complete(self) -> None:
         super().on_message_complete()
@@ -164,7 +173,7 @@ class TrackedHttpProtocol(HttpToolsProtocol):
     def get_timeout_reason(self, now_s: float) -> str:
         """Return the reason why this connection has timed out, or an empty string if it has not."""
         if self._incomplete_since_s is not None and now_s - self._incomplete_since_s > IO_TIMEOUT_S:
-            return "timed out reading the request"
+            return "timed out reading the request" if self._has_received_data else _UNUSED
         buffered_bytes = self.transport.get_write_buffer_size()
         if not buffered_bytes:
             self._unread = None
@@ -176,7 +185,8 @@ class TrackedHttpProtocol(HttpToolsProtocol):
 
     def abort(self, reason: str) -> None:
         """Close the connection immediately, even if a request is in progress."""
-        self._tracker.rejections.record(reason, self.client[0] if self.client else "unix socket")
+        if reason != _UNUSED:
+            self._tracker.rejections.record(reason, self.client[0] if self.client else "unix socket")
         self._tracker.remove(self)
         self.transport.abort()
 
@@ -199,7 +209,7 @@ def open_listen_socket(url: str, *, token: str, trust_network: bool = False) -> 
             "for example to the output of: openssl rand -hex 32"
         )
     family, address = resolve_bind_address(url, setting=_SETTING)
-    if not trust_network and not ipaddress.ip_address(address[0]).is_loopback:
+    if not trust_network and not is_loopback(address[0]):
         raise InvalidSettingsError(
             f"{_SETTING}: {url} is reachable from other hosts, and the token would be sent unencrypted; listen "
             "on http://127.0.0.1:port behind a TLS proxy, "

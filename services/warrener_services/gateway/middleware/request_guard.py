@@ -1,7 +1,8 @@
 """The middleware in front of all routes: authentication, admission control, body limits and security headers.
 
-Access is denied by default. The only exceptions are `GET /health` and the public routes, which verify their own
-credentials. They are matched exactly, because matching a prefix or suffix could exempt other routes too.
+Access is denied by default. A request is authenticated by a bearer token, by the permissions of the Unix socket, or by
+a browser's session. The only exceptions are `GET /health`, the login page with its files, and the public routes, which
+verify their own credentials. They are matched exactly, because matching a prefix or suffix could exempt other routes.
 
 Unauthenticated requests have a separate admission budget, which they use only once their body has fully arrived. Until
 then, they are bounded by the body size limit and by the limit on unauthenticated connections.
@@ -14,15 +15,39 @@ import json
 import math
 from collections.abc import Awaitable, Callable, MutableMapping, Sequence
 from contextlib import ExitStack
+from datetime import timedelta
 from typing import Any
+from urllib.parse import quote
 
 from starlette.routing import BaseRoute, Match
 
 from warrener.api.base import API_PREFIX
-from warrener.core.errors import OverloadedError
+from warrener.core.errors import OverloadedError, UnavailableError
 from warrener.workflows.spec.triggers import MAX_EVENT_BYTES
-from warrener_services.gateway.middleware.auth import TokenAuthenticator
-from warrener_services.gateway.middleware.request_limits import ConcurrentRequestLimiter, RejectedRequestLogger
+from warrener_services.gateway.middleware.auth import (
+    CONNECTION_SCOPE_KEY,
+    TOKEN_SCOPE_KEY,
+    TokenAuthenticator,
+    get_header,
+)
+from warrener_services.gateway.middleware.browsers import (
+    BROWSER_ACCESS_SCOPE_KEY,
+    CSRF_TOKEN_SCOPE_KEY,
+    SESSION_SCOPE_KEY,
+    BrowserAccess,
+    UiAddress,
+    build_login_path,
+    get_route_path,
+    is_navigation,
+    is_ui_request,
+)
+from warrener_services.gateway.middleware.request_limits import (
+    ConcurrentRequestLimiter,
+    EventStreamLimiter,
+    RejectedRequestLogger,
+)
+from warrener_services.gateway.middleware.response_headers import Header, add_security_headers
+from warrener_services.gateway.middleware.sessions import Session, SessionManager
 
 Scope = MutableMapping[str, Any]
 AsgiMessage = MutableMapping[str, Any]
@@ -36,21 +61,28 @@ MAX_SUBMISSION_BYTES = 65 * 1024 * 1024
 BODY_TIMEOUT_S = 10.0
 MIN_BODY_BYTES_PER_S = 64 * 1024
 """The minimum upload rate. Each time this many bytes arrive, the body's timeout is extended by one second."""
-_SECURITY_HEADERS = [
-    (b"x-content-type-options", b"nosniff"),
-    (b"content-security-policy", b"default-src 'none'; frame-ancestors 'none'"),
-    (b"referrer-policy", b"no-referrer"),
-    (b"cache-control", b"no-store"),
-]
+STREAM_CHECK_INTERVAL = timedelta(seconds=30)
+"""How often the session of an open event stream is checked."""
 _CLOSE_HEADER = (b"connection", b"close")
 """The header that closes the connection. A client that is still sending could then lose the response.
 
 An authenticated client is therefore allowed to finish sending a rejected body, which is discarded.
 """
+_AUTHENTICATE_HEADER = (b"www-authenticate", b"Bearer")
+_RETRY_HEADERS = ((b"retry-after", b"2"), (b"refresh", b"2"))
+_EVENT_STREAM = "text/event-stream"
 _MAX_ANONYMOUS_REQUESTS = 64
 _REQUEST_TIMEOUT_STATUS = 408
 # The linter mistakes this error message for a hard-coded token.
 _NO_TOKEN = "the token is missing or invalid; set WARRENER_TOKEN to the token that the gateway was started with"  # noqa: S105
+_NO_SESSION = "you are not logged in, or your session has ended; run `warrener ui` to log in"
+_NO_DATABASE = "the gateway cannot check your session, because its database is unavailable; retry in a moment"
+_UNKNOWN_HOST = (
+    "the gateway does not accept this host name from browsers; use localhost or an IP address, or set "
+    "WARRENER_PUBLIC_URL to the address in your browser. A proxy must pass on the browser's Host header"
+)
+_FOREIGN_ORIGIN = "the request did not come from a page of this gateway; behind a proxy, check WARRENER_PUBLIC_URL"
+_NO_CSRF_TOKEN = "the page belongs to an earlier session, or the header X-CSRF-Token is missing; reload the page"  # noqa: S105
 _SUBMIT_PATH = f"{API_PREFIX}/runs"
 _DEFINITION_PATHS = ("/rerun", "/change")
 _NEW_RUN_HINT = (
@@ -60,18 +92,18 @@ _NO_JSON = "unsupported content type; send the body with Content-Type: applicati
 
 
 class _RequestRejectedError(Exception):
-    """Rejects a request with an HTTP status, a constant reason for the log, and a message for the client."""
+    """Rejects a request with an HTTP status, a constant reason for the log, and a message for the client.
 
-    def __init__(self, status: int, reason: str, message: str) -> None:
+    A rejection that is part of normal use has an empty reason, and is not logged.
+    """
+
+    def __init__(self, status: int, reason: str, message: str, *headers: Header) -> None:
         super().__init__(message)
-        self.status, self.reason = status, reason
+        self.status, self.reason, self.headers = status, reason, headers
 
 
 class RequestGuardMiddleware:
-    """ASGI middleware that checks each request's bearer token, body size and the gateway's load before routing it.
-
-    If no token is configured, the socket's file permissions control access.
-    """
+    """ASGI middleware that checks each request's credentials, body size and the gateway's load before routing it."""
 
     def __init__(
         self,
@@ -80,10 +112,23 @@ class RequestGuardMiddleware:
         tokens: TokenAuthenticator,
         rejections: RejectedRequestLogger,
         open_routes: Sequence[BaseRoute] = (),
+        browsers: BrowserAccess | None = None,
+        is_login_request: Callable[[Scope], bool] = lambda _scope: False,
     ) -> None:
+        """Wrap an application.
+
+        Args:
+            app: The application.
+            tokens: Checks bearer tokens.
+            rejections: Logs rejected requests.
+            open_routes: The routes of the REST API that need neither a token nor a session.
+            browsers: The addresses and sessions of browsers. By default, browsers cannot log in.
+            is_login_request: Returns whether a request for the UI is one that a browser needs in order to log in.
+        """
         self._app, self._tokens, self._rejections = app, tokens, rejections
-        self._admission = ConcurrentRequestLimiter()
-        self._open_routes = open_routes
+        self._open_routes, self._is_login_request = open_routes, is_login_request
+        self._browsers = browsers or BrowserAccess(UiAddress(), sessions=None)
+        self._admission, self._streams = ConcurrentRequestLimiter(), EventStreamLimiter()
         self._anonymous_admission = ConcurrentRequestLimiter(
             requests=_MAX_ANONYMOUS_REQUESTS, size_bytes=_MAX_ANONYMOUS_REQUESTS * MAX_EVENT_BYTES
         )
@@ -91,37 +136,89 @@ class RequestGuardMiddleware:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             return
+        scope.update({BROWSER_ACCESS_SCOPE_KEY: self._browsers, SESSION_SCOPE_KEY: None, CSRF_TOKEN_SCOPE_KEY: ""})
         if scope["method"] == "HEAD":
             # HEAD is GET without the body (RFC 9110, 9.3.2). The server drops the body, as its own scope says HEAD.
             scope = {**scope, "method": "GET"}
-        send_response = _add_security_headers(send)
-        is_authenticated = self._tokens.is_authenticated(scope)
-        if not (is_authenticated or self._is_public_route(scope)):
-            self._rejections.record("missing or invalid token", _get_client_address(scope))
-            await _send_error(send_response, 401, _NO_TOKEN, (b"www-authenticate", b"Bearer"), _CLOSE_HEADER)
-            return
+        self._browsers.address.apply_base_path(scope)
+        send_response = _add_security_headers(send, is_ui=is_ui_request(scope))
         try:
+            is_authenticated = await self._authenticate(scope)
             with ExitStack() as stack:
-                read = (
-                    self._read_admitted_body
-                    if is_authenticated or not _get_declared_size(scope)
-                    else self._read_anonymous_body
-                )
-                body = await read(scope, receive, stack)
-                await self._app(scope, _replay_body(body, receive), send_response)
+                body = await self._admit(scope, receive, stack, is_authenticated=is_authenticated)
+                await self._app(scope, _replay_body(body, receive), self._end_stream_with_session(scope, send_response))
         except _RequestRejectedError as rejection:
-            self._rejections.record(rejection.reason, _get_client_address(scope))
-            headers = [_CLOSE_HEADER] if rejection.status == _REQUEST_TIMEOUT_STATUS else []
-            await _send_error(send_response, rejection.status, str(rejection), *headers)
+            if rejection.reason:
+                self._rejections.record(rejection.reason, _get_client_address(scope))
+            await _send_error(send_response, rejection.status, str(rejection), *rejection.headers)
         except OverloadedError as error:
             self._rejections.record("gateway overloaded", _get_client_address(scope))
             retry_after = str(math.ceil(error.retry_after_s)).encode()
             await _send_error(send_response, 429, str(error), (b"retry-after", retry_after))
 
-    def _is_public_route(self, scope: Scope) -> bool:
-        if scope["path"] == "/health" and scope["method"] == "GET":
+    async def _authenticate(self, scope: Scope) -> bool:
+        """Return whether a request is authenticated. Raise `_RequestRejectedError` if it is not, but has to be."""
+        scope[TOKEN_SCOPE_KEY] = self._tokens.authenticate(scope)
+        if scope[TOKEN_SCOPE_KEY] is None:
+            if self._is_open_route(scope):
+                return False
+            # A client with a wrong token does not fall back to a cookie. Other schemes may belong to a proxy.
+            if self._browsers.sessions is None or get_header(scope, b"authorization").lower().startswith("bearer"):
+                raise _build_token_error()
+            if not await self._authenticate_browser(scope, self._browsers.sessions):
+                return False
+        if (connection := scope.get(CONNECTION_SCOPE_KEY)) is not None:
+            connection.mark_authenticated()
+        return True
+
+    def _is_open_route(self, scope: Scope) -> bool:
+        if get_route_path(scope) == "/health" and scope["method"] == "GET":
             return True
         return any(route.matches(scope)[0] is Match.FULL for route in self._open_routes)
+
+    async def _authenticate_browser(self, scope: Scope, sessions: SessionManager) -> bool:
+        """Authenticate a request without a token like `_authenticate`, and put its session into the scope."""
+        address, is_ui, is_unsafe = self._browsers.address, is_ui_request(scope), scope["method"] != "GET"
+        credentials = address.read_credentials(scope)
+        if credentials is None and not is_ui and not _is_from_browser(scope):
+            raise _build_token_error()
+        if not address.is_allowed_host(scope):
+            raise _RequestRejectedError(403, "unknown host", _UNKNOWN_HOST, _CLOSE_HEADER)
+        is_login = is_ui and self._is_login_request(scope)
+        session = None
+        try:
+            session = None if credentials is None else await sessions.find(credentials)
+        except UnavailableError:  # Its message may name the database, and this client is still anonymous.
+            if not is_login:
+                raise _RequestRejectedError(503, "", _NO_DATABASE, *_RETRY_HEADERS) from None
+        if session is None and not is_login:
+            raise _build_login_error(scope)
+        if is_unsafe and not address.is_same_origin(scope):
+            raise _RequestRejectedError(403, "foreign origin", _FOREIGN_ORIGIN, _CLOSE_HEADER)
+        if session is None:
+            return False
+        if not is_login:
+            if is_unsafe and not session.credentials.is_valid_csrf_token(get_header(scope, b"x-csrf-token")):
+                raise _RequestRejectedError(403, "missing or invalid CSRF token", _NO_CSRF_TOKEN, _CLOSE_HEADER)
+            if is_unsafe or is_navigation(scope):
+                await sessions.record_activity(session)
+        scope[SESSION_SCOPE_KEY], scope[CSRF_TOKEN_SCOPE_KEY] = session, session.credentials.create_csrf_token()
+        return True
+
+    async def _admit(self, scope: Scope, receive: Receive, stack: ExitStack, *, is_authenticated: bool) -> bytes:
+        """Count a request against its limits until `stack` is closed, and return its body."""
+        if is_authenticated and scope["method"] == "GET" and get_header(scope, b"accept") == _EVENT_STREAM:
+            session: Session | None = scope[SESSION_SCOPE_KEY]
+            stack.enter_context(self._streams.admit(session and session.row.digest))
+            return b""
+        if is_authenticated or not _get_declared_size(scope):
+            return await self._read_admitted_body(scope, receive, stack)
+        return await self._read_anonymous_body(scope, receive, stack)
+
+    def _end_stream_with_session(self, scope: Scope, send: Send) -> Send:
+        if scope[SESSION_SCOPE_KEY] is None or self._browsers.sessions is None:
+            return send
+        return _SessionStreamSender(send, self._browsers.sessions, scope[SESSION_SCOPE_KEY])
 
     async def _read_admitted_body(self, scope: Scope, receive: Receive, stack: ExitStack) -> bytes:
         """Read a request's whole body, after checking that it is not too large and the gateway is not overloaded."""
@@ -153,6 +250,60 @@ class RequestGuardMiddleware:
         return bytes(body)
 
 
+class _SessionStreamSender:
+    """An ASGI `send` function that ends an event stream once its session has ended. Other responses pass through.
+
+    The session is checked before an event is sent, so a route needs no check of its own. When the response is complete,
+    the server tells the route that the client has disconnected.
+    """
+
+    def __init__(self, send: Send, sessions: SessionManager, session: Session) -> None:
+        self._send, self._sessions, self._credentials = send, sessions, session.credentials
+        self._checked_at = session.read_at
+        self._is_stream = self._has_ended = False
+
+    async def __call__(self, event: AsgiMessage) -> None:
+        if event["type"] == "http.response.start":
+            self._is_stream = get_header(event, b"content-type").startswith(_EVENT_STREAM)
+        elif self._is_stream and not await self._is_authorized() and not self._has_ended:
+            self._has_ended = True
+            await self._send({"type": "http.response.body"})
+        if not self._has_ended:
+            await self._send(event)
+
+    async def _is_authorized(self) -> bool:
+        if self._sessions.now() - self._checked_at < STREAM_CHECK_INTERVAL:
+            return True
+        try:
+            session = await self._sessions.find(self._credentials)
+        except (UnavailableError, OverloadedError):
+            return False
+        if session is not None:
+            self._checked_at = session.read_at
+        return session is not None
+
+
+def _is_from_browser(scope: Scope) -> bool:
+    return bool(get_header(scope, b"sec-fetch-mode") or get_header(scope, b"referer")) or is_navigation(scope)
+
+
+def _build_token_error() -> _RequestRejectedError:
+    return _RequestRejectedError(401, "missing or invalid token", _NO_TOKEN, _AUTHENTICATE_HEADER, _CLOSE_HEADER)
+
+
+def _build_login_error(scope: Scope) -> _RequestRejectedError:
+    """Return the rejection of a request without a session. A browser that is opening a page gets the login page."""
+    if not _is_from_browser(scope):
+        return _build_token_error()
+    if not is_navigation(scope):
+        return _RequestRejectedError(401, "", _NO_SESSION, _AUTHENTICATE_HEADER, _CLOSE_HEADER)
+    page = quote(get_route_path(scope))
+    if scope["query_string"]:
+        page += "?" + quote(scope["query_string"], safe="%&=+")
+    location = scope["root_path"] + build_login_path(page)
+    return _RequestRejectedError(303, "", _NO_SESSION, (b"location", location.encode()))
+
+
 async def _receive_chunk(receive: Receive, extra_s: float) -> AsgiMessage:
     """Return the next chunk of a body. Raise `_RequestRejectedError` on a timeout or a disconnection."""
     try:
@@ -163,6 +314,7 @@ async def _receive_chunk(receive: Receive, extra_s: float) -> AsgiMessage:
             _REQUEST_TIMEOUT_STATUS,
             "timed out reading the body",
             f"the body did not arrive within {BODY_TIMEOUT_S:g} s; the request was not processed",
+            _CLOSE_HEADER,
         ) from None
     if event["type"] == "http.disconnect":
         raise _RequestRejectedError(400, "incomplete body", "the body is incomplete; the request was not processed")
@@ -176,7 +328,7 @@ def _get_client_address(scope: Scope) -> str:
 
 def is_submission(scope: Scope) -> bool:
     """Return whether a request submits runs."""
-    return bool(scope["path"] == _SUBMIT_PATH and scope["method"] == "POST")
+    return bool(scope["method"] == "POST" and get_route_path(scope) == _SUBMIT_PATH)
 
 
 def _get_max_body_bytes(scope: Scope) -> int:
@@ -215,16 +367,16 @@ def _replay_body(body: bytes, receive: Receive) -> Receive:
     return replay
 
 
-def _add_security_headers(send: Send) -> Send:
+def _add_security_headers(send: Send, *, is_ui: bool) -> Send:
     async def send_response(event: AsgiMessage) -> None:
         if event["type"] == "http.response.start":
-            event["headers"] = [*event["headers"], *_SECURITY_HEADERS]
+            event["headers"] = add_security_headers(event["headers"], is_ui=is_ui)
         await send(event)
 
     return send_response
 
 
-async def _send_error(send: Send, status: int, message: str, *headers: tuple[bytes, bytes]) -> None:
+async def _send_error(send: Send, status: int, message: str, *headers: Header) -> None:
     body = json.dumps({"problems": [message]}).encode()
     first = [(b"content-type", b"application/json"), (b"content-length", str(len(body)).encode())]
     await send({"type": "http.response.start", "status": status, "headers": [*first, *headers]})

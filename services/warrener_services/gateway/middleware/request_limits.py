@@ -11,7 +11,8 @@ that is rejected repeatedly therefore cannot fill the disk with log lines.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 
 import structlog
@@ -20,6 +21,9 @@ from warrener.core.errors import OverloadedError
 
 MAX_REQUESTS = 500
 """The maximum number of concurrent requests, including long polls."""
+MAX_STREAMS = 256
+"""The maximum number of open event streams. They last for hours, so they do not count as requests."""
+MAX_STREAMS_PER_SESSION = 64
 MAX_SUBMISSIONS = 64
 MAX_TOTAL_BODY_BYTES = 8 * 1024 * 1024
 MAX_CONNECTIONS = 900
@@ -27,6 +31,7 @@ MAX_CONNECTIONS = 900
 
 _RETRY_AFTER_S = 1.0
 _RETRY_LARGE_AFTER_S = 5.0
+_RETRY_STREAM_AFTER_S = 10.0
 
 
 class ConcurrentRequestLimiter:
@@ -78,6 +83,39 @@ class ConcurrentRequestLimiter:
     def _add(self, demand: dict[str, int], sign: int) -> None:
         for resource, amount in demand.items():
             self._in_use[resource] += sign * amount
+
+
+class EventStreamLimiter:
+    """Counts the open event streams and rejects those that exceed the limits."""
+
+    def __init__(self) -> None:
+        self._open: Counter[Hashable] = Counter()
+
+    @contextmanager
+    def admit(self, session: Hashable | None) -> Iterator[None]:
+        """Count a stream as open inside the `with` block. Raise `OverloadedError` if there are too many.
+
+        Args:
+            session: Identifies the browser's session. It is `None` for other clients, which have only the total limit.
+        """
+        if session is not None and self._open[session] >= MAX_STREAMS_PER_SESSION:
+            raise OverloadedError(
+                f"this session has too many open event streams (limit: {MAX_STREAMS_PER_SESSION}); close some tabs",
+                retry_after_s=_RETRY_STREAM_AFTER_S,
+            )
+        if self._open.total() >= MAX_STREAMS:
+            raise OverloadedError(
+                f"the gateway has too many open event streams (limit: {MAX_STREAMS}); retry in "
+                f"{_RETRY_STREAM_AFTER_S:g} s",
+                retry_after_s=_RETRY_STREAM_AFTER_S,
+            )
+        self._open[session] += 1
+        try:
+            yield
+        finally:
+            self._open[session] -= 1
+            if not self._open[session]:
+                del self._open[session]
 
 
 _LOG_INTERVAL_S = 10.0

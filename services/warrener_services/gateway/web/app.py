@@ -19,7 +19,7 @@ from warrener_services.gateway.request_errors import (
     describe_error,
 )
 from warrener_services.gateway.routes.dependencies import get_caller
-from warrener_services.gateway.web import static_files
+from warrener_services.gateway.web import login, static_files
 from warrener_services.gateway.web.rendering import render_error
 
 _PAGE_ROUTERS: Sequence[APIRouter] = ()
@@ -29,7 +29,10 @@ _PAGE_ROUTERS: Sequence[APIRouter] = ()
 def get_web_app() -> FastAPI:
     """Return the application that serves the pages. It has no state, because each request carries its gateway."""
     app = FastAPI(openapi_url=None, redirect_slashes=False)
+    # The public routes come first, so that no other route can receive a request that the guard has exempted.
+    app.include_router(login.public_router)
     app.include_router(static_files.router)
+    app.include_router(login.router, dependencies=[Depends(get_caller)])
     for router in _PAGE_ROUTERS:
         app.include_router(router, dependencies=[Depends(get_caller)])
     app.add_exception_handler(WarrenerError, _handle_error)

@@ -24,6 +24,7 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from warrener.api.base import API_PREFIX
 from warrener.core.durations import format_duration
 from warrener.core.sizes import format_binary_size, format_size
+from warrener_services.gateway.middleware.browsers import CSRF_TOKEN_SCOPE_KEY
 from warrener_services.gateway.web.static_files import get_static_version
 
 
@@ -54,7 +55,7 @@ def render(request: Request, template: str, /, *, status_code: int = 200, **cont
         status_code: The HTTP status of the response.
         **context: The template's variables. It also gets `request` and `csrf_token`.
     """
-    csrf_token = request.scope.get("warrener.csrf_token") or ""
+    csrf_token = request.scope.get(CSRF_TOKEN_SCOPE_KEY) or ""
     variables = {"request": request, "csrf_token": csrf_token, **context}
     return HTMLResponse(render_template(template, variables, base_path=get_base_path(request)), status_code)
 

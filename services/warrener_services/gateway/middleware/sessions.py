@@ -1,0 +1,195 @@
+"""One-time login codes, browser sessions and their CSRF tokens.
+
+A client that has the gateway's token, or may use its Unix socket, creates a login code. A browser exchanges the code
+for a session. Both are database rows, so they work with every gateway and survive restarts.
+
+The key of a row is an HMAC of the secret that the browser holds. Two more inputs restrict where the secret works:
+
+* The HMAC's key is the token with which the code was created. When that token is no longer accepted, no gateway can
+  find the code or its session.
+* A session's HMAC covers the local user who owns the browser's connection, if that is known. Browsers send a cookie to
+  every port of a host, including those of other users, who therefore must not be able to use it.
+"""
+
+from __future__ import annotations
+
+import hmac
+import secrets
+from collections.abc import Sequence
+from contextlib import nullcontext, suppress
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+
+from cachetools import LRUCache
+
+from warrener.core.errors import UnavailableError
+from warrener.db.base import Transaction
+from warrener.db.rows.sessions import LoginCodeRow, SessionRow
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.middleware.request_limits import ConcurrentRequestLimiter
+
+LOGIN_CODE_LIFETIME = timedelta(hours=24)
+"""How long an unused code is valid. A user may start a run in the evening, and open its link the next morning."""
+SESSION_LIFETIME = timedelta(hours=12)
+SESSION_IDLE_TIMEOUT = timedelta(hours=2)
+CACHE_LIFETIME = timedelta(seconds=5)
+"""How long a gateway relies on a session that it has read. A logout at another gateway takes this long to apply."""
+_EXTEND_INTERVAL = timedelta(minutes=1)
+"""The minimum time between two writes of a session's idle end."""
+_MAX_CACHED_SESSIONS = 1000
+_MAX_UNKNOWN_LOOKUPS = 64
+_CSRF_BYTES = 16
+
+
+@dataclass(frozen=True, slots=True)
+class SessionCredentials:
+    """What a request presents as proof of its session.
+
+    Attributes:
+        secret: The value of the cookie.
+        local_user: The ID of the user on this host who owns the connection, or `None` if that is unknown.
+    """
+
+    secret: str = field(repr=False)
+    local_user: int | None
+
+    def compute_digest(self, token: str) -> str:
+        """Return the key of the session's row, if the session belongs to this gateway token."""
+        return _compute_hmac(token, f"session:{self.local_user}:{self.secret}").hex()
+
+    def create_csrf_token(self) -> str:
+        """Return a CSRF token for the session.
+
+        Each one is masked with new random bytes, so the size of a compressed page reveals nothing about it (BREACH).
+        """
+        mask = secrets.token_bytes(_CSRF_BYTES)
+        return (mask + self._mask_csrf_secret(mask)).hex()
+
+    def is_valid_csrf_token(self, token: str) -> bool:
+        """Return whether `create_csrf_token` has created a token for this session."""
+        try:
+            given = bytes.fromhex(token)
+        except ValueError:
+            return False
+        mask, masked = given[:_CSRF_BYTES], given[_CSRF_BYTES:]
+        return len(masked) == _CSRF_BYTES and hmac.compare_digest(masked, self._mask_csrf_secret(mask))
+
+    def _mask_csrf_secret(self, mask: bytes) -> bytes:
+        csrf_secret = _compute_hmac(self.secret, "csrf")[:_CSRF_BYTES]
+        return bytes(left ^ right for left, right in zip(csrf_secret, mask, strict=True))
+
+
+@dataclass(frozen=True, slots=True)
+class Session:
+    """An active session, as it was in the database at the time `read_at`."""
+
+    credentials: SessionCredentials
+    row: SessionRow
+    read_at: datetime
+
+
+class SessionManager:
+    """Creates, finds and ends sessions. Every coroutine raises `UnavailableError` if it cannot use the database."""
+
+    def __init__(self, gateway: GatewayContext, tokens: Sequence[str]) -> None:
+        """Create a manager for a gateway that accepts these tokens. A gateway on a Unix socket may have none."""
+        self._gateway, self._tokens = gateway, tokens or [""]
+        self._cache: LRUCache[SessionCredentials, Session] = LRUCache(_MAX_CACHED_SESSIONS)
+        self._unknown_lookups = ConcurrentRequestLimiter(requests=_MAX_UNKNOWN_LOOKUPS)
+
+    def now(self) -> datetime:
+        """Return the time by which sessions expire."""
+        return self._gateway.clock.now()
+
+    async def create_login_code(self, token: str) -> tuple[str, datetime]:
+        """Return a new login code and its expiry time, for a client that has presented `token`.
+
+        This also deletes the rows that have expired. No row is added without a new code, so they cannot accumulate.
+        """
+        code, now = secrets.token_hex(16), self.now()
+        row = LoginCodeRow(_compute_code_digest(token, code), now + LOGIN_CODE_LIFETIME)
+
+        def write(tx: Transaction) -> None:
+            tx.sessions.delete_expired(now)
+            tx.sessions.add_code(row)
+
+        await self._gateway.write(write)
+        return code, row.expires_at
+
+    async def log_in(self, code: str, local_user: int | None, current: Session | None) -> Session | None:
+        """Exchange a login code for a session.
+
+        Args:
+            code: The code, which this call uses up.
+            local_user: See `SessionCredentials`.
+            current: The session that the browser already has. It starts over instead of being replaced, so that the
+                CSRF tokens in the browser's other tabs remain valid.
+
+        Returns:
+            The session, or `None` if the code is unknown, used or expired.
+        """
+        now = self.now()
+        tokens = {_compute_code_digest(token, code): token for token in self._tokens}
+        # Anybody can send a code, so a wrong one must not occupy the database's writer.
+        found = await self._gateway.read(lambda tx: tx.sessions.find_code(tokens))
+        if found is None or found.expires_at <= now:
+            return None
+        credentials = current.credentials if current else SessionCredentials(secrets.token_hex(32), local_user)
+        digest = credentials.compute_digest(tokens[found.digest])
+        row = SessionRow(digest, now + SESSION_LIFETIME, now + SESSION_IDLE_TIMEOUT)
+
+        def exchange(tx: Transaction) -> bool:
+            if not tx.sessions.delete_code(found.digest):
+                return False
+            if current is not None and current.row.digest != digest:
+                tx.sessions.delete(current.row.digest)
+            tx.sessions.set(row)
+            return True
+
+        if not await self._gateway.write(exchange):
+            return None
+        session = self._cache[credentials] = Session(credentials, row, now)
+        return session
+
+    async def find(self, credentials: SessionCredentials) -> Session | None:
+        """Return the active session that has these credentials, or `None` if there is none.
+
+        Raises:
+            OverloadedError: If too many requests with unknown credentials are waiting for the database.
+        """
+        now, cached = self.now(), self._cache.get(credentials)
+        if cached is not None and now - cached.read_at < CACHE_LIFETIME and cached.row.is_active(now):
+            return cached
+        digests = [credentials.compute_digest(token) for token in self._tokens]
+        # Anybody can send a cookie. A flood of invented ones must not lock out the sessions that are in use.
+        with nullcontext() if cached else self._unknown_lookups.admit(submission=False, size_bytes=0):
+            row = await self._gateway.read(lambda tx: tx.sessions.find(digests))
+        if row is None or not row.is_active(now):
+            self._cache.pop(credentials, None)
+            return None
+        session = self._cache[credentials] = Session(credentials, row, now)
+        return session
+
+    async def record_activity(self, session: Session) -> None:
+        """Move a session's idle end, because its user has done something."""
+        idle_expires_at = self.now() + SESSION_IDLE_TIMEOUT
+        if idle_expires_at - session.row.idle_expires_at < _EXTEND_INTERVAL:
+            return
+        if session.credentials in self._cache:
+            row = replace(session.row, idle_expires_at=idle_expires_at)
+            self._cache[session.credentials] = replace(session, row=row)
+        with suppress(UnavailableError):  # Pages must remain readable when the database's disk is full.
+            await self._gateway.write(lambda tx: tx.sessions.extend(session.row.digest, idle_expires_at))
+
+    async def log_out(self, session: Session) -> None:
+        """End a session."""
+        await self._gateway.write(lambda tx: tx.sessions.delete(session.row.digest))
+        self._cache.pop(session.credentials, None)
+
+
+def _compute_code_digest(token: str, code: str) -> str:
+    return _compute_hmac(token, f"code:{code}").hex()
+
+
+def _compute_hmac(key: str, message: str) -> bytes:
+    return hmac.digest(key.encode(), message.encode(), "sha256")
