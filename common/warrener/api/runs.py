@@ -14,7 +14,7 @@ from warrener.api.base import (
     ResponseList,
     ResponseModel,
 )
-from warrener.api.tasks import TaskView
+from warrener.api.tasks import TaskView, WaitReasonView
 from warrener.core.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
@@ -212,7 +212,7 @@ class SubmitResponse(ResponseModel):
 
 
 class BulkRunsRequest(RequestModel):
-    """The IDs of runs to cancel or look up in one transaction."""
+    """The IDs of runs to cancel, rerun or look up in one transaction."""
 
     runs: list[Annotated[str, Field(pattern=r"^(last|[0-9a-hjkmnp-tv-z]{1,16})$")]] = Field(
         min_length=1,
@@ -233,17 +233,10 @@ class PollResultsRequest(BulkRunsRequest):
     )
 
 
-class BulkCancelRequest(BulkRunsRequest):
-    """A request to cancel several runs, with a reason."""
+class BulkCommandRequest(BulkRunsRequest, RunCommandRequest):
+    """A request to cancel or rerun several runs."""
 
-    reason: ReasonText = Field(default="", description="The reason, which is shown on the cancelled tasks.")
-
-
-class BulkCancelResult(ResponseModel):
-    """The result of a bulk cancellation for one run. The command was committed unless `problem` is set."""
-
-    run: LongString
-    problem: LongString = Field(default="", description="Why the request had no effect on this run.")
+    dry_run: bool = Field(default=False, description="Only report which runs would be affected.")
 
 
 class SingleTaskRunResult(ResponseModel):
@@ -270,10 +263,15 @@ class RunFailureView(ResponseModel):
 
 
 class RunProgressView(ResponseModel):
-    """How many of the tasks that the user wrote have succeeded. A map counts as its items, a child run as its tasks."""
+    """How many of the tasks that the user wrote have succeeded. A map counts as its items, a child run as its tasks.
+
+    In a large run, every task other than a map counts as one, even if it has a child run or has been replaced.
+    """
 
     succeeded: Int64 = Field(description="The number that ran successfully or got a cached result.")
     total: Int64 = Field(description="The number known so far. A map counts as one task until it has its items.")
+    failed: Int64 = Field(default=0, description="The number that failed or expired, even if that was tolerated.")
+    running: Int64 = 0
 
 
 class RunView(ResponseModel):
@@ -317,11 +315,24 @@ class RunView(ResponseModel):
         description="For a failed run in a list: a run that later succeeded with the same logical time and parameters.",
     )
     progress: RunProgressView | None = Field(default=None, description="It is set only on request.")
+    wait_reason: WaitReasonView | None = Field(
+        default=None,
+        description="Why the run is waiting. It is set only on request in lists, "
+        "and not if the run is simply executing tasks.",
+    )
 
     @property
     def is_finished(self) -> bool:
         """Whether the run has ended and is not about to be reopened."""
         return self.state in FINAL_RUN_STATES and self.paused_at is None and not self.resume_pending
+
+
+class BulkCommandResult(ResponseModel):
+    """The result of a bulk command for one run. The command applies to the run unless `problem` is set."""
+
+    run: LongString
+    problem: LongString = Field(default="", description="Why the request has no effect on this run.")
+    summary: RunView | None = Field(default=None, description="In a dry run, the run, unless it does not exist.")
 
 
 class RunCommandResponse(RunView):
@@ -387,3 +398,8 @@ class RunPage(ResponseModel):
 
     runs: ResponseList[RunView]
     next: LongString | None = None
+    searched_until: UtcDatetime | None = Field(
+        default=None,
+        description="If the search stopped before it had filled the page, the time that it had reached. "
+        "Older runs may match too.",
+    )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 from pydantic import Field
 
 from warrener.api.base import ResponseDict, ResponseList, ResponseModel
@@ -213,6 +215,17 @@ class DependencyPage(ResponseModel):
     needs: ResponseList[DependencyView]
 
 
+ReferenceType = Literal["limit", "queue", "worker", "task", "run", "workflow", "dataset"]
+
+
+class ReferenceView(ResponseModel):
+    """Something that an explanation names as the cause of a wait."""
+
+    type: ReferenceType
+    name: LongString = Field(description="Its name, the ID of a run, or the path of a dataset partition.")
+    run: LongString | None = Field(default=None, description="For a task, the ID of its run.")
+
+
 class TaskExplanationView(ResponseModel):
     """A task, with one sentence that explains what it is waiting for."""
 
@@ -222,6 +235,19 @@ class TaskExplanationView(ResponseModel):
     is_stuck: bool = Field(
         default=False, description="The task is ready, but no running worker could take it, even if it were idle."
     )
+    references: ResponseList[ReferenceView] = Field(default=[], description="The causes, most important first.")
+
+
+class WaitReasonView(ResponseModel):
+    """The main reason why a run is waiting: that of the run itself, or that of a task which holds it up."""
+
+    run: LongString = Field(description="The run that the explanation is about, which may be a child run.")
+    task: LongString = Field(default="", description="The task that it is about. It is empty for the run as a whole.")
+    explanation: LongString
+    is_stuck: bool = Field(
+        default=False, description="The task is ready, but no running worker could take it, even if it were idle."
+    )
+    references: ResponseList[ReferenceView] = Field(default=[], description="The causes, most important first.")
 
 
 class RunExplanationView(ResponseModel):
@@ -230,6 +256,9 @@ class RunExplanationView(ResponseModel):
     run: LongString
     state: LongString
     explanation: LongString
+    wait_reason: WaitReasonView | None = Field(
+        default=None, description="The main reason. It is null if the run has finished or is simply executing tasks."
+    )
     tasks: ResponseList[TaskExplanationView] = Field(default=[])
 
 

@@ -197,6 +197,7 @@ class Client(_BlockingWrapper[_CombinedClientApi]):
     cancel = blocking(_CombinedClientApi.cancel)
     cancel_many = blocking(_CombinedClientApi.cancel_many)
     rerun = blocking(_CombinedClientApi.rerun)
+    rerun_many = blocking(_CombinedClientApi.rerun_many)
     change = blocking(_CombinedClientApi.change)
     add = blocking(_CombinedClientApi.add)
     skip = blocking(_CombinedClientApi.skip)

@@ -169,6 +169,12 @@ Queries must repeat them verbatim, because the planner cannot match a bound para
 """
 
 IS_FAILED = text("state = 'failed'")
+IS_CANCELLED = text("state = 'cancelled'")
+IS_UNSUCCESSFUL = text("finished_at IS NOT NULL AND state <> 'succeeded'")
+IS_DELAYED = text("(state = 'deferred' OR (state = 'waiting' AND due_at IS NOT NULL))")
+SMALL_RUN_TASKS = 1_000
+"""The number of tasks that a query may read to find one task of a run. Only further tasks are indexed by name."""
+IS_INDEXED_BY_NAME = text(f"n + 0 >= {SMALL_RUN_TASKS}")  # The sum keeps SQLite from using the primary key.
 IS_ACCEPTED = text("state = 'accepted' AND blocked IS NOT TRUE")
 # A finished run that is paused is being reopened in several transactions, and holds its slots during that time.
 IS_CONCURRENT = text("concurrency IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
@@ -209,6 +215,20 @@ def build_creation_key(run: ColumnElement[Any]) -> ColumnElement[str]:
     """
     one, length, rest = (literal_column(str(n), Integer) for n in (1, RANDOM_PREFIX_LENGTH, RANDOM_PREFIX_LENGTH + 1))
     return func.substr(run, rest, type_=Text).concat(func.substr(run, one, length))
+
+
+def _build_filter_index(column: str) -> Index:
+    """Create the index that lists the runs with one value of a column by age. See `build_filter_key`."""
+    return Index(f"runs_{column}", text(f"({column} || '')"), text(f"({format_creation_key('id')} || '')"))
+
+
+def build_filter_key(value: ColumnElement[str]) -> ColumnElement[str]:
+    """Return a column or a creation key in the form in which the indexes `runs_workflow` and `runs_owner` have it.
+
+    Appending an empty string leaves the planner no choice. A query with these expressions cannot use `runs_created`,
+    in which a search for an absent value would read every run, and no other query uses these indexes by accident.
+    """
+    return value.concat(literal_column("''", Text))
 
 
 Serial = BigInteger().with_variant(Integer, "sqlite")
@@ -335,6 +355,9 @@ runs = _build_table(
     _build_partial_index("runs_accepted", IS_ACCEPTED, text(format_creation_key("id"))),
     _build_partial_index("runs_finished", text("finished_at IS NOT NULL"), "shard", "finished_at", "id"),
     _build_partial_index("runs_failed", IS_FAILED, "finished_at", "id"),
+    _build_partial_index("runs_cancelled", IS_CANCELLED, "finished_at", "id"),
+    _build_filter_index("workflow"),
+    _build_filter_index("owner"),
     _build_partial_index("runs_open", text("finished_at IS NULL"), "accepted_at", "id"),
     _build_partial_index("runs_with_site", text("finished_at IS NULL AND site IS NOT NULL"), "shard"),
     priority=SmallInteger,
@@ -410,6 +433,11 @@ tasks = Table(
     _build_partial_index("tasks_due", text("due_at IS NOT NULL"), "due_at"),
     _build_partial_index("tasks_late", HAS_DEADLINE, "deadline_at"),
     _build_partial_index("tasks_in_flight", IS_IN_FLIGHT, "shard"),
+    # The remaining indexes serve monitoring. A task of a small run that succeeds without a delay writes to none.
+    _build_partial_index("tasks_unsuccessful", IS_UNSUCCESSFUL, "run", "state"),
+    _build_partial_index("tasks_failed", IS_FAILED, "finished_at"),
+    _build_partial_index("tasks_delayed", IS_DELAYED, "run", "due_at"),
+    _build_partial_index("tasks_named", IS_INDEXED_BY_NAME, "run", "name"),
 )
 
 IS_TAG = text("n > 0")
@@ -436,7 +464,7 @@ maps = _build_table("maps", MapTaskRow, ["run", "n"], _build_partial_index("maps
 
 items = _build_table("items", MapItemChunkRow, ["run", "n", "first"])
 
-attempts = _build_table("attempts", EndedAttemptRow, ["run", "n", "attempt"])
+attempts = _build_table("attempts", EndedAttemptRow, ["run", "n", "attempt"], Index("attempts_ended", "ended_at"))
 
 usage = _build_table("usage", AttemptUsageRow, ["run", "n", "attempt"])
 

@@ -9,11 +9,14 @@ MAX_LISTED_NAMES = 5
 """The maximum number of tasks or workers that one sentence lists."""
 
 
-def format_list(items: Sequence[str]) -> str:
-    """Format a non-empty list as `a, b and c`, replacing any items beyond the first few with a count."""
-    visible = list(items[:MAX_LISTED_NAMES])
+def format_list(items: Sequence[str], total: int = 0) -> str:
+    """Format a non-empty list as `a, b and c`, replacing any items beyond the first few with a count.
+
+    `total` is the length of the whole list, if `items` is only its beginning.
+    """
+    visible, total = list(items[:MAX_LISTED_NAMES]), max(total, len(items))
     if len(items) > MAX_LISTED_NAMES:
-        visible.append(f"{len(items) - MAX_LISTED_NAMES} more")
+        visible.append(f"{total - MAX_LISTED_NAMES:,} more")
     return visible[0] if len(visible) == 1 else f"{', '.join(visible[:-1])} and {visible[-1]}"
 
 

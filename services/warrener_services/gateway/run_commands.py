@@ -16,6 +16,7 @@ from warrener.api.runs import RunCommandRequest, RunCommandResponse, RunView
 from warrener.core.errors import ConflictError, UnavailableError
 from warrener.core.ids import RunId, new_token
 from warrener.core.json_utils import Json, dump_json
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import TICKET_FIELD, CommandAction, NewRunCommand
@@ -51,7 +52,7 @@ async def submit_run_command(
         ConflictError: If the scheduler rejects the command.
     """
     ticket = new_token(gateway.rng)
-    actor = f"token (claims to be {request.name!r})" if request.name else "token"
+    actor = format_actor(request.name)
     command_fields = (gateway.clock.now(), request.reason or None, dump_json({**detail, TICKET_FIELD: ticket}), actor)
 
     def write(tx: Transaction) -> tuple[RunRow, RunView, bool]:
@@ -74,6 +75,28 @@ async def submit_run_command(
     with suppress(UnavailableError):
         view = await gateway.read(lambda tx: _build_view(tx, find_run(tx, run.id)))
     return RunCommandResponse(**dict(view), ticket=ticket, pending=pending)
+
+
+def format_actor(name: str) -> str:
+    """Return the caller of a command as the audit log records it, given the name that the caller claims."""
+    return f"token (claims to be {name!r})" if name else "token"
+
+
+def check_run_state(run: RunRow, action: CommandAction) -> str:
+    """Return the reason why the run's state does not allow the action, or an empty string if it does."""
+    is_paused = run.paused_at is not None and not run.is_reopening
+    if action == "pause" and run.state in FINAL_RUN_STATES and not run.is_reopening:
+        return f"run {run.id} has already finished ({run.state}); there is nothing left to pause"
+    if action == "pause" and is_paused:
+        return f"run {run.id} is already paused"
+    if action == "resume" and not is_paused:
+        return f"run {run.id} is not paused"
+    state = run.previous_state or run.state  # A run that is queued for a restart still accepts commands.
+    if action == "rerun" and run.state in (RunState.FAILED, RunState.CANCELLED):
+        return ""  # This includes a run that ended before it had any tasks.
+    if action in ("rerun", "skip") and (state in (RunState.ACCEPTED, RunState.CANCELLING) or not run.tasks):
+        return f"run {run.id} is {run.state}; wait until it is running or has finished"
+    return ""
 
 
 async def _wait_for_outcome(gateway: GatewayContext, run: RunId, ticket: str) -> str:

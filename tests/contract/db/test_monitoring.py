@@ -19,7 +19,7 @@ from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.queries import monitoring, runs
-from warrener.db.rows.monitoring import RunFailure
+from warrener.db.rows.monitoring import RunFailure, RunProgressCounts
 from warrener.db.rows.runs import RunFilter, RunRow, build_annotations
 from warrener.db.tables import maps, run_annotations
 from warrener_services.gateway.queries.monitoring import build_stats, build_timed_task_list
@@ -50,6 +50,7 @@ async def test_pages_by_end_time_list_each_matching_run_once(store: Store, monke
         rows.append(
             make_run_row(
                 f"k{n}", shard, id=new_run_id(at(began), shard, rng), state=state, workflow=rng.choice("ab"),
+                owner="me" if n % 9 else "rare",
                 accepted_at=at(began), finished_at=at(began + rng.randrange(5)) if state in FINAL_RUN_STATES else None,
             )
         )  # fmt: skip
@@ -60,9 +61,9 @@ async def test_pages_by_end_time_list_each_matching_run_once(store: Store, monke
 
     def check(tx: Transaction) -> None:
         for states, (since, until), more in product(
-            [(), ("failed",), ("running",), ("running", "succeeded")],
+            [(), ("failed",), ("running",), ("running", "succeeded"), ("cancelled", "failed", "accepted")],
             [(at(6), None), (None, at(9)), (at(3), at(11))],
-            [{}, {"workflow": "a"}, {"tags": ("t",)}],
+            [{}, {"workflow": "a"}, {"tags": ("t",)}, {"owner": "rare", "workflow": "a"}],
         ):
             criteria = RunFilter(states, since=since, until=until, limit=7, **more)
             page, cursor = tx.runs.search(criteria)
@@ -75,6 +76,7 @@ async def test_pages_by_end_time_list_each_matching_run_once(store: Store, monke
                 for row in rows
                 if (not states or row.state in states)
                 and more.get("workflow", row.workflow) == row.workflow
+                and more.get("owner", row.owner) == row.owner
                 and ("tags" not in more or row.id in {tag.run for tag in tags})
                 and (since or NOW) <= (row.finished_at or at(99)) < (until or at(100))
             ]
@@ -198,6 +200,7 @@ async def test_progress_replaces_a_task_by_the_tasks_of_its_child_run(store: Sto
     await insert_runs(store, parent, child)
     states = {parent.id: [FAILED, SUCCEEDED], child.id: [SUCCEEDED, SUCCEEDED, FAILED]}
     rows = [make_task_row(run, n, state=state, attempt=1) for run in states for n, state in enumerate(states[run])]
+    rows[0].kind = "workflow"
     await insert_tasks(store, *rows)
-    found = await store.read(lambda tx: tx.monitoring.count_progress([*states]))
-    assert found == {parent.id: (3, 4), child.id: (2, 3)}
+    found = await store.read(lambda tx: tx.monitoring.count_progress([parent, child]))
+    assert found == {parent.id: RunProgressCounts(3, 4, failed=1), child.id: RunProgressCounts(2, 3, failed=1)}

@@ -11,7 +11,7 @@ from sqlalchemy import Connection
 
 from tests.support.databases import POSTGRESQL, RUN
 from warrener.db.base import Store
-from warrener.db.queries.runs import _build_select_accepted, _build_select_filtered, build_select_candidates
+from warrener.db.queries.runs import _build_select_accepted, _build_select_filtered, _list_candidate_indexes
 from warrener.db.rows.runs import RunFilter
 
 
@@ -22,9 +22,12 @@ async def test_runs_are_read_in_creation_order_from_an_index(store: Store) -> No
         if not is_sqlite:  # The tables are empty, so PostgreSQL would otherwise prefer to scan and sort them.
             connection.exec_driver_sql("SET LOCAL enable_seqscan = off")
             connection.exec_driver_sql("SET LOCAL enable_sort = off")
+        by_tag, by_workflow, by_owner = _list_candidate_indexes(RunFilter(tags=("nightly",), workflow="w", owner="me"))
         queries = {
             "runs_created": _build_select_filtered(RunFilter(before=RUN)),
-            "run_annotations_tag": build_select_candidates(RunFilter(tags=("nightly",), before=RUN)),
+            "run_annotations_tag": by_tag.select_newest(5, RUN),
+            "runs_workflow": by_workflow.select_newest(5, RUN),
+            "runs_owner": by_owner.select_newest(5, RUN),
             "runs_accepted": _build_select_accepted(connection.dialect.name, (1, 2)).params(limit=5),
         }
         for index, query in queries.items():

@@ -245,8 +245,9 @@ async def test_search_scans_bounded_number_of_runs(store: Store, monkeypatch: py
     )
     for which, end in (
         (RunFilter(params=[("n", "0")]), rows[4]),
-        (RunFilter(tags=["t"], owner="you"), rows[4]),
+        (RunFilter(tags=["t"], params=[("n", "0")]), rows[4]),
         (RunFilter(outputs=[("n", "0")]), rows[6]),
     ):
         assert await store.read(lambda tx, which=which: tx.runs.search(which)) == ([], end.id)  # type: ignore[misc]
+    assert await store.read(lambda tx: tx.runs.search(RunFilter(tags=["t"], owner="you"))) == ([], None)
     assert await search(store, params=[("n", "0")]) == await search(store, outputs=[("n", "0")]) == ["0"]

@@ -8,10 +8,11 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
 
 from warrener.api.runs import (
-    BulkCancelResult,
+    BulkCommandResult,
     DryRunView,
     RunCommandResponse,
     RunDetailView,
@@ -209,14 +210,15 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         before: str | None = None,
         limit: int = 50,
         progress: bool = False,
+        wait_reason: bool = False,
     ) -> RunPage:
         """Return a page of runs, newest first.
 
-        With `since` or `until`, and for the state `failed` alone, runs are sorted by their end, with unfinished runs
-        first. Each failed run has its first failed task and that task's error in `failure`.
+        With `since` or `until`, or with states that exclude `succeeded`, runs are sorted by their end, with unfinished
+        runs first. Each failed run has its first failed task and that task's error in `failure`.
 
-        A search by time, tags, parameters or outputs scans only a few thousand runs per page. A page can therefore be
-        empty although more matches follow, so continue until its `next` is `None`.
+        The gateway examines only a few thousand runs per request. This method repeats the request until it has found
+        `limit` runs or examined all of them, so a search for a rare parameter or output can take a while.
 
         Args:
             state: The run states to list. The default is all states.
@@ -229,9 +231,11 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             until: List only runs that ended before this time, or more than this long ago.
             before: The `next` value of the previous page.
             limit: The maximum number of runs.
-            progress: Whether to count each run's tasks for its `progress`, which takes longer for large runs.
+            progress: Whether to set each run's `progress`.
+            wait_reason: Whether to set the `wait_reason` of the unfinished runs.
         """
-        return await self._get(
+        fetch = partial(
+            self._get,
             RunPage,
             "/runs",
             state=as_list(state),
@@ -242,10 +246,15 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             output=_format_pairs(outputs),
             since=_format_past_time("since", since),
             until=_format_past_time("until", until),
-            before=before,
-            limit=limit,
             progress=progress or None,
+            wait_reason=wait_reason or None,
         )
+        found: list[RunView] = []
+        while True:
+            page = await fetch(before=before, limit=limit - len(found))
+            found, before = [*found, *page.runs], page.next
+            if before is None or len(found) >= limit:
+                return RunPage(runs=found, next=before)
 
     async def get_status(
         self, run: str, *, wait_s: float = 0, etag: str = "", max_tasks: int | None = None, progress: bool = False
@@ -287,19 +296,41 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             RunView, build_path("runs", run, "cancel"), idempotent=is_idempotent, reason=reason or None
         )
 
-    async def cancel_many(self, runs: Sequence[str | HasRunId], *, reason: str = "") -> list[BulkCancelResult]:
+    async def cancel_many(
+        self, runs: Sequence[str | HasRunId], *, reason: str = "", dry_run: bool = False
+    ) -> list[BulkCommandResult]:
         """Cancel up to 10,000 runs in one request.
 
         Args:
             runs: The IDs of the runs, or the handles that `submit` returned.
             reason: The reason to show on the cancelled tasks.
+            dry_run: Whether to only report what would happen.
 
         Returns:
             One result per run. Its `problem` field is set if the run could not be cancelled.
         """
         names = _get_run_ids(runs)
-        body = {"runs": names, "reason": reason}
-        return await self._post(list[BulkCancelResult], "/runs/cancel", body, idempotent=LAST_RUN_NAME not in names)
+        body = {"runs": names, "name": self._owner, "reason": reason, "dry_run": dry_run}
+        return await self._post(list[BulkCommandResult], "/runs/cancel", body, idempotent=LAST_RUN_NAME not in names)
+
+    async def rerun_many(
+        self, runs: Sequence[str | HasRunId], *, reason: str = "", dry_run: bool = False
+    ) -> list[BulkCommandResult]:
+        """Rerun the failed and cancelled tasks of up to 10,000 runs in one request.
+
+        Unlike `rerun`, this method does not wait for the schedulers. If one rejects a command, the run's audit log
+        says why.
+
+        Args:
+            runs: The IDs of the runs, or the handles that `submit` returned.
+            reason: The reason to record in the audit logs of the runs.
+            dry_run: Whether to only report what would happen.
+
+        Returns:
+            One result per run. Its `problem` field is set if the run has nothing to rerun.
+        """
+        body = {"runs": _get_run_ids(runs), "name": self._owner, "reason": reason, "dry_run": dry_run}
+        return await self._post(list[BulkCommandResult], "/runs/rerun", body, idempotent=dry_run)
 
     async def rerun(
         self,
@@ -446,9 +477,9 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         page = await self._get(DependencyPage, build_path("runs", run, "dependencies"))
         return page.needs
 
-    async def explain_run(self, run: str) -> RunExplanationView:
-        """Return an explanation of what a run and its unfinished tasks are waiting for."""
-        return await self._get(RunExplanationView, build_path("runs", run, "explanation"))
+    async def explain_run(self, run: str, *, max_tasks: int | None = None) -> RunExplanationView:
+        """Explain what a run and its first `max_tasks` unfinished tasks (up to 100) are waiting for."""
+        return await self._get(RunExplanationView, build_path("runs", run, "explanation"), max_tasks=max_tasks)
 
     async def list_tasks(
         self,

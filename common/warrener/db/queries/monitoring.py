@@ -1,7 +1,8 @@
 """SQL queries across runs: what has failed, what is running, and how long tasks take.
 
-None of them may slow down the scheduler, so the only index that exists for them is `runs_failed`, to which a successful
-run never writes. Instead, each query examines a bounded number of runs, and tells its caller if there are more.
+None of them may slow down the scheduler, so their indexes cover only exceptions, such as failed runs and tasks, and a
+run that succeeds writes to none of them. Where no index helps, a query examines a bounded number of runs, and tells its
+caller if there are more.
 
 The index of finished runs begins with the shard, so no single range of it holds the latest runs. They are read in time
 slices: a slice ends at the latest time at which some shard has had its share of runs, which bounds its size.
@@ -9,27 +10,52 @@ slices: a slice ends at the latest time at which some shard has had its share of
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Collection, Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
+from functools import lru_cache
+from heapq import merge
 from itertools import islice
 from typing import Any
 
-from sqlalchemy import BigInteger, ColumnElement, Select, and_, case, exists, func, or_, select, tuple_, type_coerce
+from sqlalchemy import (
+    BigInteger,
+    ColumnElement,
+    Select,
+    TextClause,
+    and_,
+    case,
+    exists,
+    func,
+    or_,
+    select,
+    tuple_,
+    type_coerce,
+)
 
-from warrener.core.ids import RunId
+from warrener.core.ids import RunId, get_creation_key
 from warrener.core.run_states import COUNTS_AS_FAILED, FINAL_RUN_STATES, RunState
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
-from warrener.core.task_states import AWAITED_RUN_FAILED, FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskFlag, TaskState
-from warrener.db.queries.base import BaseQueries
-from warrener.db.queries.map_tasks import IS_REPLACED
-from warrener.db.rows.monitoring import FinishedTaskTimes, RunCandidate, RunEndPosition, RunFailure, TimedTask
+from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskFlag, TaskState
+from warrener.db.queries.base import BaseQueries, SqlRowListParameter, build_in_condition
+from warrener.db.queries.map_tasks import IS_REPLACED, VISIBLE_STATE
+from warrener.db.queries.tasks import HAS_FAILED
+from warrener.db.rows.monitoring import (
+    FinishedTaskTimes,
+    RunCandidate,
+    RunEndPosition,
+    RunFailure,
+    RunProgressCounts,
+    TimedTask,
+)
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import WorkflowDeploymentRow
 from warrener.db.tables import (
+    IS_CANCELLED,
     IS_FAILED,
     IS_IN_FLIGHT,
+    IS_UNSUCCESSFUL,
     alerts,
     build_creation_key,
     maps,
@@ -46,13 +72,17 @@ MAX_EXAMINED_RUNS = 5_000
 MAX_EXAMINED_TASKS = 100_000
 """The number of tasks after which a query examines no further runs."""
 _SLICE_SIZE = 5_000
+_MIN_SHARD_SHARE = 8
+_INDEXED_RUN_STATES = {RunState.FAILED: IS_FAILED, RunState.CANCELLED: IS_CANCELLED}
+MAX_COUNTED_TASKS = 300
+"""The default for the number of tasks up to which the progress of a run is counted task by task."""
 _MAX_FAILED_MAPS = 100
-_HAS_FAILED = tasks.c.state.in_(sorted(COUNTS_AS_FAILED)) | (
-    (tasks.c.state == TaskState.UPSTREAM_FAILED) & (tasks.c.cause == AWAITED_RUN_FAILED)
-)
 _IS_MAP = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n).correlate(tasks)
 _STARTED_AT = func.coalesce(tasks.c.started_at, case((tasks.c.kind == TaskKind.WORKFLOW, tasks.c.dispatched_at)))
 """When the latest attempt started. A task that runs a sub-workflow is dispatched, but no worker starts it."""
+_IS_CACHE_HIT = tasks.c.flags.bitwise_and(int(TaskFlag.CACHE_HIT)) != 0
+_IS_RUNNING = VISIBLE_STATE == TaskState.RUNNING
+_HAS_STARTED_CHILD = and_(runs.c.parent == tasks.c.run, runs.c.parent_n == tasks.c.n, ~_IS_CACHE_HIT)
 
 
 class MonitoringQueries(BaseQueries):
@@ -64,6 +94,7 @@ class MonitoringQueries(BaseQueries):
         since: datetime | None = None,
         until: datetime | None = None,
         before: RunEndPosition | None = None,
+        expected: int = MAX_EXAMINED_RUNS,
     ) -> Iterator[RunCandidate]:
         """Yield the unfinished runs, newest first, and then the finished runs, latest end first.
 
@@ -72,32 +103,54 @@ class MonitoringQueries(BaseQueries):
             since: The earliest end time.
             until: The time before which the runs must have ended. It excludes unfinished runs.
             before: The position after which to continue.
+            expected: About how many runs the caller will take. Fewer are then read in advance.
         """
+        size = min(expected, _SLICE_SIZE)
         if until is None and not (states and FINAL_RUN_STATES.issuperset(states)):
             while before is None or before.is_unfinished:
-                found = self._list_candidates(build_select_unfinished(before), is_unfinished=True)
+                found = self._list_candidates(build_select_unfinished(before).limit(size), is_unfinished=True)
                 yield from found
-                if len(found) < _SLICE_SIZE:
+                if len(found) < size:
                     break
                 before = found[-1].position
-        if states and FINAL_RUN_STATES.isdisjoint(states):
-            return
         before = None if before is None or before.is_unfinished else before
-        while found := self._list_finished(since, until, before, only_failed={*states} == {RunState.FAILED}):
+        if not states or RunState.SUCCEEDED in states:
+            yield from self._iter_finished(since, until, before, size, None)
+        else:
+            conditions = [condition for state, condition in _INDEXED_RUN_STATES.items() if state in states]
+            yield from merge(
+                *(self._iter_finished(since, until, before, size, item) for item in conditions), reverse=True
+            )
+
+    def _iter_finished(
+        self,
+        since: datetime | None,
+        until: datetime | None,
+        before: RunEndPosition | None,
+        size: int,
+        state_condition: TextClause | None,
+    ) -> Iterator[RunCandidate]:
+        """Yield finished runs, latest first, reading at most `size` at a time."""
+        while True:
+            if state_condition is None:
+                query = self._build_select_slice(since, until, before, size)
+            else:
+                query = build_select_finished(since, until, before).where(state_condition)
+            if not (found := self._list_candidates(query.limit(size))):
+                return
             yield from found
             before = found[-1].position
 
-    def _list_finished(
-        self, since: datetime | None, until: datetime | None, before: RunEndPosition | None, *, only_failed: bool
-    ) -> list[RunCandidate]:
-        if only_failed:
-            return self._list_candidates(build_select_finished(since, until, before).where(IS_FAILED))
-        share = _SLICE_SIZE // max(1, self._count(select(shards.c.shard)))
+    def _build_select_slice(
+        self, since: datetime | None, until: datetime | None, before: RunEndPosition | None, size: int
+    ) -> Select[Any]:
+        """Return a query for the finished runs of all shards in the next time slice, which has about `size` runs."""
+        all_shards = self._list_shards()
+        share = max(_MIN_SHARD_SHARE, size // max(1, len(all_shards)))
         last_of_share = build_select_finished(since, until, before).with_only_columns(runs.c.finished_at)
         last_of_share = last_of_share.where(runs.c.shard == shards.c.shard).offset(share).limit(1)
         slice_start = self._connection.scalar(select(func.max(last_of_share.scalar_subquery())).select_from(shards))
-        query = build_select_finished(slice_start or since, until, before)
-        return self._list_candidates(query.where(runs.c.shard.in_(self._list_shards())))
+        return build_select_finished(slice_start or since, until, before).where(runs.c.shard.in_(all_shards))
 
     def _list_shards(self) -> Sequence[int]:
         return self._connection.scalars(select(shards.c.shard)).all()
@@ -106,47 +159,95 @@ class MonitoringQueries(BaseQueries):
         rows = self._connection.execute(query)
         return [RunCandidate(RunEndPosition(is_unfinished, at, run), number) for at, run, number in rows]
 
-    def count_progress(self, roots: Collection[RunId]) -> dict[RunId, tuple[int, int]]:
-        """Return how many tasks of each run have succeeded, and how many it has, as the summary of a run counts them.
+    def count_progress(
+        self, roots: Collection[RunRow], max_tasks: int = MAX_COUNTED_TASKS
+    ) -> dict[RunId, RunProgressCounts]:
+        """Count the tasks of each run as the summary of a run counts them.
 
         A map counts as its items, and a task with a child run as the tasks of that run. The tasks that Warrener adds
         are left out, and so are those that had nothing to run, such as switches.
+
+        That requires reading each task. If a run has more than `max_tasks` tasks, or its child runs at one depth do
+        together, then their counts come from their counters and from indexes instead. Only maps are left out there.
         """
-        has_succeeded = tasks.c.state == TaskState.SUCCEEDED
-        is_hit = tasks.c.flags.bitwise_and(int(TaskFlag.CACHE_HIT)) != 0
-        has_items = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n, maps.c.size > 0).correlate(tasks)
-        in_list = tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1)
-        is_item = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, in_list).correlate(tasks)
-        is_top_level = and_(tasks.c.parent.is_(None), tasks.c.name != PUBLISH_TASK_NAME, ~has_items)
-        started_child = and_(runs.c.parent == tasks.c.run, runs.c.parent_n == tasks.c.n, ~is_hit)
-        is_empty = and_(tasks.c.parent.is_(None), has_succeeded, tasks.c.attempt == 0, ~is_hit)
-        is_counted = and_(or_(is_top_level, is_item), ~is_empty, ~exists().where(started_child).correlate(tasks))
-        counts = select(tasks.c.run, func.count(case((has_succeeded, 1))), func.count()).where(is_counted)
-        uncreated = select(maps.c.run, maps.c.size - maps.c.created)
-        children = select(runs.c.parent, runs.c.parent_n, runs.c.id).join(tasks, started_child).where(~IS_REPLACED)
-        children = children.order_by(build_creation_key(runs.c.id))
-        succeeded, total, execute = dict.fromkeys(roots, 0), dict.fromkeys(roots, 0), self._connection.execute
-        found = [(run, run) for run in roots]  # The runs at one depth, each with the run that it is counted for.
-        while found:
-            owners = defaultdict[RunId, list[RunId]](list)  # A child run may be one of the roots as well.
-            for run, root in found:
-                owners[run].append(root)
-            rows = [
-                *execute(counts.where(self._is_in(tasks.c.run, owners)).group_by(tasks.c.run)),
-                *((run, 0, number) for run, number in execute(uncreated.where(self._is_in(maps.c.run, owners)))),
-            ]
-            for run, done, number in rows:
-                for root in owners[run]:
-                    succeeded[root] += done
-                    total[root] += number
-            latest = {(run, n): child for run, n, child in execute(children.where(self._is_in(runs.c.parent, owners)))}
-            found = [(child, root) for (run, _), child in latest.items() for root in owners[run]]
-        return {run: (succeeded[run], total[run]) for run in roots}
+        counts = {root.id: RunProgressCounts() for root in roots}
+        level = {root.id: {root.id: root.tasks} for root in roots}  # By root, the runs at one depth with their sizes.
+        while level:
+            small = {root: sizes for root, sizes in level.items() if sum(sizes.values()) <= max_tasks}
+            small_ids = {run for sizes in small.values() for run in sizes}
+            large_ids = {run for root in level.keys() - small.keys() for run in level[root]}
+            by_task, by_counter = self._count_each_task(small_ids), self._read_counters(large_ids)
+            uncreated = self._count_uncreated_items(small_ids | large_ids)
+            for root, sizes in level.items():
+                for run in sizes:
+                    found = (by_task if root in small else by_counter).get(run, RunProgressCounts())
+                    counts[root] += found + RunProgressCounts(total=uncreated.get(run, 0))
+            children = self._list_latest_children(small_ids)
+            level = {
+                root: below
+                for root, sizes in small.items()
+                if (below := {child: size for run in sizes for child, size in children[run].values()})
+            }
+        return counts
+
+    def _count_each_task(self, ids: Collection[RunId]) -> dict[RunId, RunProgressCounts]:
+        """Count the tasks of these runs that users wrote, except for those that have started child runs."""
+        if not ids:
+            return {}
+        query, bound = _build_select_progress(self._dialect)
+        rows = self._connection.execute(query, bound.bind_values(ids))
+        return {run: RunProgressCounts(*numbers) for run, *numbers in rows}
+
+    def _read_counters(self, ids: Collection[RunId]) -> dict[RunId, RunProgressCounts]:
+        """Count the tasks of these runs, except for maps with items, without reading the ordinary ones."""
+        if not ids:
+            return {}
+        execute, in_runs = self._connection.execute, self._is_in(tasks.c.run, ids)
+        by_state = select(tasks.c.run, tasks.c.state, func.count()).group_by(tasks.c.run, tasks.c.state)
+        states = defaultdict[RunId, Counter[str]](Counter)
+        for run, state, number in execute(by_state.where(in_runs, IS_UNSUCCESSFUL)):
+            states[run][state] = number
+        totals, shard_numbers = {}, set()
+        query = select(*runs.c["id", "shard", "tasks", "unfinished"]).where(self._is_in(runs.c.id, ids))
+        for run, shard, total, unfinished in execute(query):
+            states[run][TaskState.SUCCEEDED] = total - unfinished - states[run].total()
+            totals[run] = total
+            shard_numbers.add(shard)
+        state_of_map = select(tasks.c.state).where(tasks.c.run == maps.c.run, tasks.c.n == maps.c.n).scalar_subquery()
+        for run, state in execute(
+            select(maps.c.run, state_of_map).where(self._is_in(maps.c.run, totals), maps.c.size > 0)
+        ):
+            states[run][state] -= 1
+            totals[run] -= 1
+        in_flight = select(tasks.c.run).where(IS_IN_FLIGHT, tasks.c.shard.in_(sorted(shard_numbers)), _IS_RUNNING)
+        running = Counter(self._connection.scalars(in_flight))
+        return {
+            run: RunProgressCounts(
+                max(0, states[run][TaskState.SUCCEEDED]),
+                total,
+                sum(states[run][state] for state in COUNTS_AS_FAILED),
+                running[run],
+            )
+            for run, total in totals.items()
+        }
+
+    def _count_uncreated_items(self, ids: Collection[RunId]) -> dict[RunId, int]:
+        query = select(maps.c.run, func.sum(maps.c.size - maps.c.created)).where(self._is_in(maps.c.run, ids))
+        return self._fetch_dict(query.where(maps.c.size > 0).group_by(maps.c.run))
+
+    def _list_latest_children(self, ids: Collection[RunId]) -> Mapping[RunId, Mapping[int, tuple[RunId, int]]]:
+        """Return the ID and the number of tasks of the latest child run of each task, by run and task number."""
+        is_current = exists().where(_HAS_STARTED_CHILD, ~IS_REPLACED).correlate(runs)
+        query = select(*runs.c["parent", "parent_n", "id", "tasks"]).where(self._is_in(runs.c.parent, ids), is_current)
+        found = defaultdict[RunId, dict[int, tuple[RunId, int]]](dict)
+        for parent, n, child, size in sorted(self._connection.execute(query), key=lambda row: get_creation_key(row.id)):
+            found[parent][n] = child, size
+        return found
 
     def find_failure(self, run: RunId) -> RunFailure | None:
         """Return the earliest failure that counts against a run, looking inside its maps and its child runs."""
         failed = select(*tasks.c["n", "name", "kind", "state", "cause", "finished_at"])
-        failed = failed.where(tasks.c.run == run, _HAS_FAILED).order_by(tasks.c.finished_at, tasks.c.n)
+        failed = failed.where(tasks.c.run == run, HAS_FAILED).order_by(tasks.c.finished_at, tasks.c.n)
         top_level = failed.where(tasks.c.parent.is_(None), tasks.c.excused.is_not(True))
         found = self._connection.execute(top_level.limit(_MAX_FAILED_MAPS)).all()
         if not found:
@@ -301,6 +402,26 @@ class MonitoringQueries(BaseQueries):
             finished.sort(reverse=True)
         ids = _take_within_budget(finished[:MAX_EXAMINED_RUNS])
         return [*unfinished, *ids], is_complete and len(ids) == len(finished)
+
+
+@lru_cache
+def _build_select_progress(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+    """Return a query for the ID of each of the bound runs, followed by the fields of `RunProgressCounts`."""
+    has_succeeded = tasks.c.state == TaskState.SUCCEEDED
+    has_items = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n, maps.c.size > 0).correlate(tasks)
+    in_list = tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1)
+    is_item = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, in_list).correlate(tasks)
+    is_top_level = and_(tasks.c.parent.is_(None), tasks.c.name != PUBLISH_TASK_NAME, ~has_items)
+    is_empty = and_(tasks.c.parent.is_(None), has_succeeded, tasks.c.attempt == 0, ~_IS_CACHE_HIT)
+    has_child = exists().where(_HAS_STARTED_CHILD).correlate(tasks)
+    is_counted = and_(or_(is_top_level, is_item), ~is_empty, or_(tasks.c.kind != TaskKind.WORKFLOW, ~has_child))
+    succeeded, failed, running = (
+        func.count(case((condition, 1)))
+        for condition in (has_succeeded, tasks.c.state.in_(sorted(COUNTS_AS_FAILED)), _IS_RUNNING)
+    )
+    in_runs, bound = build_in_condition(tasks, dialect, ("run",))
+    query = select(tasks.c.run, succeeded, func.count(), failed, running).where(in_runs, is_counted)
+    return query.group_by(tasks.c.run), bound
 
 
 def _to_s(microseconds: int | None) -> float | None:

@@ -1,8 +1,9 @@
 """SQL queries for runs, workflow definitions and code packages.
 
-Runs can be searched by tags, parameters and outputs. Only tags are indexed. An index on parameters and outputs would
-slow down every run, although few runs are ever searched for. A search therefore scans a bounded number of runs, and
-returns a cursor for the next search.
+A search for runs has two steps. It reads the next candidates from one index, and then checks the other criteria on
+them. The candidates are the runs of a tag, a workflow or an owner, whichever has the fewest, or the runs in the order
+of their creation or their end. An index on parameters and outputs, or on each combination of criteria, would slow down
+every run. A search therefore checks a bounded number of candidates, and returns a cursor for the next search.
 
 Parameters and outputs are stored as compact JSON, in which a name is directly followed by its value. The search looks
 for that substring instead of parsing the JSON, so a corrupt row cannot make it fail.
@@ -12,13 +13,14 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from bisect import bisect_right
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
-from itertools import islice
-from typing import Any
+from itertools import accumulate, islice
+from typing import Any, NamedTuple
 
 from sqlalchemy import (
     ColumnElement,
@@ -66,6 +68,7 @@ from warrener.db.tables import (
     attempts,
     backfills,
     build_creation_key,
+    build_filter_key,
     get_field_names,
     package_chunks,
     packages,
@@ -76,44 +79,58 @@ from warrener.db.tables import (
     workflows,
 )
 
-MAX_SEARCHED_RUNS = 5_000
+MAX_SEARCHED_RUNS = 3_000
 """The maximum number of runs that one search scans."""
 MAX_SEARCHED_TASKS = 20_000
 """The maximum total number of tasks in the scanned runs when outputs are searched. The first run may exceed it."""
 _CREATED = build_creation_key(runs.c.id)
 
 
-def build_select_candidates(criteria: RunFilter) -> Select[Any]:
-    """Return a query for the IDs and task counts of the runs that a search examines next, newest first."""
-    if not criteria.tags:
-        query = select(runs.c.id, runs.c.tasks).order_by(_CREATED.desc()).limit(MAX_SEARCHED_RUNS)
-        return query if criteria.before is None else query.where(get_creation_key(criteria.before) > _CREATED)
-    created = build_creation_key(run_annotations.c.run)
-    tagged = select(run_annotations.c.run).where(run_annotations.c.text == criteria.tags[0], IS_TAG)
-    if criteria.before is not None:
-        tagged = tagged.where(created < get_creation_key(criteria.before))
-    is_single_tag = criteria == RunFilter(tags=criteria.tags[:1], before=criteria.before, limit=criteria.limit)
-    found = tagged.order_by(created.desc()).limit(criteria.limit if is_single_tag else MAX_SEARCHED_RUNS).subquery()
-    return (
-        select(runs.c.id, runs.c.tasks)
-        .join(found, found.c.run == runs.c.id)
-        .order_by(build_creation_key(found.c.run).desc())
-    )
+class _CandidateIndex(NamedTuple):
+    """A range of an index that lists runs by age: a query for their IDs, and the expression by which it is sorted."""
+
+    ids: Select[Any]
+    created: ColumnElement[str]
+
+    def select_newest(self, limit: int, before: str | None = None) -> Select[Any]:
+        """Return a query for the IDs of the newest runs that are older than the run `before`."""
+        query = self.ids.order_by(self.created.desc()).limit(limit)
+        return query if before is None else query.where(self.created < get_creation_key(before))
+
+
+_ALL_RUNS = _CandidateIndex(select(runs.c.id), _CREATED)
+
+
+def _list_candidate_indexes(criteria: RunFilter) -> list[_CandidateIndex]:
+    """Return an index range for each tag, workflow and owner in the criteria."""
+    tagged = select(run_annotations.c.run.label("id")).where(IS_TAG)
+    indexes = [
+        _CandidateIndex(tagged.where(run_annotations.c.text == tag), build_creation_key(run_annotations.c.run))
+        for tag in criteria.tags
+    ]
+    for column, value in ((runs.c.workflow, criteria.workflow), (runs.c.owner, criteria.owner)):
+        if value is not None:
+            ids = select(runs.c.id).where(build_filter_key(column) == value)
+            indexes.append(_CandidateIndex(ids, build_filter_key(_CREATED)))
+    return indexes
 
 
 def build_search_conditions(criteria: RunFilter, dialect: str) -> Iterator[ColumnElement[bool]]:
-    """Yield the conditions on a run's tags, parameters and outputs that its selection as a candidate leaves open."""
+    """Yield the conditions on a run's tags, parameters and outputs."""
     find_position = func.strpos if dialect == "postgresql" else func.instr
 
     def contains(column: ColumnElement[str], name: str, value: str) -> ColumnElement[bool]:
         return or_(*(find_position(column, fragment) > 0 for fragment in _iter_json_fragments(name, value)))
 
-    for tag in criteria.tags if criteria.is_by_end_time else criteria.tags[1:]:
-        yield exists().where(run_annotations.c.run == runs.c.id, run_annotations.c.text == tag, IS_TAG)
+    for tag in criteria.tags:
+        # Unlike EXISTS, a count is never answered by reading all runs that have the tag.
+        has_tag = run_annotations.c.run == runs.c.id, run_annotations.c.text == tag, run_annotations.c.n != 0
+        yield select(func.count()).where(*has_tag).scalar_subquery() > 0
     for name, value in criteria.params:
         yield contains(runs.c.params, name, value)
     for name, value in criteria.outputs:
-        yield exists().where(tasks.c.run == runs.c.id, contains(tasks.c.output, name, value), ~IS_REPLACED)
+        has_output = tasks.c.run == runs.c.id, contains(tasks.c.output, name, value), ~IS_REPLACED
+        yield select(tasks.c.n).where(*has_output).limit(1).scalar_subquery().is_not(None)
 
 
 def _iter_json_fragments(name: str, value: str) -> Iterator[str]:
@@ -319,44 +336,76 @@ class RunQueries(BaseQueries):
         Raises:
             InvalidRequestError: If `before` does not fit the other criteria.
         """
-        if criteria.is_by_end_time:
-            return self._search_by_end_time(criteria)
-        if criteria.before is not None and not is_run_id(criteria.before):
+        if criteria.before is not None and not criteria.is_by_end_time and not is_run_id(criteria.before):
             raise InvalidRequestError("before: this cursor belongs to a list with other filters; repeat those filters")
-        if not criteria.needs_search:
+        if not criteria.has_conditions:
             rows = self.list(criteria)
             return rows, rows[-1].id if len(rows) == criteria.limit else None
-        ids, more = self._list_search_candidates(criteria)
-        bound = build_text_parameter(self._dialect)
-        query = _build_select_filtered(criteria).join(bound.table, runs.c.id == bound.table.c.text)
-        query = query.where(*build_search_conditions(criteria, self._dialect))
-        # Sort by the bound IDs. To sort by the IDs in `runs`, PostgreSQL would scan all newer runs.
-        query = query.order_by(None).order_by(build_creation_key(bound.table.c.text).desc())
-        rows = self._fetch_all(_to_run_row, query, bound.bind_values(ids))
-        if len(rows) == criteria.limit:
-            return rows, rows[-1].id
-        return rows, ids[-1] if more else None
+        index = self._choose_index(criteria)
+        # Most searches fill their page at once, so a short scan comes first.
+        is_single_scan = criteria.outputs or (criteria.is_by_end_time and index is not _ALL_RUNS)
+        first_size = MAX_SEARCHED_RUNS if is_single_scan else min(2 * criteria.limit, MAX_SEARCHED_RUNS)
+        page, cursor = self._scan(criteria, index, first_size)
+        if cursor is not None and len(page) < criteria.limit and first_size < MAX_SEARCHED_RUNS:
+            rest = replace(criteria, before=cursor, limit=criteria.limit - len(page))
+            more, cursor = self._scan(rest, index, MAX_SEARCHED_RUNS - first_size)
+            page = [*page, *more]
+        found = self.load(page)
+        return [found[run] for run in page if run in found], cursor
 
-    def _list_search_candidates(self, criteria: RunFilter) -> tuple[Sequence[RunId], bool]:
-        """Return the next runs to scan, newest first, and whether more runs may follow them."""
-        return _limit_scan(self._connection.execute(build_select_candidates(criteria)).all(), criteria)
+    def _choose_index(self, criteria: RunFilter) -> _CandidateIndex:
+        """Return the index range from which a search takes its candidates.
 
-    def _search_by_end_time(self, criteria: RunFilter) -> tuple[Sequence[RunRow], str | None]:
-        before = None if criteria.before is None else self._get_end_position(criteria.before)
-        found = MonitoringQueries(self._connection).iter_by_end_time(
-            criteria.states, criteria.since, criteria.until, before
-        )
-        candidates = {candidate.position.run: candidate for candidate in islice(found, MAX_SEARCHED_RUNS)}
-        ids, more = _limit_scan([(run, candidate.tasks) for run, candidate in candidates.items()], criteria)
-        # Select by ID first, so that the database cannot prefer the index of another condition, such as the workflow.
+        For a search by end time, a range is chosen only if it is so short that all of its runs can be sorted.
+        """
+        indexes = _list_candidate_indexes(criteria)
+        if not indexes or (len(indexes) == 1 and not criteria.is_by_end_time):
+            return next(iter(indexes), _ALL_RUNS)
+        sizes = [self._count(index.select_newest(MAX_SEARCHED_RUNS)) for index in indexes]
+        if criteria.is_by_end_time and min(sizes) == MAX_SEARCHED_RUNS:
+            return _ALL_RUNS
+        return indexes[sizes.index(min(sizes))]
+
+    def _scan(self, criteria: RunFilter, index: _CandidateIndex, size: int) -> tuple[Sequence[RunId], str | None]:
+        """Check the next `size` candidates. Return the IDs of the matches, and the cursor for the next scan."""
+        if criteria.is_by_end_time:
+            positions = {position.run: position for position in self._list_by_end_time(criteria, index, size)}
+            ids = [*positions]
+        else:
+            positions, ids = {}, [*self._connection.scalars(index.select_newest(size, criteria.before))]
+        has_more = len(ids) == size
+        if criteria.outputs and (affordable := self._count_affordable(ids)) < len(ids):
+            ids, has_more = ids[:affordable], True
+        # Select by ID only, so that the database cannot prefer the index of another condition, such as the workflow.
         conditions = [_build_select_filtered(replace(criteria, before=None)).whereclause]
         conditions += build_search_conditions(criteria, self._dialect)
         is_match = and_(true(), *(condition for condition in conditions if condition is not None))
         is_matching = self._fetch_dict(select(runs.c.id, is_match).where(self._is_in(runs.c.id, ids)))
         page = [run for run in ids if is_matching.get(run)][: criteria.limit]
-        rows = self.load(page)
-        last = page[-1] if len(page) == criteria.limit else ids[-1] if more else None
-        return [rows[run] for run in page if run in rows], last and candidates[last].position.format()
+        last = page[-1] if len(page) == criteria.limit else ids[-1] if has_more else None
+        return page, positions[last].format() if last in positions else last
+
+    def _count_affordable(self, ids: Sequence[RunId]) -> int:
+        """Return how many of these runs have at most `MAX_SEARCHED_TASKS` tasks together, but at least 1."""
+        sizes = self._fetch_dict(select(runs.c.id, runs.c.tasks).where(self._is_in(runs.c.id, ids)))
+        return max(1, bisect_right([*accumulate(sizes.get(run, 0) for run in ids)], MAX_SEARCHED_TASKS))
+
+    def _list_by_end_time(self, criteria: RunFilter, index: _CandidateIndex, size: int) -> Sequence[RunEndPosition]:
+        """Return the next candidates that are within the time range, latest end first."""
+        before = None if criteria.before is None else self._get_end_position(criteria.before)
+        since, until = criteria.since, criteria.until
+        if index is _ALL_RUNS:
+            found = MonitoringQueries(self._connection).iter_by_end_time(criteria.states, since, until, before, size)
+            return [candidate.position for candidate in islice(found, size)]
+        ids = self._connection.scalars(index.select_newest(size)).all()
+        query = select(*runs.c["id", "accepted_at", "finished_at"]).where(self._is_in(runs.c.id, ids))
+        positions = [
+            RunEndPosition(finished_at is None, finished_at or accepted_at, run)
+            for run, accepted_at, finished_at in self._connection.execute(query)
+            if (until is None or (finished_at is not None and finished_at < until))
+            and (since is None or finished_at is None or finished_at >= since)
+        ]
+        return sorted((position for position in positions if before is None or position < before), reverse=True)
 
     def _get_end_position(self, before: str) -> RunEndPosition:
         """Return the position that a cursor or a run ID stands for."""
@@ -367,19 +416,8 @@ class RunQueries(BaseQueries):
         raise InvalidRequestError(f"before: there is no run {before}; pass `next` from the previous page")
 
     def list(self, criteria: RunFilter) -> Sequence[RunRow]:
+        """Return the newest runs with the given states, owner and workflow. Unlike `search`, it may read all runs."""
         return self._fetch_all(_to_run_row, _build_select_filtered(criteria))
-
-
-def _limit_scan(candidates: Iterable[Sequence[Any]], criteria: RunFilter) -> tuple[list[RunId], bool]:
-    """Return the IDs of the candidates that one search scans, given with their task counts, and whether more follow."""
-    ids: list[RunId] = []
-    tasks_before = 0
-    for run, number in candidates:
-        if criteria.outputs and ids and tasks_before + number > MAX_SEARCHED_TASKS:
-            return ids, True
-        ids.append(run)
-        tasks_before += number
-    return ids, len(ids) == MAX_SEARCHED_RUNS
 
 
 def _build_select_filtered(criteria: RunFilter) -> Select[Any]:

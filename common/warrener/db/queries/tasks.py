@@ -27,13 +27,15 @@ from sqlalchemy import (
     select,
     text,
     tuple_,
+    union_all,
     update,
 )
 
 from warrener.core.field_types import MAX_INT32
-from warrener.core.ids import RunId, TaskRef, WorkerName
+from warrener.core.ids import RunId, TaskRef, WorkerName, get_creation_key
+from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_kinds import MAP_GROUP_SUFFIX
-from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState
+from warrener.core.task_states import AWAITED_RUN_FAILED, FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState
 from warrener.db.queries import ready_queues
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
@@ -46,7 +48,7 @@ from warrener.db.queries.base import (
     to_shard_tuple,
 )
 from warrener.db.queries.map_tasks import IS_REPLACED, VISIBLE_STATE
-from warrener.db.rows.runs import RunExclusionFilter
+from warrener.db.rows.runs import RunExclusionFilter, RunRow
 from warrener.db.rows.tasks import (
     LARGE_COLUMNS,
     URGENCY_ADAPTER,
@@ -61,8 +63,12 @@ from warrener.db.rows.tasks import (
 )
 from warrener.db.scheduling_keys import decode_scheduling_key, encode_scheduling_key
 from warrener.db.tables import (
+    IS_DELAYED,
     IS_IN_FLIGHT,
+    IS_INDEXED_BY_NAME,
     IS_READY,
+    IS_UNSUCCESSFUL,
+    SMALL_RUN_TASKS,
     attempts,
     build_creation_key,
     get_field_names,
@@ -112,6 +118,8 @@ _PARSERS: dict[str, Callable[[Any], object]] = {
 }
 _PLACEHOLDERS: dict[str, object] = {"flags": TaskFlag.NONE, "attempt": 1, "name": "?"}
 """The replacements for unreadable values, where an empty value would not do."""
+_MAX_SAMPLED_TASKS = 200
+"""The size of a run up to which reading all of its tasks is cheaper than searching the indexes of its shard."""
 _NAMES_ADAPTER = TypeAdapter(list[str])
 _DISPLAY_ORDER = (
     TaskState.FAILED,
@@ -133,6 +141,12 @@ _IS_LISTED = and_(~IS_REPLACED, ~tasks.c.name.endswith(MAP_GROUP_SUFFIX))
 _IS_VISIBLE_WHEN_COLLAPSED = or_(
     tasks.c.parent.is_(None), and_(tasks.c.state.in_([TaskState.FAILED, TaskState.EXPIRED]), _IS_LISTED)
 )
+HAS_FAILED = and_(
+    IS_UNSUCCESSFUL,
+    tasks.c.state.in_(sorted({*COUNTS_AS_FAILED, TaskState.UPSTREAM_FAILED})),
+    (tasks.c.state != TaskState.UPSTREAM_FAILED) | (tasks.c.cause == AWAITED_RUN_FAILED),
+)
+"""`TaskRow.has_failed` in SQL, in a form that uses the index `tasks_unsuccessful`."""
 _IS_OPEN = tasks.c.state.not_in(sorted({*FINAL_TASK_STATES, TaskState.CANCELLING}))  # Includes unreadable states.
 _STARTED_STATES = sorted({*TaskState} - FINAL_TASK_STATES - {TaskState.WAITING})
 
@@ -327,10 +341,47 @@ class TaskQueries(BaseQueries):
 
     def get_numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:
         """Return the task number for each of these names that exists in the run."""
-        query = select(tasks.c.name, tasks.c.n).where(tasks.c.run == run, tasks.c.name.in_(sorted(names)))
-        if any("[" in name for name in names):  # Only map items can be replaced, and ticks look up other tasks.
-            query = query.where(~IS_REPLACED)
-        return self._fetch_dict(query)
+        has_items = any("[" in name for name in names)  # Only map items can be replaced, and ticks look up other tasks.
+        query = _build_select_by_names(skip_replaced=has_items)
+        return self._fetch_dict(query, {"run": run, "names": sorted(names)})
+
+    def list_unfinished(self, run: RunId, limit: int) -> Sequence[TaskRow]:
+        """Return the first unfinished tasks of a run."""
+        is_unfinished = tasks.c.state.not_in(sorted(FINAL_TASK_STATES))
+        return self._select(_SELECT_BY_RUN.where(is_unfinished).limit(limit), {"run": run})
+
+    def list_failed(self, run: RunId, limit: int) -> Sequence[TaskRow]:
+        """Return the failed tasks that count against a run, earliest first. Map items come after all other tasks."""
+        query = select(*_LIST_COLUMNS).where(tasks.c.run == run, HAS_FAILED, tasks.c.excused.is_not(True))
+        return self._select(query.order_by(tasks.c.parent.is_not(None), tasks.c.finished_at, tasks.c.n).limit(limit))
+
+    def list_active_sample(self, run: RunRow, limit: int) -> Sequence[TaskRow]:
+        """Return up to `limit` tasks of a run that are ready, as many that are in flight, and as many that are delayed.
+
+        A task is delayed if it is deferred or waits for a time. The cost does not depend on the size of the run.
+        """
+        query = _build_select_active_sample(is_small=run.tasks <= _MAX_SAMPLED_TASKS)
+        return self._select(query, {"run": run.id, "shard": run.shard, "key": get_creation_key(run.id), "limit": limit})
+
+    def list_upstream(self, run: RunId, numbers: Collection[int], limit: int) -> dict[int, list[TaskRow]]:
+        """Return up to `limit` dependencies of each of these tasks, sorted by number. Unfinished ones are preferred."""
+        if not numbers:
+            return {}
+        finished_at = select(tasks.c.finished_at).where(tasks.c.run == run, tasks.c.n == needs.c.upstream)
+        order = finished_at.scalar_subquery().is_not(None), needs.c.upstream
+        rank = func.row_number().over(partition_by=needs.c.n, order_by=order).label("rank")
+        ranked = (
+            select(needs.c.n, needs.c.upstream, rank)
+            .where(needs.c.run == run, needs.c.n.in_(sorted(numbers)))
+            .subquery()
+        )
+        query = select(ranked.c.n, ranked.c.upstream).where(ranked.c.rank <= limit).order_by(ranked.c.upstream)
+        edges = [(n, TaskRef(run, upstream)) for n, upstream in self._connection.execute(query)]
+        rows, found = self.load({ref for _, ref in edges}), dict[int, list[TaskRow]]()
+        for n, ref in edges:
+            if ref in rows:
+                found.setdefault(n, []).append(rows[ref])
+        return found
 
     def list_run_needs(self, run: RunId) -> Sequence[tuple[int, int, EdgeCondition | None]]:
         """Return `(upstream, n, condition)` for each dependency in a run."""
@@ -501,6 +552,28 @@ def _build_select_by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[
     bound = build_task_refs_parameter(dialect)
     is_given = and_(tasks.c.run == bound.table.c.run, tasks.c.n == bound.table.c.n)
     return select(*(tasks.c[name] for name in names)).join(bound.table, is_given), bound
+
+
+@lru_cache
+def _build_select_by_names(*, skip_replaced: bool) -> Executable:
+    """Return a query for the names and numbers of the tasks `:names`. It reads at most `SMALL_RUN_TASKS` others."""
+    query = select(tasks.c.name, tasks.c.n)
+    query = query.where(tasks.c.run == bindparam("run"), tasks.c.name.in_(bindparam("names", expanding=True)))
+    query = query.where(~IS_REPLACED) if skip_replaced else query
+    return union_all(query.where(tasks.c.n < SMALL_RUN_TASKS), query.where(IS_INDEXED_BY_NAME))
+
+
+@lru_cache
+def _build_select_active_sample(*, is_small: bool) -> Executable:
+    in_run = tasks.c.run == bindparam("run")
+    # A comparison of the run itself would make the database read all of the run's tasks by their primary key.
+    in_shard = and_(tasks.c.shard == bindparam("shard"), build_creation_key(tasks.c.run) == bindparam("key"))
+    scope = in_run if is_small else in_shard
+    parts = (
+        select(*_COLUMNS).where(*conditions).limit(LIMIT_PARAMETER).subquery()
+        for conditions in ((IS_READY, scope), (IS_IN_FLIGHT, scope), (IS_DELAYED, in_run))
+    )
+    return union_all(*(select(part) for part in parts))
 
 
 @lru_cache

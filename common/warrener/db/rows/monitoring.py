@@ -48,6 +48,24 @@ class RunCandidate(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
+class RunProgressCounts:
+    """The numbers of a run's tasks that have succeeded, exist, have failed and are running."""
+
+    succeeded: int = 0
+    total: int = 0
+    failed: int = 0
+    running: int = 0
+
+    def __add__(self, other: RunProgressCounts) -> RunProgressCounts:
+        return RunProgressCounts(
+            self.succeeded + other.succeeded,
+            self.total + other.total,
+            self.failed + other.failed,
+            self.running + other.running,
+        )
+
+
+@dataclass(frozen=True, slots=True)
 class RunFailure:
     """The first failure that made a run fail.
 

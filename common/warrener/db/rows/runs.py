@@ -256,10 +256,14 @@ class RunFilter:
 
     @property
     def is_by_end_time(self) -> bool:
-        """Whether a search sorts the runs by their end instead of their creation, as it does for failed runs."""
-        return bool(self.since or self.until) or {*self.states} == {RunState.FAILED}
+        """Whether a search sorts the runs by their end instead of their creation.
+
+        It does so if there is a time range, and if the states exclude `succeeded`, because of the indexes on them.
+        """
+        return bool(self.since or self.until or (self.states and RunState.SUCCEEDED not in self.states))
 
     @property
-    def needs_search(self) -> bool:
-        """Whether the filter needs a search through tags, parameters or outputs."""
-        return bool(self.tags or self.params or self.outputs)
+    def has_conditions(self) -> bool:
+        """Whether the filter can exclude a run, other than by the page that it selects."""
+        has_name = self.owner is not None or self.workflow is not None
+        return has_name or any((self.states, self.tags, self.params, self.outputs, self.since, self.until))

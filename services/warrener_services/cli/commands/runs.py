@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -36,7 +35,7 @@ from warrener_services.cli.options import (
 )
 
 if TYPE_CHECKING:
-    from warrener.api.runs import RunCommandResponse, RunPage, RunView
+    from warrener.api.runs import RunCommandResponse, RunView
     from warrener.client.sync_client import Client
 
 
@@ -124,13 +123,10 @@ def list_runs(
     with open_client() as client:
         if before is not None and not is_run_id(before) and "-" not in before:
             before = client.get_run(before).id  # Like every other command, this one accepts a prefix of an id.
-        page = _fetch_runs(
-            partial(
-                client.list_runs, state=states, owner=owner, workflow=workflow, tags=tag or (),
-                params=_parse_filter_pairs("--param", param), outputs=_parse_filter_pairs("--output", output),
-                since=begin, until=end, progress=not only_failed,
-            ),
-            before, limit,
+        page = client.list_runs(
+            state=states, owner=owner, workflow=workflow, tags=tag or (),
+            params=_parse_filter_pairs("--param", param), outputs=_parse_filter_pairs("--output", output),
+            since=begin, until=end, before=before, limit=limit, progress=not only_failed,
         )  # fmt: skip
     if as_json:
         print_json(page)
@@ -165,16 +161,6 @@ def _print_runs(runs: Sequence[RunView]) -> None:
     table = build_table(headings[:end], [row[:end] for row in rows], right=("TASKS",))
     table.columns[0].no_wrap = True  # Keep the ID easy to copy, even in a narrow terminal.
     print_rendered_table(table)
-
-
-def _fetch_runs(fetch_page: Callable[..., RunPage], before: str | None, limit: int) -> RunPage:
-    """Fetch pages of runs until `limit` is reached or there are no more."""
-    page = fetch_page(before=before, limit=limit)
-    found = page.runs
-    while page.next and len(found) < limit:
-        page = fetch_page(before=page.next, limit=limit - len(found))
-        found = [*found, *page.runs]
-    return page.model_copy(update={"runs": found})
 
 
 def _parse_filter_pairs(option: str, pairs: list[str] | None) -> dict[str, str]:

@@ -58,6 +58,10 @@ class RunExplanationContext:
         circuit = self.circuits.get(get_circuit_name(task.task_queue))
         return circuit.describe_block_reason() if circuit is not None and circuit.opened_at else None
 
+    def find_full_group(self, task: TaskRow) -> str | None:
+        """Return a group of the task that has reached its concurrency limit. The whole run, `""`, comes last."""
+        return max((group for group in task.policy.groups if self.full_groups.get(group)), default=None)
+
     def get_wait(self, task: TaskRow, wait_type: DeferredWaitType | None) -> TaskWaitRow | None:
         return None if wait_type is None else self.waits.get(format_wait_name(task.ref, wait_type))
 
@@ -78,7 +82,10 @@ def load_run_explanation_context(tx: Transaction, run: RunRow, tasks: Sequence[T
 
     Group usage is counted with the scheduler's own `RunThrottle`, so that both agree.
     """
-    active = [*filter(is_active, tx.tasks.list_started(run.id, _MAX_STARTED_TASKS))] if run.group_limits else []
+    may_be_throttled = run.group_limits and any(
+        task.for_each if task.state is TaskState.DEFERRED else is_throttled(task) for task in tasks
+    )
+    active = [*filter(is_active, tx.tasks.list_started(run.id, _MAX_STARTED_TASKS))] if may_be_throttled else []
     throttle = RunThrottle.from_active(run.group_limits, (row.policy.groups for row in active))
     full: dict[str, list[TaskRow]] = {group: [] for group in throttle.full_groups}
     for row in active:
@@ -95,6 +102,11 @@ def load_run_explanation_context(tx: Transaction, run: RunRow, tasks: Sequence[T
         filter(None, (get_circuit_name(item.task_queue) for item in tasks if item.state is TaskState.READY))
     )
     return RunExplanationContext(full, maps, waits, circuits)
+
+
+def is_throttled(task: TaskRow) -> bool:
+    """Return whether a task waits for neither dependencies nor a time, but for a concurrency limit or a pause."""
+    return task.state is TaskState.WAITING and not task.unmet_needs and task.due_at is None
 
 
 def find_pending_map(tx: Transaction, run: RunRow, name: str) -> str | None:
@@ -155,15 +167,14 @@ def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> str:
             if unfinished
             else ""
         )
-    policy = task.policy
+    # Only some dependencies are given if there are many, and then the unfinished ones.
+    total = task.unmet_needs if len(missing) == len(upstream) else 0
+    policy, listed = task.policy, _format_task_states(missing, total)
     if policy.is_cleanup:
-        return f"It is a cleanup task and is waiting for {_format_task_states(missing)} to finish."
+        return f"It is a cleanup task and is waiting for {listed} to finish."
     if policy.join is JoinMode.ANY and len(missing) > 1:
-        return (
-            f"It is waiting for any one of {_format_task_states(missing)} to finish with the required outcome "
-            "(`join: any`)."
-        )
-    return f"It is waiting for {_format_task_states(missing)} to finish."
+        return f"It is waiting for any one of {listed} to finish with the required outcome (`join: any`)."
+    return f"It is waiting for {listed} to finish."
 
 
 def _explain_pause(run: RunRow, now: datetime) -> str:
@@ -226,7 +237,7 @@ def _describe_full_group(task: TaskRow, run: RunRow, context: RunExplanationCont
 
     A limit of the task's group takes precedence over the run's limit.
     """
-    group = max((item for item in task.policy.groups if context.full_groups.get(item)), default=None)
+    group = context.find_full_group(task)
     if group is None:
         return ""
     maximum = run.group_limits[group]
@@ -318,5 +329,5 @@ def _explain_next_item(task: TaskRow, run: RunRow, items: MapTaskRow, context: R
     return "More items are created as workers start the earlier ones."
 
 
-def _format_task_states(rows: Sequence[TaskRow]) -> str:
-    return format_list([f"{row.name} ({row.state})" for row in rows])
+def _format_task_states(rows: Sequence[TaskRow], total: int = 0) -> str:
+    return format_list([f"{row.name} ({row.state})" for row in rows], total)

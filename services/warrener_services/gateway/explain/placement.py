@@ -7,12 +7,13 @@ schedulers' reports. Everything else is computed from the database.
 from __future__ import annotations
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import cache, cached_property
 
-from warrener.api.admin import FairShareView
+from warrener.api.admin import FairShareView, LimitView
+from warrener.api.base import MAX_PAGE_SIZE
 from warrener.core.field_types import MAX_DURATION_S
 from warrener.core.ids import TaskRef, WorkerName
 from warrener.core.site_location import SiteLocation
@@ -42,6 +43,7 @@ from warrener.workflows.worker_matching import (
     explain_no_match,
 )
 from warrener_services.gateway.explanation_formatting import format_list, format_since, format_time
+from warrener_services.gateway.queries.limits import list_limit_views
 from warrener_services.gateway.queries.workers import build_placement_nodes, build_worker_views, describe_planned_drain
 
 _MAX_COUNTED_AHEAD = 1_000
@@ -111,6 +113,9 @@ class PlacementExplainer:
         self.list_nodes = cache(self._list_nodes)
         self.describe_candidates = cache(self._describe_candidates)
         self.get_mean_durations_s = cache(self._load_mean_durations_s)
+        # The runs of a list often wait for the same slots.
+        self.list_origin_slots = cache(lambda schedule: tx.schedules.list_origin_slots([schedule]))
+        self.list_concurrent_runs = cache(lambda key: tx.runs.list_by_concurrency_key(key, MAX_PAGE_SIZE))
         self._attempt_ends: dict[str, list[ExpectedRelease]] = defaultdict(list)
         self._reserved = {
             name: (at, reservation) for value, at in demands for name, reservation in value.reserved.items()
@@ -357,8 +362,22 @@ class PlacementExplainer:
         return self.tx.run_times.get_means(workflow, _MAX_DURATION_ROWS)
 
     @cached_property
+    def limits(self) -> dict[str, LimitView]:
+        """All named limits and their usage, by name."""
+        return {view.name: view for view in list_limit_views(self.tx)}
+
+    @cached_property
+    def crash_counts(self) -> Counter[TaskRef]:
+        """For each unfinished task, the number of worker processes that died while running it."""
+        return Counter(crash.task for crash in self.tx.workers.list_crashes(self._shards))
+
+    @cached_property
+    def _shards(self) -> list[int]:
+        return [row.shard for row in self.tx.shards.list_all()]
+
+    @cached_property
     def _ready_queues(self) -> Sequence[SchedulingKey]:
-        return self.tx.tasks.list_ready_queues([row.shard for row in self.tx.shards.list_all()])
+        return self.tx.tasks.list_ready_queues(self._shards)
 
     @cached_property
     def _suspensions(self) -> ActiveSuspensions:

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import shlex
-from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 
@@ -33,6 +32,7 @@ from warrener_services.gateway.explain.blocked_tasks import (
     load_run_explanation_context,
 )
 from warrener_services.gateway.explain.placement import PlacementExplainer
+from warrener_services.gateway.explain.references import iter_references
 from warrener_services.gateway.explanation_formatting import (
     MAX_LISTED_NAMES,
     format_duration,
@@ -41,35 +41,48 @@ from warrener_services.gateway.explanation_formatting import (
     format_since,
     format_time,
 )
-from warrener_services.gateway.queries.limits import describe_full_limit, describe_rate_limits, get_limits_for_tasks
+from warrener_services.gateway.queries.limits import describe_full_limit, describe_rate_limits
 from warrener_services.gateway.queries.runs import get_latest_progress
+
+_MAX_UPSTREAM_TASKS = 50
+"""The maximum number of dependencies that are read to explain a task."""
 
 
 def explain_tasks(
-    explainer: PlacementExplainer, run: RunRow, tasks: Sequence[TaskRow], upstream: Mapping[int, Sequence[TaskRow]]
+    explainer: PlacementExplainer, run: RunRow, tasks: Sequence[TaskRow], *, is_brief: bool = False
 ) -> list[TaskExplanationView]:
-    """Explain some tasks of a run. `upstream` maps the number of each task to the tasks that it depends on."""
+    """Explain some tasks of a run. With `is_brief`, leave out the position in the queue and further advice."""
     tx = explainer.tx
-    crash_counts = Counter(crash.task for crash in tx.workers.list_crashes([run.shard]))
-    limits, progress = get_limits_for_tasks(tx, tasks), get_latest_progress(tx, tasks)
+    has_limits = any(task.limits and task.state is TaskState.READY for task in tasks)
+    limits, progress = explainer.limits if has_limits else {}, get_latest_progress(tx, tasks)
     context = load_run_explanation_context(tx, run, tasks)
+    blocked = [task.n for task in tasks if task.unmet_needs or (task.state is TaskState.READY and not is_brief)]
+    upstream = tx.tasks.list_upstream(run.id, blocked, _MAX_UPSTREAM_TASKS)
     views = []
     for task in tasks:
         explanation = explain_task_state(
             task,
             run,
             upstream.get(task.n, ()),
-            tx.tasks.list_attempts(task.ref),
+            tx.tasks.list_attempts(task.ref) if task.attempt else (),
             explainer.workers,
             explainer.now,
-            crash_count=crash_counts[task.ref],
+            crash_count=explainer.crash_counts[task.ref],
             limits=limits,
             progress=progress.get(task.n),
             context=context,
             explainer=explainer,
+            is_brief=is_brief,
         )
-        is_stuck = explainer.is_stuck(task, run)
-        views.append(TaskExplanationView(task=task.name, state=task.state, explanation=explanation, is_stuck=is_stuck))
+        views.append(
+            TaskExplanationView(
+                task=task.name,
+                state=task.state,
+                explanation=explanation,
+                is_stuck=explainer.is_stuck(task, run),
+                references=[*iter_references(task, upstream.get(task.n, ()), limits, context)],
+            )
+        )
     return views
 
 
@@ -86,6 +99,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
     progress: ProgressSnapshot | None = None,
     context: RunExplanationContext | None = None,
     explainer: PlacementExplainer | None = None,
+    is_brief: bool = False,
 ) -> str:
     """Explain why a task is in its current state, and what would let it proceed.
 
@@ -101,6 +115,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
         progress: The task's latest progress report. A job that is queued at its target reports the reason there.
         context: The state of the run's groups, maps, waits and circuit breakers.
         explainer: Adds details about placement and queue position for a ready task.
+        is_brief: Whether to explain a ready task in a single sentence.
     """
     if task.fault is not None and task.finished_at is None:
         return f"Its database row is corrupt: {task.fault}; repair it, or end the run with `warrener cancel {run.id}`."
@@ -126,6 +141,8 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
                 if taken
                 else _explain_ready(task, run, upstream, workers, now, crash_count, placement)
             )
+            if is_brief:
+                return ready.partition(". ")[0].removesuffix(".") + "."
             ready += f" In addition, {rates}." if rates else ""
             ready += "" if explainer is None else explainer.describe_queue_position(task, run)
             return ready + _explain_site_unavailable(task, run, workers)
@@ -158,7 +175,7 @@ def explain_run_state(
         now: The current time.
         resume_pending: Whether the run has finished but has a pending command that will resume it.
         others: The first runs that hold, or are queued for, the concurrency slots that this run needs.
-        tasks: The run's tasks, among which the first failure is searched.
+        tasks: The run's failed tasks, among which the first failure is searched.
     """
     if run.state == RunState.ACCEPTED:
         return _explain_blocked_run(run, others, now) if run.blocked else _explain_accepted_run(run, now)

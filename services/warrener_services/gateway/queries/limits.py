@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from warrener.api.admin import LimitDetailView, LimitHoldView, LimitTaskView, LimitView
 from warrener.core.ids import TaskRef
-from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
 from warrener.db.rows.limits import TaskUsingLimit, compute_limit_usage
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry, get_limit_maximum
+from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, LimitUse, find_limit_entry, get_limit_maximum
 
 _MAX_LISTED_TASKS = 20
 """The maximum number of holding or waiting tasks that are listed for a limit."""
@@ -40,13 +39,6 @@ def list_limit_views(tx: Transaction) -> list[LimitView]:
         fields |= {"used": used[name], "waiting": waiting[name], "oversized": oversized[name]}
         found.append(LimitView(name=name, maximum=get_limit_maximum(name, bounds), **fields))
     return found
-
-
-def get_limits_for_tasks(tx: Transaction, tasks: Iterable[TaskRow]) -> dict[str, LimitView]:
-    """Return all limits by name, or an empty dictionary if none of these tasks could be waiting for a limit."""
-    if not any(task.limits and task.state is TaskState.READY for task in tasks):
-        return {}
-    return {view.name: view for view in list_limit_views(tx)}
 
 
 def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
@@ -90,21 +82,29 @@ def describe_rate_limits(views: Mapping[str, LimitView], task: TaskRow) -> str:
     return " and ".join(f"its limit {item.name} restricts task starts to {item.rate}" for item in known if item.rate)
 
 
+def find_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> LimitUse | None:
+    """Return the task's use of the first named limit that has too few free units for it, if there is one."""
+    for use in task.limits:
+        if use.keep != KEEP_FOR_ATTEMPT and task.scheduling_key.retained_limits:
+            continue  # The task already holds this limit.
+        view = views.get(use.name)
+        if view is None or view.maximum is None or view.used + use.units > view.maximum:
+            return use
+    return None
+
+
 def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
     """Describe the first named limit that has too few free units for a task, or return `None` if there is none."""
-    for name, units, keep in task.limits:
-        if keep != KEEP_FOR_ATTEMPT and task.scheduling_key.retained_limits:
-            continue  # The task already holds this limit.
-        view = views.get(name)
-        if view is None or view.maximum is None:
-            return f"its limit {name} no longer exists; create it with `warrener admin limits set {name} 5`"
-        if units > view.maximum:
-            return (
-                f"it needs {units} units of the limit {name}, whose maximum is {view.maximum}; "
-                f"raise it with `warrener admin limits set {name} {units}`"
-            )
-        if view.used + units > view.maximum:
-            message = f"its limit {name} has {view.used} of {view.maximum} units in use"
-            message += f", and it needs {units}" if units > 1 else ""
-            return f"{message}; `warrener admin limits show {name}` lists the holders"
-    return None
+    if (use := find_full_limit(views, task)) is None:
+        return None
+    name, units, view = use.name, use.units, views.get(use.name)
+    if view is None or view.maximum is None:
+        return f"its limit {name} no longer exists; create it with `warrener admin limits set {name} 5`"
+    if units > view.maximum:
+        return (
+            f"it needs {units} units of the limit {name}, whose maximum is {view.maximum}; "
+            f"raise it with `warrener admin limits set {name} {units}`"
+        )
+    message = f"its limit {name} has {view.used} of {view.maximum} units in use"
+    message += f", and it needs {units}" if units > 1 else ""
+    return f"{message}; `warrener admin limits show {name}` lists the holders"

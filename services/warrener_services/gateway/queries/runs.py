@@ -7,6 +7,7 @@ import json
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
 from operator import attrgetter
 from typing import NamedTuple, TypeVar
 
@@ -33,6 +34,7 @@ from warrener.core.task_states import LEASED_STATES, DeferredWaitType, TaskFlag,
 from warrener.core.validation_messages import suggest_name
 from warrener.db.base import Transaction
 from warrener.db.rows.logs_and_messages import DeadLetterRow
+from warrener.db.rows.monitoring import RunEndPosition
 from warrener.db.rows.run_commands import REOPENING_ACTIONS, TICKET_FIELD, RunAuditEntry
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.tasks import (
@@ -59,6 +61,8 @@ _MAX_RUN_OUTPUT_CHARS = 32 * 1024 * 1024
 """The maximum total length of a run's outputs in one response."""
 _MAX_SUGGESTION_CANDIDATES = 1_000
 """The maximum number of tasks that are searched for a suggestion when a task name is not found."""
+_MAX_COUNTED_TASKS = 10_000
+"""The number of tasks up to which the progress of a single run is counted task by task."""
 _RUN_ID_PREFIX = re.compile(r"[0-9a-hjkmnp-tv-z]{1,16}")
 _SECRET_HEADERS = frozenset({"signature"})
 
@@ -131,13 +135,6 @@ def _build_unknown_task_error(tx: Transaction, run: RunRow, name: str) -> NotFou
     return NotFoundError(f"run {run.id} of {run.workflow} has no task {name[:80]!r}{hint}")
 
 
-def find_task_with_upstream(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow, Sequence[TaskRow]]:
-    """Return a run, its task with this name, and the tasks that this task depends on. Raise as `find_task` does."""
-    run, task = find_task(tx, prefix, name)
-    needs = tx.tasks.load([TaskRef(run.id, need) for need, _ in tx.tasks.list_needs(task.ref)])
-    return run, task, sorted(needs.values(), key=attrgetter("n"))
-
-
 def build_views(rows: Iterable[R], view: Callable[[R], V]) -> list[V]:
     """Build a view of each row, skipping invalid rows so that one corrupt row does not hide the others."""
     found: list[V] = []
@@ -195,10 +192,21 @@ def build_run_page(tx: Transaction, criteria: RunFilter, *, with_progress: bool 
     rows, cursor = tx.runs.search(criteria)
     views = build_views(rows, lambda run: _build_listed_run_view(tx, run))
     if with_progress:
-        counts = tx.monitoring.count_progress([run.id for run in rows])
-        progress = {str(run): RunProgressView(succeeded=done, total=total) for run, (done, total) in counts.items()}
+        progress = {
+            str(run): RunProgressView.from_row(counts) for run, counts in tx.monitoring.count_progress(rows).items()
+        }
         views = [view.model_copy(update={"progress": progress[view.id]}) for view in views]
-    return RunPage(runs=views, next=cursor)
+    is_cut_short = cursor is not None and len(rows) < criteria.limit
+    return RunPage(
+        runs=views, next=cursor, searched_until=_get_cursor_time(tx, cursor) if cursor and is_cut_short else None
+    )
+
+
+def _get_cursor_time(tx: Transaction, cursor: str) -> datetime | None:
+    """Return the time in the sort order of a list of runs that a pagination cursor stands for."""
+    if (position := RunEndPosition.parse(cursor)) is not None:
+        return position.at
+    return next((run.accepted_at for run in tx.runs.load([RunId(cursor)]).values()), None)
 
 
 def build_run_detail(
@@ -242,8 +250,8 @@ def build_run_detail(
         omitted=sum(counts.values()) - item_count - top_level_count if truncated else 0,
     )
     if with_progress:
-        done, total = tx.monitoring.count_progress([run.id])[run.id]
-        detail = detail.model_copy(update={"progress": RunProgressView(succeeded=done, total=total)})
+        progress = tx.monitoring.count_progress([run], _MAX_COUNTED_TASKS)[run.id]
+        detail = detail.model_copy(update={"progress": RunProgressView.from_row(progress)})
     # Exclude due times, because they change with every lease renewal.
     content = detail.model_dump_json(exclude={"tasks": {"__all__": {"due_at"}}})
     return detail.model_copy(update={"etag": hashlib.blake2b(content.encode(), digest_size=8).hexdigest()})

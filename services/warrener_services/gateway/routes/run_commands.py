@@ -14,7 +14,6 @@ from warrener.api.runs import (
 )
 from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener.core.json_utils import Json
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Transaction
 from warrener.db.rows.run_commands import CommandAction
@@ -26,7 +25,7 @@ from warrener_services.gateway.queries.runs import check_task_names, find_run, g
 from warrener_services.gateway.rescue_files import get_output_size_error
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
 from warrener_services.gateway.routes.run_revisions import rerun_with_definition
-from warrener_services.gateway.run_commands import submit_run_command
+from warrener_services.gateway.run_commands import check_run_state, submit_run_command
 
 router = APIRouter(prefix="/runs/{run}", tags=["run commands"])
 
@@ -131,7 +130,7 @@ def _validate_skip_output(tx: Transaction, run: RunRow, request: SkipTaskRequest
     Raises:
         InvalidWorkflowError: If the task is an approval task and the output does not match its fields.
     """
-    if problem := _check_run_state(run, "skip"):
+    if problem := check_run_state(run, "skip"):
         raise ConflictError(problem)
     row = get_task(tx, run, request.task)
     if row.kind != TaskKind.APPROVE:
@@ -158,26 +157,9 @@ async def _submit_command(  # noqa: PLR0917 - the parts of a run command
 ) -> RunCommandResponse:
     def prepare(tx: Transaction) -> RunRow:
         run = find_run(tx, prefix)
-        if problem := _check_run_state(run, action):
+        if problem := check_run_state(run, action):
             raise ConflictError(problem)
         check_task_names(tx, run, tasks or [])
         return run
 
     return await submit_run_command(gateway, action, request, detail or {}, prepare)
-
-
-def _check_run_state(run: RunRow, action: CommandAction) -> str:
-    """Return the reason why the run's state does not allow the action, or an empty string if it does."""
-    is_paused = run.paused_at is not None and not run.is_reopening
-    if action == "pause" and run.state in FINAL_RUN_STATES and not run.is_reopening:
-        return f"run {run.id} has already finished ({run.state}); there is nothing left to pause"
-    if action == "pause" and is_paused:
-        return f"run {run.id} is already paused"
-    if action == "resume" and not is_paused:
-        return f"run {run.id} is not paused"
-    state = run.previous_state or run.state  # A run that is queued for a restart still accepts commands.
-    if action == "rerun" and run.state in (RunState.FAILED, RunState.CANCELLED):
-        return ""  # This includes a run that ended before it had any tasks.
-    if action in ("rerun", "skip") and (state in (RunState.ACCEPTED, RunState.CANCELLING) or not run.tasks):
-        return f"run {run.id} is {run.state}; wait until it is running or has finished"
-    return ""

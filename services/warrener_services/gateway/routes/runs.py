@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from datetime import datetime
 from functools import partial
 from typing import Annotated, Any, TypeVar
 
@@ -13,8 +12,8 @@ from pydantic import AfterValidator, Field, PlainValidator
 
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel
 from warrener.api.runs import (
-    BulkCancelRequest,
-    BulkCancelResult,
+    BulkCommandRequest,
+    BulkCommandResult,
     BulkRunsRequest,
     PollResultsRequest,
     RunDetailView,
@@ -27,23 +26,22 @@ from warrener.api.runs import (
 from warrener.api.tasks import DependencyPage, DependencyView, RunExplanationView
 from warrener.core.errors import ConflictError
 from warrener.core.field_types import MAX_RESPONSE_ITEMS, SanitizeForStorage, UtcDatetime
-from warrener.core.ids import RunId, get_creation_key, get_run_shard, is_run_id
-from warrener.core.json_utils import Json
+from warrener.core.ids import RunId, get_run_shard, is_run_id
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.core.task_states import TaskState
 from warrener.core.validation_messages import describe_value
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.monitoring import RunEndPosition
-from warrener.db.rows.run_commands import NewRunCommand, get_operator_cancel_detail
+from warrener.db.rows.run_commands import CommandAction, NewRunCommand, get_operator_cancel_detail
 from warrener.db.rows.runs import RunFilter, RunRow
-from warrener.db.rows.tasks import TaskRow
 from warrener.maintenance.run_status import load_run_statuses
 from warrener.messages.base import MAX_TAGS, TagText
 from warrener.messages.control import RunCompletionStatus
 from warrener.scheduling.joins import ON_SUCCEEDED, EdgeCondition
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.explain.tasks import explain_run_state, explain_tasks
+from warrener_services.gateway.explain.runs import MAX_EXPLAINED, add_wait_reasons, build_run_explanation
 from warrener_services.gateway.queries.runs import (
     build_run_detail,
     build_run_page,
@@ -58,6 +56,7 @@ from warrener_services.gateway.queries.runs import (
     list_run_results,
 )
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, RunIdParam
+from warrener_services.gateway.run_commands import check_run_state, format_actor
 from warrener_services.gateway.submission_admission import accept_submission
 
 V = TypeVar("V", bound=RunView)
@@ -69,8 +68,6 @@ _DEBOUNCE_S = 0.05
 """How long to wait after a run's first change, so that one response includes the changes that follow it."""
 _DEBOUNCE_PER_RUN_S = 0.0001
 """The debounce time for results, per requested run. A single result is returned immediately, and many are batched."""
-_MAX_EXPLAINED_TASKS = 100
-"""The maximum number of tasks that are explained for one run."""
 _WaitParam = Annotated[
     float, Query(ge=0, le=60, allow_inf_nan=False, description="The maximum number of seconds to delay the response.")
 ]
@@ -115,7 +112,10 @@ class ListRunsRequest(RequestModel):
         default=None, description="Only runs older than the run with this full ID. Pass `next` from the previous page."
     )
     limit: int = Field(default=50, ge=1, le=MAX_PAGE_SIZE)
-    progress: bool = Field(default=False, description="Whether to count each run's tasks. This reads all of them.")
+    progress: bool = Field(default=False, description="Whether to set each run's `progress`.")
+    wait_reason: bool = Field(
+        default=False, description=f"Whether to set `wait_reason` for the first {MAX_EXPLAINED} unfinished runs."
+    )
 
 
 @router.post("/runs", status_code=202, summary="Submit runs of a workflow")
@@ -131,14 +131,23 @@ async def submit(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep)
 async def list_runs(request: Annotated[ListRunsRequest, Query()], gateway: GatewayDep) -> RunPage:
     """List runs, newest first. To get the next page, pass the response's `next` value as `before`.
 
-    With `since` or `until`, and for the state `failed` alone, runs are sorted by their end, with unfinished runs first.
+    With `since` or `until`, or with states that exclude `succeeded`, runs are sorted by their end, with unfinished runs
+    first. One request examines a few thousand runs at most. If it stops for that reason, it sets `searched_until`.
     """
     filters = RunFilter(
         tuple(request.state), request.owner, request.workflow, request.before, request.limit,
         tags=tuple(request.tag), params=tuple(request.param), outputs=tuple(request.output),
         since=request.since, until=request.until,
     )  # fmt: skip
-    return await gateway.read(lambda tx: build_run_page(tx, filters, with_progress=request.progress))
+    create_explainer = await gateway.get_explainer_factory() if request.wait_reason else None
+
+    def read(tx: Transaction) -> RunPage:
+        page = build_run_page(tx, filters, with_progress=request.progress)
+        if create_explainer is None or all(run.is_finished for run in page.runs):
+            return page
+        return add_wait_reasons(create_explainer(tx), page)
+
+    return await gateway.read(read)
 
 
 @router.get(
@@ -166,7 +175,7 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
         ),
     ] = None,
     *,
-    progress: Annotated[bool, Query(description="Whether to set `progress`. This reads all tasks.")] = False,
+    progress: Annotated[bool, Query(description="Whether to set `progress`.")] = False,
 ) -> Any:
     """Return a run with its tasks.
 
@@ -238,47 +247,16 @@ async def list_dependencies(run: RunIdParam, gateway: GatewayDep) -> DependencyP
 
 
 @router.get("/runs/{run}/explanation", summary="Explain why a run is waiting")
-async def explain_run(run: RunIdParam, gateway: GatewayDep) -> RunExplanationView:
-    """Explain what the run and each of its unfinished tasks are waiting for."""
-    now = gateway.clock.now()
+async def explain_run(
+    run: RunIdParam,
+    gateway: GatewayDep,
+    max_tasks: Annotated[
+        int, Query(ge=0, le=MAX_EXPLAINED, description="The maximum number of tasks to explain.")
+    ] = MAX_EXPLAINED,
+) -> RunExplanationView:
+    """Explain what the run and its first unfinished tasks are waiting for, and name the main reason."""
     create_explainer = await gateway.get_explainer_factory()
-
-    def read(tx: Transaction) -> RunExplanationView:
-        row = find_run(tx, run)
-        tasks = {task.n: task for task in tx.tasks.list_by_run(row.id)}
-        unfinished = [task for task in tasks.values() if task.state not in FINAL_TASK_STATES]
-        upstream: dict[int, list[TaskRow]] = {task.n: [] for task in unfinished[:_MAX_EXPLAINED_TASKS]}
-        for need, n, _ in tx.tasks.list_run_needs(row.id):
-            if n in upstream:
-                upstream[n].append(tasks[need])
-        explanations = explain_tasks(create_explainer(tx), row, unfinished[:_MAX_EXPLAINED_TASKS], upstream)
-        explanation = explain_run_state(
-            row,
-            len(unfinished),
-            now,
-            resume_pending=is_resume_pending(tx, row),
-            others=_list_competing_runs(tx, row),
-            tasks=tasks.values(),
-        )
-        if row.state == RunState.CANCELLED:
-            reasons = [
-                item.reason
-                for item in tx.commands.list_audit_entries(row.id)
-                if item.action == "cancel" and item.reason
-            ]
-            explanation += f" Reason: {reasons[-1]}." if reasons else ""
-        return RunExplanationView(run=row.id, state=row.state, explanation=explanation, tasks=explanations)
-
-    return await gateway.read(read)
-
-
-def _list_competing_runs(tx: Transaction, run: RunRow) -> Sequence[RunRow]:
-    """Return the first runs that hold, or are queued for, the concurrency slots that a blocked run needs."""
-    if run.blocked and run.waits_for == "origin":
-        slots = tx.schedules.list_origin_slots([run.origin_schedule])
-        holders = {item.run for item in slots if item.origin == run.origin and (item.is_granted or not item.waits_for)}
-        return [*tx.runs.load(sorted(holders - {run.id}, key=get_creation_key)[:MAX_PAGE_SIZE]).values()]
-    return tx.runs.list_by_concurrency_key(run.concurrency, MAX_PAGE_SIZE) if run.concurrency and run.blocked else ()
+    return await gateway.read(lambda tx: build_run_explanation(create_explainer(tx), find_run(tx, run), max_tasks))
 
 
 @router.post("/runs/{run}/cancel", status_code=202, summary="Cancel a run")
@@ -300,8 +278,10 @@ async def cancel(
 
     def write(tx: Transaction) -> RunRow:
         row = find_run(tx, run)
-        if problem := _store_cancel_commands(tx, [row], now, reason).get(row.id):
+        if problem := _check_cancel(tx, row):
             raise ConflictError(problem)
+        command = NewRunCommand(row.id, "cancel", now, reason or None, get_operator_cancel_detail(row))
+        tx.write(ChangeSet(commands=RunCommandChanges(new=[command])))
         return row
 
     row = await gateway.write(write)
@@ -312,23 +292,56 @@ async def cancel(
 
 
 @router.post("/runs/cancel", status_code=202, summary="Cancel several runs")
-async def cancel_many(request: BulkCancelRequest, gateway: GatewayDep) -> list[BulkCancelResult]:
+async def cancel_many(request: BulkCommandRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
     """Cancel several runs. The response is sent once all commands are committed in one transaction.
 
     The result for a run that has already finished contains a `problem`.
     """
-    now = gateway.clock.now()
-    ids = await _resolve_run_ids(gateway, request.runs)
+    return await _submit_bulk_command(gateway, "cancel", request, _check_cancel, get_operator_cancel_detail)
 
-    def write(tx: Transaction) -> dict[RunId, str]:
+
+@router.post("/runs/rerun", status_code=202, summary="Rerun the failed and cancelled tasks of several runs")
+async def rerun_many(request: BulkCommandRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
+    """Rerun the failed and cancelled tasks of several runs. Succeeded tasks keep their results.
+
+    The response is sent once all commands are committed in one transaction, without waiting for the schedulers. The
+    result for a run that has nothing to rerun contains a `problem`. If a scheduler rejects a command later, the run's
+    `audit_log` says why.
+    """
+    return await _submit_bulk_command(gateway, "rerun", request, _check_rerun, lambda _: dump_json({"tasks": []}))
+
+
+async def _submit_bulk_command(
+    gateway: GatewayContext,
+    action: CommandAction,
+    request: BulkCommandRequest,
+    check: Callable[[Transaction, RunRow], str],
+    get_detail: Callable[[RunRow], str | None],
+) -> list[BulkCommandResult]:
+    """Store a command for each of the runs for which `check` returns no problem, unless the request is a dry run."""
+    now, ids = gateway.clock.now(), await _resolve_run_ids(gateway, request.runs)
+    actor = format_actor(request.name)
+
+    def work(tx: Transaction) -> list[BulkCommandResult]:
         rows = tx.runs.load(ids)
-        missing = {run: format_run_not_found(run) for run in ids if run not in rows}
-        return missing | _store_cancel_commands(tx, [rows[run] for run in ids if run in rows], now, request.reason)
+        problems = {run: check(tx, rows[run]) if run in rows else format_run_not_found(run) for run in ids}
+        if request.dry_run:
+            views = {view.id: view for view in build_views(rows.values(), build_run_view)}
+            return [BulkCommandResult(run=run, problem=problems[run], summary=views.get(run)) for run in ids]
+        commands = [
+            NewRunCommand(run, action, now, request.reason or None, get_detail(rows[run]), actor)
+            for run in ids
+            if not problems[run]
+        ]
+        tx.write(ChangeSet(commands=RunCommandChanges(new=commands)))
+        return [BulkCommandResult(run=run, problem=problems[run]) for run in ids]
 
-    problems = await gateway.write(write)
-    if shards := {get_run_shard(run) for run in ids if run not in problems}:
+    if request.dry_run:
+        return await gateway.read(work)
+    results = await gateway.write(work)
+    if shards := {get_run_shard(result.run) for result in results if not result.problem}:
         gateway.wake(shards)
-    return [BulkCancelResult(run=run, problem=problems.get(run, "")) for run in ids]
+    return results
 
 
 @router.post("/runs/completions", summary="Get the completion status of several runs")
@@ -372,20 +385,23 @@ def _read_results(runs: Sequence[RunId], tx: Transaction) -> list[SingleTaskRunR
     return list(list_run_results(tx, runs))
 
 
-def _store_cancel_commands(tx: Transaction, runs: Sequence[RunRow], now: datetime, reason: str) -> dict[RunId, str]:
-    """Store a cancel command for each unfinished run, and return why each of the other runs cannot be cancelled."""
-    problems = {
-        run.id: f"run {run.id} has already {_FINAL_STATE_TEXT[run.state]}; there is nothing left to cancel"
-        for run in runs
-        if run.state in FINAL_RUN_STATES and not run.is_reopening
-    }
-    commands = [
-        NewRunCommand(run.id, "cancel", now, reason or None, get_operator_cancel_detail(run))
-        for run in runs
-        if run.id not in problems
-    ]
-    tx.write(ChangeSet(commands=RunCommandChanges(new=commands)))
-    return problems
+def _check_cancel(tx: Transaction, run: RunRow) -> str:
+    """Return why a run cannot be cancelled, or an empty string if it can."""
+    del tx
+    if run.state in FINAL_RUN_STATES and not run.is_reopening:
+        return f"run {run.id} has already {_FINAL_STATE_TEXT[run.state]}; there is nothing left to cancel"
+    return ""
+
+
+def _check_rerun(tx: Transaction, run: RunRow) -> str:
+    """Return why a run's failed and cancelled tasks cannot be rerun, or an empty string if they can."""
+    if run.is_reopening or run.previous_state is not None or is_resume_pending(tx, run):
+        return f"run {run.id} is already about to run again"
+    if problem := check_run_state(run, "rerun"):
+        return problem
+    if run.state not in (RunState.FAILED, RunState.CANCELLED) and not (run.failed or run.cancelled):
+        return f"run {run.id} has no failed or cancelled tasks; there is nothing to rerun"
+    return ""
 
 
 _FINAL_STATE_TEXT: dict[str, str] = {

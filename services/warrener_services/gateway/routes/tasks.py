@@ -15,6 +15,7 @@ from warrener.api.tasks import (
     FullLogPageView,
     LogChunkView,
     LogPage,
+    ReferenceView,
     TaskDetailView,
     TaskExplanationView,
     TaskGroupPage,
@@ -34,7 +35,6 @@ from warrener_services.gateway.queries.runs import (
     find_log_source,
     find_run,
     find_task,
-    find_task_with_upstream,
 )
 from warrener_services.gateway.queries.tasks import (
     build_group_page,
@@ -134,12 +134,13 @@ async def explain_task(run: RunIdParam, name: TaskNameParam, gateway: GatewayDep
     def read(tx: Transaction) -> TaskExplanationView:
         found = find_run(tx, run)
         parent_map = find_pending_map(tx, found, name)
-        row, task, needs = find_task_with_upstream(tx, found.id, parent_map or name)
-        (view,) = explain_tasks(create_explainer(tx), row, [task], {task.n: needs})
+        row, task = find_task(tx, found.id, parent_map or name)
+        (view,) = explain_tasks(create_explainer(tx), row, [task])
         if parent_map is None:
             return view
         explanation = f"{parent_map} has not created this item yet. {view.explanation}"
-        return TaskExplanationView(task=name, state=TaskState.WAITING, explanation=explanation)
+        references = [ReferenceView(type="task", name=parent_map, run=row.id), *view.references]
+        return TaskExplanationView(task=name, state=TaskState.WAITING, explanation=explanation, references=references)
 
     return await gateway.read(read)
 

@@ -1,0 +1,119 @@
+"""Tests that the work of the queries behind lists and pages does not grow with the number of runs or tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from datetime import timedelta
+from functools import partial
+from itertools import product
+from random import Random
+from typing import Any
+
+import pytest
+from sqlalchemy import Connection
+
+from tests.support.databases import NOW, POSTGRESQL, SHARDS, insert_tasks, make_run_row, make_task_row
+from warrener.core.ids import new_run_id
+from warrener.core.task_states import TaskState
+from warrener.db.base import Store, Transaction
+from warrener.db.changes import ChangeSet, RunChanges
+from warrener.db.queries import runs
+from warrener.db.rows.runs import RunFilter, RunRow, build_annotations
+from warrener.db.tables import SMALL_RUN_TASKS
+
+pytestmark = pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
+Queries = Mapping[object, Callable[[Transaction], object]]
+
+_ROWS_READ = (
+    "SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class WHERE relnamespace = 'public'::regnamespace"
+)
+
+
+def measure_work(queries: Queries, connection: Connection) -> dict[object, int]:
+    """Return the rows that each query reads on PostgreSQL, or a tenth of the instructions that it runs on SQLite."""
+    steps: list[None] = []
+    driver: Any = connection.connection.driver_connection
+    if is_sqlite := connection.dialect.name == "sqlite":
+        driver.set_progress_handler(lambda: steps.append(None), 10)
+    else:  # PostgreSQL would otherwise prefer to read these small tables whole.
+        connection.exec_driver_sql("ANALYZE runs, tasks, run_annotations")
+        for method in ("seqscan", "hashjoin", "mergejoin", "bitmapscan"):
+            connection.exec_driver_sql(f"SET LOCAL enable_{method} = off")
+
+    def read_counter() -> int:
+        return len(steps) if is_sqlite else int(connection.exec_driver_sql(_ROWS_READ).scalar_one())
+
+    work, before = {}, read_counter()
+    for name, query in queries.items():
+        query(Transaction(connection))
+        after = read_counter()
+        work[name], before = after - before, after
+    if is_sqlite:
+        driver.set_progress_handler(None, 0)
+    return work
+
+
+async def find_growing(store: Store, queries: Queries, add_rows: Callable[[], Any]) -> dict[object, tuple[int, int]]:
+    """Return the queries that do much more work after `add_rows`, with their work before and after."""
+    before = await store._run(partial(measure_work, queries), "transact")
+    await add_rows()
+    after = await store._run(partial(measure_work, queries), "transact")
+    return {name: (before[name], after[name]) for name in queries if after[name] > 1.5 * before[name] + 200}
+
+
+async def insert_history(store: Store, ages_s: range) -> None:
+    rng, rows = Random(ages_s.start), []
+    for age_s in ages_s:
+        at, shard, state = NOW - timedelta(seconds=age_s), age_s % SHARDS, "succeeded" if age_s % 5 else "failed"
+        fields = {"id": new_run_id(at, shard, rng), "state": state, "accepted_at": at, "finished_at": at}
+        rows.append(make_run_row(f"k{age_s}", shard, **fields))
+    tags = [tag for row in rows for tag in build_annotations(row.id, ["t"], "")]
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=rows, annotations=tags))))
+
+
+async def test_work_of_run_search_does_not_grow_with_history(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(runs, "MAX_SEARCHED_RUNS", 30)
+    await insert_history(store, range(300))
+    orders: list[dict[str, Any]] = [
+        {},
+        {"states": ["failed"]},
+        {"states": ["cancelled", "running"]},
+        {"until": NOW - timedelta(seconds=100)},
+    ]
+    conditions: list[dict[str, Any]] = [
+        {},
+        {"workflow": "absent"},
+        {"owner": "absent"},
+        {"tags": ["t", "absent"]},
+        {"workflow": "w", "owner": "me", "tags": ["t"], "params": [("a", "1")]},
+        {"outputs": [("a", "1")]},
+    ]
+    filters = [RunFilter(limit=5, **order, **condition) for order, condition in product(orders, conditions)]
+    queries: Queries = {str(item): lambda tx, item=item: tx.runs.search(item) for item in filters}
+    assert not await find_growing(store, queries, lambda: insert_history(store, range(300, 3_000)))
+
+
+async def test_work_for_one_run_does_not_grow_with_its_succeeded_and_waiting_tasks(store: Store) -> None:
+    run: RunRow = make_run_row(state="running", tasks=5_000, unfinished=2_000)
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[run]))))
+
+    async def add_tasks(numbers: range) -> None:
+        states: list[dict[str, Any]] = [
+            {"state": TaskState.SUCCEEDED, "finished_at": NOW},
+            {"state": TaskState.WAITING, "unmet_needs": 1},
+        ]
+        await insert_tasks(store, *(make_task_row(run.id, n, **states[n % 2]) for n in numbers))
+
+    await add_tasks(range(SMALL_RUN_TASKS))
+    await insert_tasks(
+        store, make_task_row(run.id, 9_000), make_task_row(run.id, 9_001, state=TaskState.FAILED, finished_at=NOW)
+    )
+    queries: Queries = {
+        "progress": lambda tx: tx.monitoring.count_progress([run]),
+        "failure": lambda tx: tx.monitoring.find_failure(run.id),
+        "failed": lambda tx: tx.tasks.list_failed(run.id, 5),
+        "sample": lambda tx: tx.tasks.list_active_sample(run, 5),
+        "name": lambda tx: tx.tasks.get_numbers_by_name(run.id, ["t9000", "absent[1]"]),
+    }
+    assert not await find_growing(store, queries, lambda: add_tasks(range(SMALL_RUN_TASKS, 5_000)))
+    assert await store.read(queries["name"]) == {"t9000": 9_000}

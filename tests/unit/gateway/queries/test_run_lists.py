@@ -1,0 +1,126 @@
+"""Tests for what a list of runs says about each run, and for commands on several runs."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from tests.support.events_harness import EventsHarness
+from tests.support.scheduler_harness import call
+from warrener.api.runs import RunPage
+from warrener.api.tasks import WaitReasonView
+from warrener.client.requests import HttpRequest
+from warrener.db.queries import runs
+
+
+@pytest.fixture
+def harness() -> EventsHarness:
+    return EventsHarness()
+
+
+def get_reason(harness: EventsHarness, run: str) -> WaitReasonView | None:
+    (view,) = (view for view in harness.client.list_runs(wait_reason=True).runs if view.id == run)
+    assert view.wait_reason == harness.client.explain_run(run).wait_reason
+    return view.wait_reason
+
+
+def list_references(reason: Any) -> list[tuple[str, str]]:
+    return [(reference.type, reference.name) for reference in reason.references]
+
+
+def test_run_that_only_executes_has_no_wait_reason(harness: EventsHarness) -> None:
+    assert get_reason(harness, harness.start_run({"a": call(), "b": call(needs=["a"])})) is None
+
+
+def test_wait_reason_is_that_of_the_blocked_task_inside_child_runs_and_maps(harness: EventsHarness) -> None:
+    inner = {"tasks": {"each": call("absent.f", for_each=[1])}}
+    run = harness.start_run(
+        {"busy": call(), "outer": {"workflow": "inner"}, "after": call(needs=["outer"])},
+        top={"workflows": {"inner": inner}},
+    )
+    harness.advance_and_settle()
+    reason = get_reason(harness, run)
+    assert (reason.task, reason.is_stuck, list_references(reason)) == ("each[0]", True, [("queue", "call.absent")])
+    assert reason.run == harness.client.get_task(run, "outer").child_run
+    assert reason.explanation.startswith("It is ready, but no worker for app absent is running")
+    assert list_references(harness.client.explain_task(run, "after")) == [("task", "outer")]
+
+
+def test_wait_reason_refers_to_the_full_limit(harness: EventsHarness) -> None:
+    harness.client.set_limit("db", 0)
+    reason = get_reason(harness, harness.start_run({"a": call(limits=["db"])}))
+    assert list_references(reason)[0] == ("limit", "db")
+    assert "limit db" in reason.explanation
+    assert ". " not in reason.explanation
+
+
+def test_wait_reason_refers_to_the_awaited_dataset(harness: EventsHarness) -> None:
+    reason = get_reason(harness, harness.start_run({"a": call(awaits={"dataset": "sst/2026"})}))
+    assert list_references(reason) == [("dataset", "sst/2026")]
+
+
+def test_wait_reason_of_a_queued_run_refers_to_the_run_that_holds_its_key(harness: EventsHarness) -> None:
+    first, second = (harness.start_run({"a": call()}, top={"concurrency": {"key": "k"}}) for _ in range(2))
+    reason = get_reason(harness, second)
+    assert (reason.task, list_references(reason)) == ("", [("run", first)])
+
+
+def test_explanation_counts_dependencies_that_it_does_not_read(harness: EventsHarness) -> None:
+    names = [f"t{n}" for n in range(60)]
+    run = harness.start_run({**{name: call("absent.f") for name in names}, "last": call(needs=names)})
+    assert "and 55 more" in harness.client.explain_task(run, "last").explanation
+
+
+def test_progress_from_counters_equals_progress_from_tasks(harness: EventsHarness) -> None:
+    tasks = {
+        "each": call(for_each=[1, 2, 3]),
+        "bad": call(needs=["each"], retry=0, for_each=[1, 2]),
+        "after": call(needs=["bad"]),
+    }
+    run = harness.start_run(tasks)
+    seen = set()
+    for report in ({}, {"cause": "exit"}, {}):
+        rows = [*harness.transact(lambda tx: tx.runs.load([run])).values()]
+        exact, quick = (harness.transact(lambda tx: tx.monitoring.count_progress(rows, size)) for size in (99, 0))  # noqa: B023
+        assert exact == quick
+        seen.add((exact[run].succeeded, exact[run].failed, exact[run].total))
+        harness.finish_attempts(**report)
+    assert seen == {(0, 0, 5), (3, 0, 6), (3, 2, 6)}
+
+
+def test_client_continues_a_search_that_the_gateway_cuts_short(
+    harness: EventsHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(runs, "MAX_SEARCHED_RUNS", 2)
+    ids = []
+    for n in range(5):
+        harness.now += timedelta(seconds=1)
+        ids.append(harness.start_run({"a": call()}, top={"params": {"n": 0}}, params={"n": n}))
+    page = RunPage(**harness.client._send(HttpRequest("GET", "/runs", {"param": "n=0"})))
+    assert (page.runs, page.next, page.searched_until) == ([], ids[3], harness.now - timedelta(seconds=1))
+    whole = harness.client.list_runs(params={"n": 0})
+    assert ([run.id for run in whole.runs], whole.next) == (ids[:1], None)
+
+
+def test_bulk_commands_do_what_their_dry_runs_report(harness: EventsHarness) -> None:
+    client = harness.client
+    failed, succeeded, running = (harness.start_run({"a": call(retry=0)}) for _ in range(3))
+    harness.finish_attempts(failed, cause="exit")
+    harness.finish_attempts(succeeded)
+    ids = [failed, succeeded, running, "0" * 16]
+    for send, affected in ((client.rerun_many, [failed]), (client.cancel_many, [failed, running])):
+        states = [run.state for run in client.list_runs().runs]
+        preview = send(ids, dry_run=True)
+        harness.settle()
+        assert [run.state for run in client.list_runs().runs] == states
+        assert [item.summary and item.summary.id for item in preview] == [*ids[:3], None]
+        assert [item.run for item in preview if not item.problem] == affected
+        assert [item.problem for item in send(ids, reason="why")] == [item.problem for item in preview]
+        harness.settle()
+    log = client.get_status(failed).audit_log
+    assert [(entry.action, entry.reason, entry.problem) for entry in log] == [
+        ("rerun", "why", None),
+        ("cancel", "why", None),
+    ]
