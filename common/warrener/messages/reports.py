@@ -99,6 +99,8 @@ class ReportBatch(MessageBody):
 
 MAX_LOG_CHUNK_CHARS = 64 * 1024
 """The maximum number of characters in a log chunk."""
+MAX_LOG_HEAD_CHARS = 512 * 1024
+"""How many characters of both streams together a worker sends while the attempt is still running."""
 
 
 class LogChunk(AttemptScopedModel):

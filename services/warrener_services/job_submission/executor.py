@@ -67,9 +67,9 @@ from warrener_services.job_submission.undeclared_files import WrittenFiles, form
 log = structlog.get_logger(__name__)
 
 T = TypeVar("T")
-LOG_POLL_INTERVAL_S = 0.3
+LOG_POLL_INTERVAL_S = 0.2
 """How often a running job's output is polled for its live log."""
-FULL_RATE_JOB_COUNT = 100
+FULL_RATE_JOB_COUNT = 66
 """Above this number of running jobs, each one is polled less often, so that the total cost stays constant."""
 MAX_CONCURRENT_STARTS = 1000
 """The maximum number of jobs that are being started concurrently, which is two full job arrays.

@@ -27,20 +27,23 @@ from warrener.core.backoff import Backoff
 from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import get_run_shard
 from warrener.messages.base import split_into_batches
-from warrener.messages.reports import LogBatch, LogChunk
+from warrener.messages.reports import MAX_LOG_HEAD_CHARS, LogBatch, LogChunk
 from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.models import ActiveAttempt
 
 Stream = Literal["stdout", "stderr"]
 
-MAX_LOG_CHARS = 1024 * 1024
+MAX_LOG_CHARS = 2 * MAX_LOG_HEAD_CHARS
 """The maximum number of characters kept per attempt, for both streams together: half head and half tail."""
 
 MAX_BUFFERED_CHARS = 16 * 1024 * 1024
 """The buffer limit for all attempts together. Above it, each attempt keeps only a short tail."""
 
 _REDUCED_TAIL_CHARS = 32 * 1024
-_FLUSH_INTERVAL_S = 0.5
+_MIN_FLUSH_INTERVAL_S = 0.15
+_MAX_FLUSH_INTERVAL_S = 0.5
+_FLUSH_INTERVAL_PER_LOG_S = 0.05
+"""Each log in a flush is a message for a scheduler, so the interval grows with their number."""
 _CHUNK_CHARS = 16 * 1024
 _MAX_CHUNKS_PER_FLUSH = 64
 _MAX_STREAM_SWITCHES = 5_000
@@ -63,7 +66,7 @@ class _LogBuffer:
     tail_size: int = 0
     missing: dict[Stream, int] = field(default_factory=lambda: {"stdout": 0, "stderr": 0})
     """The number of bytes of each stream that were dropped before `tail`."""
-    head_capacity: int = MAX_LOG_CHARS // 2
+    head_capacity: int = MAX_LOG_HEAD_CHARS
     """The number of characters that still fit into the head."""
     stream_offsets: dict[Stream, int] = field(default_factory=lambda: {"stdout": 0, "stderr": 0})
     offset: int = 0
@@ -161,8 +164,9 @@ class LogSender:
         while True:
             await self._has_data.wait()
             self._has_data.clear()
+            interval_s = _FLUSH_INTERVAL_PER_LOG_S * sum(bool(buffer.head) for buffer in self._buffers.values())
             if await self.flush():
-                await asyncio.sleep(_FLUSH_INTERVAL_S)
+                await asyncio.sleep(min(max(_MIN_FLUSH_INTERVAL_S, interval_s), _MAX_FLUSH_INTERVAL_S))
             else:
                 self._has_data.set()
                 await backoff.wait()
