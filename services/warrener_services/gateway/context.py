@@ -41,6 +41,7 @@ from warrener_services.gateway.cluster_status import (
     SchedulerDemandRegistry,
 )
 from warrener_services.gateway.explain.placement import PlacementExplainer
+from warrener_services.gateway.live_pages import LivePageRegistry
 from warrener_services.gateway.long_polling import RunChangeWaiterRegistry
 from warrener_services.gateway.submissions.validation import TargetsAndSchedulingPolicy
 from warrener_services.gateway.submissions.writer import RunBacklogLimiter, SubmissionWriter
@@ -103,6 +104,9 @@ class GatewayContext:
     demands: SchedulerDemandRegistry = field(default_factory=SchedulerDemandRegistry)
     pools: AutoscalerPoolRegistry = field(default_factory=AutoscalerPoolRegistry)
     run_watchers: RunChangeWaiterRegistry = field(default_factory=RunChangeWaiterRegistry)
+    live_pages: LivePageRegistry = field(init=False)
+    log_followers: int = 0
+    """The number of requests that are waiting for the output of a task."""
     backlog: RunBacklogLimiter = field(
         default_factory=lambda: RunBacklogLimiter(lambda: Settings.model_fields["backlog"].default)
     )
@@ -146,6 +150,7 @@ class GatewayContext:
 
     def __post_init__(self) -> None:
         self.submission_writer = SubmissionWriter(self.store)
+        self.live_pages = LivePageRegistry(self.run_watchers)
 
     async def open(self, *, shards: int) -> None:
         """Connect to the database, load the live configuration, and then keep the clock in sync until cancelled.

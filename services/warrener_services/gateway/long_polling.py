@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 FALLBACK_POLL_S = 1.0
 """How long a watcher waits for an event before it polls the database. Events can be lost, or the broker be down."""
+ANY_RUN = "*"
+"""Stands for every run in `RunChangeWaiterRegistry.watch`."""
 
 
 class RunChangeWaiterRegistry:
@@ -16,7 +18,22 @@ class RunChangeWaiterRegistry:
 
     def __init__(self) -> None:
         self._watchers: dict[str, set[RunChangeWaiter]] = defaultdict(set)
-        self.closed = False
+        self._closed = asyncio.Event()
+
+    @property
+    def closed(self) -> bool:
+        """Whether the gateway is shutting down."""
+        return self._closed.is_set()
+
+    async def wait_closed(self) -> None:
+        await self._closed.wait()
+
+    async def sleep(self, delay_s: float) -> bool:
+        """Sleep, unless the gateway is shutting down, and return whether it is."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(delay_s):
+                await self._closed.wait()
+        return self.closed
 
     @contextmanager
     def watch(self, *runs: str) -> Iterator[RunChangeWaiter]:
@@ -33,13 +50,13 @@ class RunChangeWaiterRegistry:
                     del self._watchers[run]
 
     def notify(self, runs: Iterable[str]) -> None:
-        for run in set(runs):
+        for run in {*runs, ANY_RUN}:
             for watcher in self._watchers.get(run, ()):
                 watcher.notify(run)
 
     def close(self) -> None:
         """Wake all watchers, because the gateway is shutting down."""
-        self.closed = True
+        self._closed.set()
         self.notify(list(self._watchers))
 
 
@@ -53,6 +70,11 @@ class RunChangeWaiter:
     def notify(self, run: str) -> None:
         self._changed_runs.add(run)
         self._event.set()
+
+    def clear(self) -> None:
+        """Forget the changes so far, because the caller is about to read the current state."""
+        self._event.clear()
+        self._changed_runs.clear()
 
     async def wait(self, timeout_s: float, *, debounce_s: float = 0) -> Collection[str]:
         """Wait for a change, and return the changed runs, including any that change in the next `debounce_s` seconds.

@@ -19,7 +19,7 @@ from warrener_services.gateway.request_errors import (
     describe_error,
 )
 from warrener_services.gateway.routes.dependencies import get_caller
-from warrener_services.gateway.web import login, static_files
+from warrener_services.gateway.web import live, login, static_files
 from warrener_services.gateway.web.rendering import render_error
 
 _PAGE_ROUTERS: Sequence[APIRouter] = ()
@@ -33,7 +33,7 @@ def get_web_app() -> FastAPI:
     app.include_router(login.public_router)
     app.include_router(static_files.router)
     app.include_router(login.router, dependencies=[Depends(get_caller)])
-    for router in _PAGE_ROUTERS:
+    for router in (live.router, *_PAGE_ROUTERS):
         app.include_router(router, dependencies=[Depends(get_caller)])
     app.add_exception_handler(WarrenerError, _handle_error)
     app.add_exception_handler(RequestValidationError, _handle_validation_error)

@@ -1,3 +1,4 @@
 /** The entry module of every page. */
 
 import "./preferences.js";
+import "./live.js";
