@@ -174,6 +174,34 @@ class LogPage(ResponseModel):
     )
 
 
+class CombinedLogChunkView(ResponseModel):
+    """A chunk of stdout or stderr."""
+
+    stream: LongString
+    text: LongString
+    missing: Int64 = Field(
+        default=0, description="The number of characters before this chunk that were lost or have not arrived yet."
+    )
+
+
+class CombinedLogPage(ResponseModel):
+    """A page of an attempt's stdout and stderr, in the order printed. `open` is true if more output may follow."""
+
+    attempt: Int64
+    latest_attempt: Int64
+    chunks: ResponseList[CombinedLogChunkView]
+    next_stdout: Int64
+    next_stderr: Int64
+    has_more: bool = Field(description="Whether the page is full, so that the next one should be read at once.")
+    open: bool
+    live_limit_reached: bool = Field(
+        description="Whether the attempt has printed so much that further output arrives only when it ends."
+    )
+    cached_from: LongString | None = Field(
+        default=None, description="If the task got a cached result, the run that computed it and printed this log."
+    )
+
+
 class FullLogChunkView(ResponseModel):
     """A chunk of stdout or stderr from a job's untruncated log."""
 

@@ -64,6 +64,7 @@ from warrener_services.gateway.routes import (
     schedules,
     subscriptions,
     suspensions,
+    task_logs,
     tasks,
 )
 from warrener_services.gateway.routes.alerts import ListAlertsRequest
@@ -190,6 +191,7 @@ def _build_app(plugin_routers: Sequence[APIRouter]) -> FastAPI:
         run_files,
         run_revisions,
         tasks,
+        task_logs,
         monitoring,
         dead_letters,
         alerts,

@@ -74,6 +74,8 @@ async def test_log_chunks_are_replaced_only_by_longer_ones(store: Store) -> None
     assert await found(2, 1) == [piece(0, "aaa", at=7)]
     assert await found(3, 1) == await found(7, 1) == [piece(5, "bcd")]
     assert await found(10) == []
+    assert await store.read(lambda tx: tx.diagnostics.get_log_sizes(TaskRef(RUN, 0), 1)) == {"stdout": 10, "stderr": 3}
+    assert await store.read(lambda tx: tx.diagnostics.get_log_sizes(TaskRef(RUN, 0), 2)) == {"stdout": 0, "stderr": 0}
 
 
 async def test_pending_commands_are_listed_in_order(store: Store) -> None:

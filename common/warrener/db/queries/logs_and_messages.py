@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from datetime import datetime
 
-from sqlalchemy import func, select
+from sqlalchemy import bindparam, func, select
 
 from warrener.broker.base import Message
 from warrener.core.ids import TaskRef
@@ -13,6 +13,19 @@ from warrener.db.queries.base import BaseQueries, build_text_parameter, select_f
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.tables import dead_letters, inbox, logs, outbox, stale_reports
 from warrener.messages.reports import MAX_LOG_CHUNK_CHARS
+
+_STREAMS = ("stdout", "stderr")
+_LOG_SIZES = select(
+    *(
+        select(logs.c.start + func.length(logs.c.text))
+        .where(*(logs.c[name] == bindparam(name) for name in ("run", "n", "attempt")), logs.c.stream == stream)
+        .order_by(logs.c.start.desc())
+        .limit(1)
+        .scalar_subquery()
+        for stream in _STREAMS
+    )
+)
+"""This query is built only once, because it runs ten times a second for each log that someone follows."""
 
 
 class InboxOutboxQueries(BaseQueries):
@@ -49,6 +62,11 @@ class LogAndDeadLetterQueries(BaseQueries):
             .limit(limit)
         )
         return self._fetch_all(LogChunkRow, query)
+
+    def get_log_sizes(self, ref: TaskRef, attempt: int) -> dict[str, int]:
+        """Return the offset at which the last chunk of each stream ends, or 0 if the stream has none."""
+        row = self._connection.execute(_LOG_SIZES, {"run": ref.run, "n": ref.n, "attempt": attempt}).one()
+        return {stream: size or 0 for stream, size in zip(_STREAMS, row, strict=True)}
 
     def list_stale_reports(self, ref: TaskRef) -> Sequence[StaleReportRow]:
         query = (

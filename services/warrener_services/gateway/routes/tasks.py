@@ -1,9 +1,8 @@
-"""Routes to list and count a run's tasks, and to get a task's details, its logs and the reason why it is waiting."""
+"""Routes to list and count a run's tasks, and to get a task's details and the reason why it is waiting."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Annotated, Literal
+from typing import Annotated
 
 from fastapi import APIRouter, Query
 from pydantic import Field
@@ -11,31 +10,15 @@ from starlette.convertors import PathConvertor, register_url_convertor
 
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel
 from warrener.api.run_files import JsonTextPage
-from warrener.api.tasks import (
-    FullLogPageView,
-    LogChunkView,
-    LogPage,
-    ReferenceView,
-    TaskDetailView,
-    TaskExplanationView,
-    TaskGroupPage,
-    TaskPage,
-)
+from warrener.api.tasks import ReferenceView, TaskDetailView, TaskExplanationView, TaskGroupPage, TaskPage
 from warrener.core.field_types import MAX_INT32, SanitizeForStorage
-from warrener.core.ids import ITEM_NAME_PATTERN, TaskRef
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.core.ids import ITEM_NAME_PATTERN
+from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
-from warrener.db.rows.logs_and_messages import LogChunkRow
 from warrener.db.rows.tasks import TaskFilter
 from warrener_services.gateway.explain.blocked_tasks import find_pending_map
 from warrener_services.gateway.explain.tasks import explain_tasks
-from warrener_services.gateway.full_logs import fetch_full_log_page
-from warrener_services.gateway.queries.runs import (
-    build_task_detail,
-    find_log_source,
-    find_run,
-    find_task,
-)
+from warrener_services.gateway.queries.runs import build_task_detail, find_run, find_task
 from warrener_services.gateway.queries.tasks import (
     build_group_page,
     build_output_page,
@@ -53,8 +36,6 @@ class _TaskNameConvertor(PathConvertor):
 
 register_url_convertor("task", _TaskNameConvertor())
 router = APIRouter(prefix="/runs/{run}", tags=["tasks"])
-
-_DEFAULT_LOG_CHUNKS = 200
 
 AttemptParam = Annotated[
     int | None, Query(ge=1, le=MAX_INT32, description="The attempt number. Defaults to the latest attempt.")
@@ -143,67 +124,3 @@ async def explain_task(run: RunIdParam, name: TaskNameParam, gateway: GatewayDep
         return TaskExplanationView(task=name, state=TaskState.WAITING, explanation=explanation, references=references)
 
     return await gateway.read(read)
-
-
-@router.get("/tasks/{name:task}/logs", summary="Read the log of a task")
-async def get_log_page(  # noqa: PLR0917 - FastAPI passes arguments by name
-    run: RunIdParam,
-    name: TaskNameParam,
-    gateway: GatewayDep,
-    stream: Literal["stdout", "stderr"] = "stdout",
-    attempt: AttemptParam = None,
-    start: Annotated[
-        int, Query(ge=0, le=MAX_INT32, description="The offset to start from. Pass `next` from the previous page.")
-    ] = 0,
-    limit: Annotated[
-        int, Query(ge=1, le=MAX_PAGE_SIZE, description="The maximum number of log chunks to return.")
-    ] = _DEFAULT_LOG_CHUNKS,
-) -> LogPage:
-    """Return one page of chunks from a task's log.
-
-    The text is not filtered, so remove control characters before you display it. To get the next page, pass `next` as
-    `start`. When `open` is false, you have reached the end of the log.
-    """
-
-    def read(tx: Transaction) -> LogPage:
-        _, task = find_task(tx, run, name)
-        ref, number, is_cached = find_log_source(tx, task, attempt)
-        chunks = tx.diagnostics.list_log_chunks(TaskRef(ref.run, ref.n), ref.attempt, stream, start, limit)
-        views = list(_trim_overlaps(chunks, start))
-        return LogPage(
-            attempt=number,
-            stream=stream,
-            chunks=views,
-            next=views[-1].start + len(views[-1].text) if views else start,
-            open=len(chunks) == limit or (number >= task.visible_attempt and task.state not in FINAL_TASK_STATES),
-            cached_from=ref.run if is_cached else None,
-        )
-
-    return await gateway.read(read)
-
-
-@router.get("/tasks/{name:task}/logs/full", summary="Read a job's full log from its site")
-async def get_full_log_page(
-    run: RunIdParam,
-    name: TaskNameParam,
-    gateway: GatewayDep,
-    attempt: AttemptParam = None,
-    start: Annotated[
-        int, Query(ge=0, le=2**40, description="The offset to start from. Pass `next` from the previous page.")
-    ] = 0,
-) -> FullLogPageView:
-    """Return one page of a job's complete log, for logs that are too long for the database.
-
-    The log is read from the job's site, which keeps it for the period set in `WARRENER_LOG_RETENTION`.
-    """
-    return await fetch_full_log_page(gateway, run, name, attempt, start)
-
-
-def _trim_overlaps(chunks: Sequence[LogChunkRow], start: int) -> Iterator[LogChunkView]:
-    """Yield the chunks without overlapping text. A restarted worker may split the same log into different chunks."""
-    for chunk in chunks:
-        known = max(0, start - chunk.start)
-        if known < len(chunk.text):
-            at = None if chunk.at is None else chunk.at + known
-            yield LogChunkView(start=chunk.start + known, text=chunk.text[known:], at=at)
-            start = chunk.start + len(chunk.text)
