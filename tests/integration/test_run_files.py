@@ -58,7 +58,12 @@ async def test_file_is_streamed_through_a_worker(tmp_path: Path, monkeypatch: py
         response = await run_files.download_file(RUN.id, "out/big", gateway)
         assert b"".join([part async for part in response.body_iterator]) == content
         listing = await run_files.get_file_page(RUN.id, "out", gateway)
-        assert (listing.entries, listing.local_path) == (["big", "link", "pipe", "up"], None)
+        assert listing.local_path is None
+        assert [(entry.name, entry.type, entry.size_bytes) for entry in listing.entries] == [
+            ("big", "file", len(content)), ("link", "other", 0), ("pipe", "other", 0), ("up", "other", 0),
+        ]  # fmt: skip
+        (top,) = (await run_files.get_file_page(RUN.id, "", gateway)).entries
+        assert (top.name, top.type) == ("out", "directory")
         for path in ("out/link", "out/up/secret", "out/pipe", "missing"):
             with pytest.raises(NotFoundError):
                 await run_files.download_file(RUN.id, path, gateway)

@@ -2,16 +2,30 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 from pydantic import Field
 
 from warrener.api.base import ResponseModel
+
+
+class DirectoryEntryView(ResponseModel):
+    """An entry of a directory in a run directory."""
+
+    name: str
+    type: Literal["file", "directory", "other"] = Field(
+        description="`other` is a symbolic link or a special file, which cannot be downloaded."
+    )
+    size_bytes: int = Field(default=0, description="The size of a file.")
 
 
 class RunFilePageView(ResponseModel):
     """One page of a file, or of a directory listing, in a run directory."""
 
     content: str = Field(default="", description="The bytes of a file, in Base64.")
-    entries: list[str] | None = Field(default=None, description="The names in a directory. It is null for a file.")
+    entries: list[DirectoryEntryView] | None = Field(
+        default=None, description="The entries of a directory, sorted by name. It is null for a file."
+    )
     size_bytes: int = Field(default=0, description="The size of the whole file.")
     version: str = Field(default="", description="Changes when the file is modified or replaced.")
     next: int | None = Field(default=None, description="The `start` of the next page, or null on the last page.")

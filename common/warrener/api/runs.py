@@ -360,6 +360,17 @@ class RunDetailView(RunView):
     etag: LongString = ""
 
 
+class ArchivedRunView(ResponseModel):
+    """What the database still knows about a top-level run that has been archived or purged."""
+
+    id: LongString
+    workflow: LongString
+    project: LongString
+    state: LongString
+    time: UtcDatetime = Field(description="The run's logical time, or else the time at which it was accepted.")
+    finished_at: UtcDatetime
+
+
 DryRunAction = Literal["run", "cached", "skip", "fail", "unknown"]
 
 

@@ -11,7 +11,9 @@ from warrener.core.field_types import Int64, LongString, Seconds, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState
-from warrener.messages.usage_and_progress import ProgressSnapshot, ResourceUsage
+from warrener.messages.usage_and_progress import ProgressSnapshot, RequestedResources, ResourceUsage
+
+TaskSortOrder = Literal["number", "state", "duration"]
 
 
 class MapItemsView(ResponseModel):
@@ -24,6 +26,13 @@ class MapItemsView(ResponseModel):
     counts: ResponseDict[Int64] = Field(default={})
     cached: Int64 = Field(default=0, description="How many of the succeeded items got a cached result.")
     started_at: UtcDatetime | None = Field(default=None, description="When the first item in the list started.")
+
+
+class OutputPreviewView(ResponseModel):
+    """The beginning of a task's output as JSON text. It is the whole output if `text` has `length` characters."""
+
+    text: LongString
+    length: Int64
 
 
 class TaskView(ResponseModel):
@@ -63,23 +72,32 @@ class TaskView(ResponseModel):
     has_note: bool = Field(default=False, description="Whether the task succeeded with a warning in `message`.")
     excused: bool | None = Field(default=None, description="Whether the task's failure was allowed or handled.")
     exit_code: Int64 | None = None
+    kept_dir: LongString | None = Field(
+        default=None, description="The directory at the worker's site with the files that the failed task wrote."
+    )
     child_run: LongString | None = Field(default=None, description="The latest child run of a `workflow` task.")
     items: MapItemsView | None = Field(default=None, description="The task's items, if it has `for_each`.")
     progress: ProgressSnapshot | None = Field(
         default=None, description="The progress that the running attempt has reported, and its estimated end time."
     )
+    output_preview: OutputPreviewView | None = Field(
+        default=None, description="The beginning of the task's output. It is set only in a list with `with_output`."
+    )
 
 
 class TaskPage(ResponseModel):
-    """A page of a run's tasks, sorted by task number."""
+    """A page of a run's tasks."""
 
     tasks: ResponseList[TaskView]
     next: Int64 | None = Field(
-        default=None, description="Pass this value as `after` to get the next page. It is null on the last page."
+        default=None,
+        description="Pass this value as `after` to get the next page, or as `offset` if the request had `sort`. "
+        "It is null on the last page.",
     )
     changed: LongString | None = Field(
         default=None,
-        description="Set only on the first page. Pass it as `since` later to get the tasks that have changed.",
+        description="Set only on the first page without `sort`. "
+        "Pass it as `since` later to get the tasks that have changed.",
     )
 
 
@@ -128,7 +146,14 @@ class TaskDetailView(TaskView):
     """A task with its output, its dependencies and its earlier attempts."""
 
     run: LongString
-    needs: ResponseList[LongString] = Field(default=[])
+    needs: ResponseList[LongString] = Field(default=[], description="The names of its first 1,000 dependencies.")
+    requested: RequestedResources = Field(
+        default=RequestedResources(),
+        description="The resources that the task requests, as far as they are known yet.",
+    )
+    limits: ResponseList[LongString] = Field(default=[], description="The names of the limits that apply to it.")
+    timeout_s: Seconds | None = Field(default=None, description="The timeout of its first attempt.")
+    max_tries: Int64 = Field(default=1, description="The number of failed attempts after which the task fails.")
     output: Json = None
     output_length: Int64 | None = Field(
         default=None,
@@ -241,6 +266,18 @@ class DependencyPage(ResponseModel):
     """The dependencies between the tasks of a run."""
 
     needs: ResponseList[DependencyView]
+
+
+class TaskDependenciesView(ResponseModel):
+    """The tasks that a task depends on, and those that depend on it. Those that have not succeeded come first."""
+
+    map: LongString | None = Field(
+        default=None, description="For a map item, the name of its map, whose dependencies are the ones listed."
+    )
+    upstream: ResponseList[TaskView]
+    upstream_count: Int64
+    downstream: ResponseList[TaskView]
+    downstream_count: Int64
 
 
 ReferenceType = Literal["limit", "queue", "worker", "task", "run", "workflow", "dataset"]

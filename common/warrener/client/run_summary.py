@@ -19,7 +19,6 @@ from warrener.client.run_progress import (
 )
 from warrener.client.sync_client import Client
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.kept_files import format_kept_dir, split_kept_dir
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState
@@ -68,7 +67,7 @@ class TaskFailure:
         """Return the lines that describe the failure, by default with the command that shows the full log."""
         attempts = f" after {self.task.tries} attempts" if self.task.tries > 1 else ""
         lines = [f"Task {self.label} failed{attempts}: {self.reason}", *(f"  | {line}" for line in self.log_tail)]
-        lines += [format_kept_dir(self.kept_dir)] if self.kept_dir else []
+        lines += [f"Files that it wrote: {self.kept_dir}"] if self.kept_dir else []
         hint = f"Full log: {format_logs_command(self.run, self.task.name)}"
         return [*lines, hint] if self.has_log and with_commands else lines
 
@@ -190,7 +189,7 @@ def _read_failure(client: Client, run: RunDetailView) -> TaskFailure | None:
     if failure is None or not failure.task:
         return None
     task = client.get_task(failure.run, failure.task)
-    message, kept_dir = split_kept_dir(task.message or task.cause or task.state)
+    message = task.message or task.cause or task.state
     reason, *details = map(clean_output_line, message.strip().split("\n"))
     tail = read_log_tail(client, failure.run, task, _MAX_TRACEBACK_LINES)
     return TaskFailure(
@@ -200,7 +199,7 @@ def _read_failure(client: Client, run: RunDetailView) -> TaskFailure | None:
         reason,
         shorten_log(tail or details),
         has_log=bool(tail),
-        kept_dir=clean_output_line(kept_dir),
+        kept_dir=clean_output_line(task.kept_dir or ""),
     )
 
 

@@ -295,6 +295,7 @@ _TASK_CHANGES = (
     "child_run",
     "cache_attempts",
     "cache_miss",
+    "kept_dir",
 )
 _WORKER_COLUMNS = ("worker", "instance_id")
 _RESULT_COLUMNS = ("started_at", "finished_at", "output")
@@ -360,6 +361,7 @@ _TASK_EDITS = (
             _BRANCH_COLUMNS,
             _FLAG_COLUMNS,
             _WAIT_COLUMNS,
+            ("kept_dir",),
             ("parent",),
         ),
     ),
@@ -380,6 +382,7 @@ _TASK_EDITS = (
             _BRANCH_COLUMNS,
             _FLAG_COLUMNS,
             _WAIT_COLUMNS,
+            ("kept_dir",),
             _SPEC_COLUMNS,
         ),
     ),

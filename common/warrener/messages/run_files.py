@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import stat
 from base64 import b64encode
-from itertools import islice
+from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Annotated, Literal
 
@@ -13,7 +13,7 @@ from pydantic import Field, StringConstraints
 
 from warrener.fs.job_files import open_parent
 from warrener.fs.safe_io import open_directory, open_regular_file
-from warrener.messages.base import MessageBody, ProjectText, RunIdText, WorkerNameText
+from warrener.messages.base import MessageBody, MessageModel, ProjectText, RunIdText, WorkerNameText
 
 RUN_FILE_TOPIC = "run-file"
 PAGE_BYTES = 512 * 1024
@@ -36,6 +36,15 @@ class RunFileRequest(MessageBody):
     token: Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
 
 
+class DirectoryEntry(MessageModel):
+    """An entry of a directory. Only a `file` can be downloaded, and `other` covers symbolic links and special files."""
+
+    name: str = Field(max_length=255)
+    type: Literal["file", "directory", "other"]
+    size_bytes: int = Field(default=0, ge=0, le=2**62)
+    """The size of a file."""
+
+
 class RunFilePage(MessageBody):
     """One page of a file or of a directory listing. `next` is the start of the following page, if there is one."""
 
@@ -44,8 +53,8 @@ class RunFilePage(MessageBody):
     """Why the path cannot be read. The other fields are then empty."""
     content: str = Field(default="", max_length=2 * PAGE_BYTES)
     """The bytes of a file, in Base64."""
-    entries: list[Annotated[str, Field(max_length=255)]] | None = Field(default=None, max_length=_PAGE_ENTRIES)
-    """The names in a directory. It is `None` for a file."""
+    entries: list[DirectoryEntry] | None = Field(default=None, max_length=_PAGE_ENTRIES)
+    """The entries of a directory, sorted by name. It is `None` for a file."""
     size_bytes: int = Field(default=0, ge=0, le=2**62)
     version: str = Field(default="", max_length=100)
     """See `get_file_version`."""
@@ -58,17 +67,19 @@ def get_file_version(stats: os.stat_result) -> str:
 
 
 def read_run_file(run_dir: Path, path: str, start: int) -> RunFilePage:
-    """Read one page of a file or directory. Symlinks are never followed, so the path cannot leave the run directory."""
+    """Read one page of a file or directory. An empty path is the run directory itself.
+
+    Symlinks are never followed, so the path cannot leave the run directory.
+    """
     name = PurePosixPath(path).name
     try:
+        if not path:
+            with open_directory(run_dir) as dir_fd:
+                return _list_directory(dir_fd, start)
         with open_parent(run_dir, path) as parent_fd:
             if stat.S_ISDIR((stats := os.stat(name, dir_fd=parent_fd, follow_symlinks=False)).st_mode):
                 with open_directory(name, parent_fd=parent_fd) as dir_fd:
-                    names = sorted(entry for entry in os.listdir(dir_fd) if entry.isprintable())  # noqa: PTH208
-                entries, end = [*islice(names, start, start + _PAGE_ENTRIES)], start + _PAGE_ENTRIES
-                return RunFilePage(
-                    entries=entries, version=get_file_version(stats), next=end if end < len(names) else None
-                )
+                    return _list_directory(dir_fd, start)
             if stat.S_ISLNK(stats.st_mode):
                 return RunFilePage(error="it is a symbolic link")
             with open_regular_file(name, dir_fd=parent_fd) as file:
@@ -80,4 +91,19 @@ def read_run_file(run_dir: Path, path: str, start: int) -> RunFilePage:
         size_bytes=stats.st_size,
         version=get_file_version(stats),
         next=start + len(data) if data and start + len(data) < stats.st_size else None,
+    )
+
+
+def _list_directory(dir_fd: int, start: int) -> RunFilePage:
+    names = sorted(name for name in os.listdir(dir_fd) if name.isprintable())
+    entries, end = [], start + _PAGE_ENTRIES
+    for name in names[start:end]:
+        with suppress(FileNotFoundError):  # A running task may have removed it.
+            stats = os.stat(name, dir_fd=dir_fd, follow_symlinks=False)
+            if stat.S_ISREG(stats.st_mode):
+                entries.append(DirectoryEntry(name=name, type="file", size_bytes=stats.st_size))
+            else:
+                entries.append(DirectoryEntry(name=name, type="directory" if stat.S_ISDIR(stats.st_mode) else "other"))
+    return RunFilePage(
+        entries=entries, version=get_file_version(os.fstat(dir_fd)), next=end if end < len(names) else None
     )

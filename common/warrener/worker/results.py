@@ -16,9 +16,8 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.field_types import MAX_INT32, sanitize_for_storage
 from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
-from warrener.core.kept_files import insert_kept_dir
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
-from warrener.messages.reports import AttemptOutcome, AttemptReport
+from warrener.messages.reports import MAX_KEPT_DIR_CHARS, AttemptOutcome, AttemptReport
 from warrener.messages.usage_and_progress import ProgressReport, ResourceUsage
 
 MAX_MESSAGE_CHARS = 16_000
@@ -53,12 +52,14 @@ class AttemptResult(NamedTuple):
     progress: ProgressReport | None = None
     is_uncacheable: bool = False
     has_warning: bool = False
+    kept_dir: str | None = None
 
     def to_report(self, ref: AttemptRef, token: str) -> AttemptReport:
         report = AttemptReport(
             run=ref.run, n=ref.n, attempt=ref.attempt, token=token, outcome=self.outcome, cause=self.cause,
             message=self.message, output=self.output, exit_code=self.exit_code, seconds=self.seconds,
             blames_host=self.blames_host, is_uncacheable=self.is_uncacheable, has_warning=self.has_warning,
+            kept_dir=self.kept_dir,
         )  # fmt: skip
         if self.usage is None and self.progress is None:
             return report
@@ -240,11 +241,10 @@ def add_warning(result: AttemptResult, warning: str) -> AttemptResult:
 
 
 def add_kept_dir(result: AttemptResult, directory: str) -> AttemptResult:
-    """Say in a failure's message where its files are kept. Other results are returned unchanged."""
-    if result.outcome is not AttemptOutcome.FAILED:
+    """Record in a failure where its files are kept. Other results are returned unchanged."""
+    if result.outcome is not AttemptOutcome.FAILED or len(directory) > MAX_KEPT_DIR_CHARS:
         return result
-    message = insert_kept_dir(result.message, directory)[:MAX_MESSAGE_CHARS]
-    return result._replace(message=message, size_bytes=result.size_bytes + 6 * (len(message) - len(result.message)))
+    return result._replace(kept_dir=directory, size_bytes=result.size_bytes + 6 * len(directory))
 
 
 def redact_result(result: AttemptResult, redact: Callable[[str], str]) -> AttemptResult:

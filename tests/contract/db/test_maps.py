@@ -9,7 +9,7 @@ from warrener.core.ids import TaskRef
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, MapTaskChanges
-from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
+from warrener.db.rows.map_tasks import MapItemChunkRow, MapItemCounts, MapTaskRow
 
 
 async def test_map_is_open_until_its_items_have_finished(store: Store) -> None:
@@ -67,7 +67,10 @@ async def test_map_progress_is_computed_from_its_items(store: Store) -> None:
     await insert_tasks(store, make_task_row(RUN, 0, state=TaskState.DEFERRED), make_task_row(RUN, 1), *items)
     others = [MapTaskRow(RUN, 1, 1, 12, 2), MapTaskRow(RUN, 9, 1, 14, 0)]
     await store.transact(lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(new=[row, *others]))))
-    assert await store.read(lambda tx: tx.maps.get_progress(RUN)) == {0: (9, {"succeeded": 2, "ready": 1}), 1: (2, {})}
+    assert await store.read(lambda tx: tx.maps.get_progress(RUN)) == {
+        0: MapItemCounts(9, {"succeeded": 2, "ready": 1}),
+        1: MapItemCounts(2),
+    }
     assert await store.read(lambda tx: tx.maps.list_item_results(row)) == [
         (3, TaskState.SUCCEEDED, "3"),
         (4, TaskState.SUCCEEDED, "4"),

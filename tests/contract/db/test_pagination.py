@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+from itertools import product
+from random import Random
 from typing import Any
 
 import pytest
@@ -9,8 +12,9 @@ from sqlalchemy import insert
 
 from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, insert_tasks, make_run_row, make_task_row
 from warrener.core.errors import FencedError
-from warrener.core.task_states import TaskState
-from warrener.db.base import Store
+from warrener.core.run_states import COUNTS_AS_FAILED
+from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskState
+from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, MapTaskChanges, RunChanges, TaskChanges
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.runs import WorkflowDefinitionRow
@@ -119,3 +123,27 @@ async def test_backup_restore_and_archive_restore_each_start_new_era(store: Stor
     seen.append(await store.read(lambda tx: tx.tasks.get_change_cursor(run.id)))
     assert len({item.era for item in seen}) == 3
     assert [item.number for item in seen] == [1, 1, 0]
+
+
+async def test_sorted_pages_list_each_matching_task_once(store: Store) -> None:
+    rng, rows = Random(1), []
+    for n in range(30):
+        state, started_at = rng.choice([*TaskState]), rng.choice([None, NOW - timedelta(seconds=rng.randrange(9))])
+        finished_at = NOW - timedelta(seconds=rng.randrange(3)) if state in FINAL_TASK_STATES else None
+        name = f"{rng.choice(['a_B', 'axb'])}{n}"
+        rows.append(make_task_row(RUN, n, name=name, state=state, started_at=started_at, finished_at=finished_at))
+    await insert_tasks(store, *rows)
+    keys: dict[Any, Any] = {
+        "number": lambda row: row.n,
+        "state": lambda row: (row.state not in COUNTS_AS_FAILED, row.state not in IN_FLIGHT_STATES),
+        "duration": lambda row: (row.started_at is None, row.started_at and row.started_at - (row.finished_at or NOW)),
+    }
+
+    def check(tx: Transaction) -> None:
+        for (sort, key), search in product(keys.items(), ["", "A_b"]):
+            criteria = TaskFilter(limit=4, search=search)
+            pages = [tx.tasks.list_sorted(RUN, criteria, sort, offset, NOW) for offset in range(0, 32, 4)]
+            expected = [row.n for row in sorted(rows, key=key) if search.lower() in row.name.lower()]
+            assert [row.n for page in pages for row in page] == expected
+
+    await store.read(check)

@@ -19,6 +19,7 @@ from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.queries import runs
 from warrener.db.rows.runs import RunFilter, RunRow, build_annotations
+from warrener.db.rows.tasks import TaskFilter
 from warrener.db.tables import SMALL_RUN_TASKS
 
 pytestmark = pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
@@ -113,6 +114,7 @@ async def test_work_for_one_run_does_not_grow_with_its_succeeded_and_waiting_tas
         "failure": lambda tx: tx.monitoring.find_failure(run.id),
         "failed": lambda tx: tx.tasks.list_failed(run.id, 5),
         "sample": lambda tx: tx.tasks.list_active_sample(run, 5),
+        "table": lambda tx: tx.tasks.list_sorted(run.id, TaskFilter(limit=5), "state", 1, NOW),
         "name": lambda tx: tx.tasks.get_numbers_by_name(run.id, ["t9000", "absent[1]"]),
     }
     assert not await find_growing(store, queries, lambda: add_tasks(range(SMALL_RUN_TASKS, 5_000)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import posixpath
 import shutil
 from base64 import b64decode
 from contextlib import suppress
@@ -11,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
-from warrener.api.run_files import JsonTextPage, RunFilePageView
+from warrener.api.run_files import DirectoryEntryView, JsonTextPage, RunFilePageView
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import build_path
 from warrener.core.errors import ConflictError
@@ -34,6 +35,23 @@ class RunFileApi(ClientApiBase):
             parts.append(page.text)
             if page.next is None:
                 return json.loads("".join(parts))
+            start = page.next
+
+    async def list_files(self, run: str, path: str = "") -> list[DirectoryEntryView]:
+        """Return the entries of a run's directory, or of the directory `path` in it, sorted by name.
+
+        Raises:
+            NotFoundError: If the run has no such directory.
+            ConflictError: If the path is a file, or if no worker at the run's site responds.
+        """
+        entries, start = list[DirectoryEntryView](), 0
+        while True:
+            page = await self._get_page(run, path, start)
+            if page.entries is None:
+                raise ConflictError(f"{path} of run {run} is a file; use `download_file` to read it")
+            entries += page.entries
+            if page.next is None:
+                return entries
             start = page.next
 
     async def locate_file(self, run: str, path: str) -> Path | None:
@@ -66,10 +84,10 @@ class RunFileApi(ClientApiBase):
             partial(os.makedirs, destination.parent if first.entries is None else destination, exist_ok=True)
         )
         while page.entries is not None:
-            for name in page.entries:
+            for name in (entry.name for entry in page.entries):
                 if name in ("", ".", "..") or "/" in name:
                     raise ConflictError(f"the worker has listed the invalid name {name!r} in {path}")
-                await self.download_file(run, f"{path.rstrip('/')}/{name}", destination / name)
+                await self.download_file(run, posixpath.join(path, name), destination / name)
             if page.next is None:
                 return
             page = await self._get_page(run, path, page.next)

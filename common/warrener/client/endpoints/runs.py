@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
 
 from warrener.api.runs import (
+    ArchivedRunView,
     BulkCommandResult,
     DryRunView,
     RunCommandResponse,
@@ -29,10 +30,12 @@ from warrener.api.tasks import (
     LogPage,
     RunExplanationView,
     StatsView,
+    TaskDependenciesView,
     TaskDetailView,
     TaskExplanationView,
     TaskGroupPage,
     TaskPage,
+    TaskSortOrder,
     TimedTaskList,
 )
 from warrener.client.connection import GatewayConnection
@@ -257,7 +260,14 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
                 return RunPage(runs=found, next=before)
 
     async def get_status(
-        self, run: str, *, wait_s: float = 0, etag: str = "", max_tasks: int | None = None, progress: bool = False
+        self,
+        run: str,
+        *,
+        wait_s: float = 0,
+        etag: str = "",
+        max_tasks: int | None = None,
+        progress: bool = False,
+        tasks: bool = True,
     ) -> RunDetailView:
         """Return the current state of a run and its tasks.
 
@@ -267,10 +277,20 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             etag: The `etag` value of an earlier response.
             max_tasks: The maximum number of tasks to return. Failed and running tasks are returned first.
             progress: Whether to count the run's tasks as its summary does, including those of child runs.
+            tasks: Whether to set `tasks`, `counts`, `cached` and `omitted`. Without them, a large run is read quickly.
         """
         query = {"wait_s": wait_s or None, "etag": etag or None, "max_tasks": max_tasks, "progress": progress or None}
+        query["tasks"] = None if tasks else False
         request = HttpRequest("GET", build_path("runs", run), query, timeout_s=TIMEOUT_S + wait_s)
         return await self._send(RunDetailView, request)
+
+    async def get_archived_run(self, run: str) -> ArchivedRunView:
+        """Return the workflow and the final state of an archived or purged top-level run, given its full ID.
+
+        Raises:
+            NotFoundError: If nothing is known about such a run.
+        """
+        return await self._get(ArchivedRunView, build_path("archived-runs", run))
 
     async def get_outputs(self, run: str) -> dict[str, Json]:
         """Return the outputs of a run's succeeded tasks, by task name."""
@@ -490,6 +510,10 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         after: int | None = None,
         since: str | None = None,
         limit: int = 100,
+        search: str = "",
+        with_output: bool = False,
+        sort: TaskSortOrder | None = None,
+        offset: int = 0,
     ) -> TaskPage:
         """Return a page of a run's tasks, including map items.
 
@@ -500,12 +524,29 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             after: The `next` value of the previous page.
             since: The `changed` value of an earlier first page, to list only the tasks that have changed since.
             limit: The maximum number of tasks.
+            search: List only the tasks whose name contains this text, in any case.
+            with_output: List only the succeeded tasks that have an output, each with its `output_preview`.
+            sort: `number`, `state` (failed tasks first, then those in flight) or `duration` (longest first). It cannot
+                be combined with `after` or `since`.
+            offset: With `sort`, the number of tasks to skip, which is the `next` value of the previous page.
 
         Raises:
             ConflictError: If `since` is no longer valid, so that all tasks must be read again.
         """
         path = build_path("runs", run, "tasks")
-        return await self._get(TaskPage, path, group=group, state=as_list(state), after=after, since=since, limit=limit)
+        return await self._get(
+            TaskPage,
+            path,
+            group=group,
+            state=as_list(state),
+            after=after,
+            since=since,
+            limit=limit,
+            search=search or None,
+            with_output=with_output or None,
+            sort=sort,
+            offset=offset or None,
+        )
 
     async def list_all_tasks(
         self, *, state: Sequence[str] = ("running",), workflow: str | None = None, limit: int = 100
@@ -535,6 +576,12 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
     async def get_task(self, run: str, task: str, *, attempt: int | None = None) -> TaskDetailView:
         """Return a task with its output and earlier attempts. With `attempt`, include the spec sent to that attempt."""
         return await self._get(TaskDetailView, build_path("runs", run, "tasks", task), attempt=attempt)
+
+    async def get_task_dependencies(self, run: str, task: str, *, limit: int = 20) -> TaskDependenciesView:
+        """Return up to `limit` tasks that a task depends on directly, and as many that depend on it."""
+        return await self._get(
+            TaskDependenciesView, build_path("runs", run, "tasks", task, "dependencies"), limit=limit
+        )
 
     async def explain_task(self, run: str, task: str) -> TaskExplanationView:
         """Return an explanation of what a task is waiting for."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from sqlalchemy import Text, and_, exists, func, literal_column, select
+from sqlalchemy import Text, and_, case, exists, func, literal_column, select
 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState
 from warrener.db.queries.base import BaseQueries, build_task_refs_parameter
-from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
+from warrener.db.rows.map_tasks import MapItemChunkRow, MapItemCounts, MapTaskRow
 from warrener.db.rows.tasks import WORK_STATES
 from warrener.db.tables import IS_OPEN, items, maps, tasks
 
@@ -17,6 +17,7 @@ IS_REPLACED = (
     exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, maps.c.first > tasks.c.n).correlate(tasks)
 )
 """The condition that a task is an item from a map's earlier list. Each new list gets higher task numbers."""
+IS_CACHE_HIT = tasks.c.flags.bitwise_and(int(TaskFlag.CACHE_HIT)) != 0
 VISIBLE_STATE = literal_column(
     f"CASE WHEN tasks.wait_type = '{DeferredWaitType.CACHE}' OR ((tasks.flags & {TaskFlag.CACHE_ATTEMPT.value}) > 0 "
     f"AND tasks.state IN ({', '.join(repr(state.value) for state in sorted(WORK_STATES))})) "
@@ -65,25 +66,27 @@ class MapTaskQueries(BaseQueries):
             (n, TaskState(state), output) for n, state, output in self._connection.execute(query.order_by(tasks.c.n))
         ]
 
-    def get_progress(self, run: RunId, only: int | None = None) -> dict[int, tuple[int, dict[str, int]]]:
-        """Return each map's number of items and its item counts by state, keyed by the map's task number.
+    def list_with_items(self, run: RunId) -> Sequence[MapTaskRow]:
+        """Return the maps of a run that have items."""
+        return self._fetch_all(MapTaskRow, select(maps).where(maps.c.run == run, maps.c.size > 0))
 
-        `only` restricts the result to the map with that task number.
-        """
+    def get_progress(self, run: RunId, only: Collection[int] | None = None) -> dict[int, MapItemCounts]:
+        """Count the items of a run's maps, or `only` of those with these task numbers. The keys are task numbers."""
         present = tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1)
         condition = (maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, present)
         group = (maps.c.n, maps.c.size, VISIBLE_STATE)
         query = (
-            select(*group, func.count())
+            select(*group, func.count(), func.count(case((IS_CACHE_HIT, 1))))
             .select_from(maps)
             .outerjoin(tasks, and_(*condition))
             .where(maps.c.run == run, maps.c.size > 0)
         )
         if only is not None:
-            query = query.where(maps.c.n == only)
-        found: dict[int, tuple[int, dict[str, int]]] = {}
-        for n, size, state, number in self._connection.execute(query.group_by(*group)):
-            counts = found.setdefault(n, (size, {}))[1]
+            query = query.where(maps.c.n.in_(sorted(only)))
+        found: dict[int, MapItemCounts] = {}
+        for n, size, state, number, cached in self._connection.execute(query.group_by(*group)):
+            counts = found.setdefault(n, MapItemCounts(size))
             if state is not None:
-                counts[state] = number
+                counts.counts[state] = number
+                counts.cached += cached
         return found

@@ -39,8 +39,8 @@ from warrener.core.run_states import COUNTS_AS_FAILED, FINAL_RUN_STATES, RunStat
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskFlag, TaskState
 from warrener.db.queries.base import BaseQueries, SqlRowListParameter, build_in_condition
-from warrener.db.queries.map_tasks import IS_REPLACED, VISIBLE_STATE
-from warrener.db.queries.tasks import HAS_FAILED
+from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_REPLACED, VISIBLE_STATE
+from warrener.db.queries.tasks import HAS_FAILED, STARTED_AT
 from warrener.db.rows.monitoring import (
     FinishedTaskTimes,
     RunCandidate,
@@ -78,11 +78,8 @@ MAX_COUNTED_TASKS = 300
 """The default for the number of tasks up to which the progress of a run is counted task by task."""
 _MAX_FAILED_MAPS = 100
 _IS_MAP = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n).correlate(tasks)
-_STARTED_AT = func.coalesce(tasks.c.started_at, case((tasks.c.kind == TaskKind.WORKFLOW, tasks.c.dispatched_at)))
-"""When the latest attempt started. A task that runs a sub-workflow is dispatched, but no worker starts it."""
-_IS_CACHE_HIT = tasks.c.flags.bitwise_and(int(TaskFlag.CACHE_HIT)) != 0
 _IS_RUNNING = VISIBLE_STATE == TaskState.RUNNING
-_HAS_STARTED_CHILD = and_(runs.c.parent == tasks.c.run, runs.c.parent_n == tasks.c.n, ~_IS_CACHE_HIT)
+_HAS_STARTED_CHILD = and_(runs.c.parent == tasks.c.run, runs.c.parent_n == tasks.c.n, ~IS_CACHE_HIT)
 
 
 class MonitoringQueries(BaseQueries):
@@ -313,7 +310,7 @@ class MonitoringQueries(BaseQueries):
         """
         accepted_at = select(runs.c.accepted_at).where(runs.c.id == tasks.c.run).scalar_subquery()
         since = case(
-            (tasks.c.finished_at.is_not(None), _STARTED_AT),
+            (tasks.c.finished_at.is_not(None), STARTED_AT),
             (tasks.c.state == TaskState.READY, tasks.c.ready_at),
             (tasks.c.state == TaskState.DISPATCHED, tasks.c.dispatched_at),
             else_=func.coalesce(tasks.c.started_at, tasks.c.dispatched_at, tasks.c.ready_at, accepted_at),
@@ -357,7 +354,7 @@ class MonitoringQueries(BaseQueries):
             The tasks, the number of their runs, and whether no tasks were left out.
         """
         ids, is_complete = self._list_latest(workflow, since)
-        started = type_coerce(_STARTED_AT, BigInteger)
+        started = type_coerce(STARTED_AT, BigInteger)
         query = select(
             *tasks.c["run", "workflow", "name", "state"],
             tasks.c.flags.bitwise_and(int(TaskFlag.CACHE_HIT)),
@@ -412,7 +409,7 @@ def _build_select_progress(dialect: str) -> tuple[Select[Any], SqlRowListParamet
     in_list = tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1)
     is_item = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, in_list).correlate(tasks)
     is_top_level = and_(tasks.c.parent.is_(None), tasks.c.name != PUBLISH_TASK_NAME, ~has_items)
-    is_empty = and_(tasks.c.parent.is_(None), has_succeeded, tasks.c.attempt == 0, ~_IS_CACHE_HIT)
+    is_empty = and_(tasks.c.parent.is_(None), has_succeeded, tasks.c.attempt == 0, ~IS_CACHE_HIT)
     has_child = exists().where(_HAS_STARTED_CHILD).correlate(tasks)
     is_counted = and_(or_(is_top_level, is_item), ~is_empty, or_(tasks.c.kind != TaskKind.WORKFLOW, ~has_child))
     succeeded, failed, running = (

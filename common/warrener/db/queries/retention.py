@@ -15,7 +15,7 @@ from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_states import FINAL_TASK_STATES
 from warrener.db.queries.base import BaseQueries, build_in_condition, build_upsert
 from warrener.db.queries.run_commands import has_pending_command
-from warrener.db.rows.retention import ArchiveRow
+from warrener.db.rows.retention import ArchiveRow, RunOutcomeRow
 from warrener.db.rows.schedules import build_schedule_name
 from warrener.db.tables import (
     TimestampColumnType,
@@ -176,6 +176,11 @@ class RunRetentionQueries(BaseQueries):
         self._upsert(run_outcomes, rows)  # A restored run can be deleted a second time.
         for workflow in sorted({row["workflow"] for row in rows}):
             self._trim_outcomes(workflow)
+
+    def get_outcome(self, run: RunId) -> RunOutcomeRow | None:
+        """Return the outcome of a deleted top-level run, if it is still known."""
+        query = select(run_outcomes).where(run_outcomes.c.run == run, run_outcomes.c.state.is_not(None))
+        return self._fetch_first(RunOutcomeRow, query)
 
     def _trim_outcomes(self, workflow: str) -> None:
         """Keep only the newest `MAX_OUTCOMES` recorded outcomes of a workflow's deleted runs.

@@ -7,10 +7,12 @@ from dataclasses import asdict
 from datetime import datetime, timedelta
 from functools import lru_cache
 from types import NoneType
-from typing import Any, cast
+from typing import Any, Literal, cast
 
 from pydantic import TypeAdapter
 from sqlalchemy import (
+    BigInteger,
+    BindParameter,
     ColumnElement,
     Connection,
     Double,
@@ -26,16 +28,25 @@ from sqlalchemy import (
     or_,
     select,
     text,
+    true,
     tuple_,
+    type_coerce,
     union_all,
     update,
 )
 
 from warrener.core.field_types import MAX_INT32
-from warrener.core.ids import RunId, TaskRef, WorkerName, get_creation_key
+from warrener.core.ids import RunId, TaskRef, WorkerName, get_creation_key, get_run_shard
 from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_kinds import MAP_GROUP_SUFFIX
-from warrener.core.task_states import AWAITED_RUN_FAILED, FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState
+from warrener.core.task_kinds import MAP_GROUP_SUFFIX, TaskKind
+from warrener.core.task_states import (
+    AWAITED_RUN_FAILED,
+    FINAL_TASK_STATES,
+    IN_FLIGHT_STATES,
+    DeferredWaitType,
+    TaskFlag,
+    TaskState,
+)
 from warrener.db.queries import ready_queues
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
@@ -47,7 +58,7 @@ from warrener.db.queries.base import (
     build_text_parameter,
     to_shard_tuple,
 )
-from warrener.db.queries.map_tasks import IS_REPLACED, VISIBLE_STATE
+from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_REPLACED, VISIBLE_STATE
 from warrener.db.rows.runs import RunExclusionFilter, RunRow
 from warrener.db.rows.tasks import (
     LARGE_COLUMNS,
@@ -136,6 +147,12 @@ _DISPLAY_ORDER = (
     TaskState.SKIPPED,
     TaskState.SUCCEEDED,
 )
+_DISPLAY_RANK = case(
+    {state.value: n for n, state in enumerate(_DISPLAY_ORDER)}, value=tasks.c.state, else_=len(TaskState)
+)
+_COUNTS_AS_FAILED = tasks.c.state.in_(sorted(COUNTS_AS_FAILED))
+STARTED_AT = func.coalesce(tasks.c.started_at, case((tasks.c.kind == TaskKind.WORKFLOW, tasks.c.dispatched_at)))
+"""When the latest attempt started. A task that runs a sub-workflow is dispatched, but no worker starts it."""
 _IS_LISTED = and_(~IS_REPLACED, ~tasks.c.name.endswith(MAP_GROUP_SUFFIX))
 """The condition that users see a task. The task that reads the items of a map is reported through that map."""
 _IS_VISIBLE_WHEN_COLLAPSED = or_(
@@ -202,22 +219,17 @@ class TaskQueries(BaseQueries):
 
         Map items are included only if they failed.
         """
-        rank = case(
-            {state.value: n for n, state in enumerate(_DISPLAY_ORDER)}, value=tasks.c.state, else_=len(TaskState)
-        )
         query = select(*_COLUMNS).where(tasks.c.run == run, _IS_VISIBLE_WHEN_COLLAPSED)
-        return self._select(query.order_by(rank, tasks.c.n).limit(limit))
+        return self._select(query.order_by(_DISPLAY_RANK, tasks.c.n).limit(limit))
 
     def count_by_state(self, run: RunId) -> dict[str, int]:
         """Return the number of a run's tasks in each state."""
         query = select(VISIBLE_STATE, func.count()).where(tasks.c.run == run, _IS_LISTED).group_by(VISIBLE_STATE)
         return self._fetch_dict(query)
 
-    def count_cache_hits(self, run: RunId) -> dict[int | None, int]:
-        """Return how many of a run's tasks got a cached result, by the number of their map, or None outside maps."""
-        is_hit = tasks.c.flags.bitwise_and(int(TaskFlag.CACHE_HIT)) != 0
-        query = select(tasks.c.parent, func.count()).where(tasks.c.run == run, is_hit, ~IS_REPLACED)
-        return self._fetch_dict(query.group_by(tasks.c.parent))
+    def count_cache_hits(self, run: RunId) -> int:
+        """Return how many of a run's tasks outside maps got a cached result."""
+        return self._count(select(tasks.c.n).where(tasks.c.run == run, IS_CACHE_HIT, tasks.c.parent.is_(None)))
 
     def count_by_group(self, run: RunId) -> dict[str, list[TaskStateCount]]:
         """Return a run's task counts by group, with the groups in the order of their first tasks.
@@ -238,9 +250,42 @@ class TaskQueries(BaseQueries):
 
     def list_page(self, run: RunId, criteria: TaskFilter) -> tuple[Sequence[TaskRow], int | None]:
         """Return a page of tasks without their specs and outputs, and the `after` value for the next page, if any."""
-        query = (
-            select(*_LIST_COLUMNS).where(tasks.c.run == run, _IS_LISTED).order_by(tasks.c.n).limit(criteria.limit + 1)
-        )
+        query = self._build_select_listed(run, criteria).order_by(tasks.c.n).limit(criteria.limit + 1)
+        rows = self._connection.execute(query).all()
+        return self._parse_rows(rows[: criteria.limit]), rows[-2].n if len(rows) > criteria.limit else None
+
+    def list_sorted(
+        self, run: RunId, criteria: TaskFilter, sort: Literal["number", "state", "duration"], offset: int, now: datetime
+    ) -> Sequence[TaskRow]:
+        """Return tasks without their specs and outputs, skipping the first `offset`.
+
+        The order `state` is failed tasks, then tasks in flight, then all others, each by number. The order `duration`
+        is longest first, and is the only one that has to read all tasks.
+        """
+        query, order = self._build_select_listed(run, criteria), [tasks.c.n.asc()]
+        if sort == "duration":
+            end = func.coalesce(type_coerce(tasks.c.finished_at, BigInteger), to_microseconds(now))
+            order.insert(0, (end - type_coerce(STARTED_AT, BigInteger)).desc().nulls_last())
+        selections: list[ColumnElement[bool]] = [true()]
+        if sort == "state":
+            failed = select(tasks.c.n).where(tasks.c.run == run, IS_UNSUCCESSFUL, _COUNTS_AS_FAILED)
+            in_flight = select(tasks.c.n).where(
+                IS_IN_FLIGHT, _is_in_run_of_shard(get_creation_key(run), get_run_shard(run))
+            )
+            others = tasks.c.state.not_in(sorted({*COUNTS_AS_FAILED, *IN_FLIGHT_STATES}))
+            selections = [tasks.c.n.in_(failed.correlate(None)), tasks.c.n.in_(in_flight.correlate(None)), others]
+        found: list[TaskRow] = []
+        for selection in selections:
+            part = query.where(selection)
+            rows = self._select(part.order_by(*order).offset(offset).limit(criteria.limit - len(found)))
+            found += rows
+            if len(found) == criteria.limit:
+                break
+            offset = 0 if rows or not offset else offset - self._count(part)
+        return found
+
+    def _build_select_listed(self, run: RunId, criteria: TaskFilter) -> Select[Any]:
+        query = select(*_LIST_COLUMNS).where(tasks.c.run == run, _IS_LISTED)
         if criteria.group:
             query = query.where(self._build_group_condition(run, criteria.group))
         if criteria.states:
@@ -249,8 +294,29 @@ class TaskQueries(BaseQueries):
             query = query.where(tasks.c.n > criteria.after)
         if criteria.since is not None:
             query = query.where(tasks.c.changed > criteria.since)
-        rows = self._connection.execute(query).all()
-        return self._parse_rows(rows[: criteria.limit]), rows[-2].n if len(rows) > criteria.limit else None
+        if criteria.search:
+            query = query.where(tasks.c.name.icontains(criteria.search, autoescape=True))
+        if criteria.with_output:
+            query = query.where(tasks.c.state == TaskState.SUCCEEDED, tasks.c.output != "null")
+        return query
+
+    def get_output_previews(self, run: RunId, numbers: Collection[int], max_chars: int) -> dict[int, tuple[str, int]]:
+        """Return the first characters and the length of the output of each of these tasks, by task number."""
+        query = select(tasks.c.n, func.substr(tasks.c.output, 1, max_chars), func.length(tasks.c.output))
+        query = query.where(tasks.c.run == run, tasks.c.n.in_(sorted(numbers)), tasks.c.output.is_not(None))
+        return {n: (start, length) for n, start, length in self._connection.execute(query)}
+
+    def list_adjacent(self, ref: TaskRef, limit: int, *, is_upstream: bool) -> tuple[Sequence[TaskRow], int]:
+        """Return some of the tasks that a task depends on, or that depend on it, and the number of all of them.
+
+        Failed tasks come first, and succeeded ones last.
+        """
+        own, other = (needs.c.n, needs.c.upstream) if is_upstream else (needs.c.upstream, needs.c.n)
+        numbers = select(other).where(needs.c.run == ref.run, own == ref.n)
+        state = select(_DISPLAY_RANK).where(tasks.c.run == ref.run, tasks.c.n == other).scalar_subquery()
+        refs = [TaskRef(ref.run, n) for n in self._connection.scalars(numbers.order_by(state, other).limit(limit))]
+        rows = self.load(refs)
+        return [rows[item] for item in refs if item in rows], len(refs) if len(refs) < limit else self._count(numbers)
 
     def _build_group_condition(self, run: RunId, group: str) -> ColumnElement[bool]:
         """Return the condition that a task of a run belongs to a group."""
@@ -395,9 +461,10 @@ class TaskQueries(BaseQueries):
         )
         return [(upstream, _to_condition(on, cases)) for upstream, on, cases in self._connection.execute(query)]
 
-    def list_upstream_names(self, ref: TaskRef) -> Sequence[str]:
-        """Return the names of a task's dependencies, sorted by task number."""
+    def list_upstream_names(self, ref: TaskRef, limit: int = 1_000) -> Sequence[str]:
+        """Return the names of a task's first dependencies, sorted by task number."""
         needed = select(needs.c.upstream).where(needs.c.run == ref.run, needs.c.n == ref.n)
+        needed = needed.order_by(needs.c.upstream).limit(limit)
         query = select(tasks.c.name).where(tasks.c.run == ref.run, tasks.c.n.in_(needed)).order_by(tasks.c.n)
         return self._connection.scalars(query).all()
 
@@ -533,6 +600,14 @@ def _build_run_condition(run: RunId, numbers: range | None) -> ColumnElement[boo
     return and_(tasks.c.run == run, tasks.c.n >= numbers.start, tasks.c.n < numbers.stop)
 
 
+def _is_in_run_of_shard(creation_key: str | BindParameter[Any], shard: int | BindParameter[Any]) -> ColumnElement[bool]:
+    """Return the condition that a task belongs to a run, for a query that is to use an index of the run's shard.
+
+    A comparison of the run's ID would make the database read all of the run's tasks by their primary key.
+    """
+    return and_(tasks.c.shard == shard, build_creation_key(tasks.c.run) == creation_key)
+
+
 def _select_maps(run: RunId) -> Select[Any]:
     """Return a query for the numbers and names of a run's map tasks."""
     numbers = select(maps.c.n).where(maps.c.run == run)
@@ -566,9 +641,7 @@ def _build_select_by_names(*, skip_replaced: bool) -> Executable:
 @lru_cache
 def _build_select_active_sample(*, is_small: bool) -> Executable:
     in_run = tasks.c.run == bindparam("run")
-    # A comparison of the run itself would make the database read all of the run's tasks by their primary key.
-    in_shard = and_(tasks.c.shard == bindparam("shard"), build_creation_key(tasks.c.run) == bindparam("key"))
-    scope = in_run if is_small else in_shard
+    scope = in_run if is_small else _is_in_run_of_shard(bindparam("key"), bindparam("shard"))
     parts = (
         select(*_COLUMNS).where(*conditions).limit(LIMIT_PARAMETER).subquery()
         for conditions in ((IS_READY, scope), (IS_IN_FLIGHT, scope), (IS_DELAYED, in_run))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from warrener.core.ids import RunId, TaskRef
 
@@ -42,6 +42,15 @@ class MapTaskRow:
     def is_waiting_for(self, n: int) -> bool:
         """Return whether task number `n` is one of this map's items, or the task that reads its items from a file."""
         return self.first <= n < self.first + (self.size or self.created)
+
+
+@dataclass(slots=True)
+class MapItemCounts:
+    """A map's number of items, the numbers of the created ones by state, and the number that got a cached result."""
+
+    size: int
+    counts: dict[str, int] = field(default_factory=dict)
+    cached: int = 0
 
 
 @dataclass(frozen=True, slots=True)

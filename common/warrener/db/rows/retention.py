@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 from warrener.core.ids import RunId
 
@@ -18,3 +18,13 @@ class ArchiveRow:
     run: RunId
     finished_at: datetime
     fields: Mapping[str, Any]
+
+
+class RunOutcomeRow(NamedTuple):
+    """The final state of a deleted top-level run. `warrener.db.tables` explains the columns."""
+
+    run: RunId
+    workflow: str
+    time: datetime
+    state: str
+    finished_at: datetime

@@ -88,6 +88,7 @@ class TaskRow:
     child_run: RunId | None = None
     cache_attempts: int | None = None
     cache_miss: str | None = None
+    kept_dir: str | None = None
     message: str | None = None
     output: str | None = None
     ref: TaskRef = field(init=False, repr=False)
@@ -292,6 +293,10 @@ class TaskFilter:
     after: int | None = None
     since: int | None = None
     limit: int = 100
+    search: str = ""
+    """A text that the name must contain, in any case."""
+    with_output: bool = False
+    """Whether the task must have succeeded with an output other than `null`."""
 
 
 @dataclass(frozen=True, slots=True)

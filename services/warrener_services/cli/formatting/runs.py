@@ -15,7 +15,6 @@ from warrener.client.run_progress import format_map_progress
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.durations import format_duration, format_elapsed
 from warrener.core.json_utils import Json
-from warrener.core.kept_files import split_kept_dir
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.sizes import format_binary_size, format_size
 from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, NO_RESULT_REASON, TaskState
@@ -238,7 +237,7 @@ def format_task_note(task: TaskView) -> str:
         return format_map_progress(task.items)
     if task.progress is not None and task.state in LEASED_STATES:
         return format_attempt_progress(task.progress)
-    note = split_kept_dir(task.message or "")[0] or ("" if task.state in IN_FLIGHT_STATES else task.cause) or ""
+    note = task.message or ("" if task.state in IN_FLIGHT_STATES else task.cause) or ""
     is_plain = task.state is TaskState.SUCCEEDED and not (task.cache_hit or task.has_note)
     # In a first run, every task would report a miss, which looks like a problem and explains nothing.
     if task.cache_miss not in (None, NO_RESULT_REASON) and (is_plain or not note):
@@ -250,7 +249,7 @@ def suggest_next_commands(run: RunDetailView) -> list[str]:
     """Return lines that suggest which commands to run next, if a task has failed or the run has made no progress."""
     failed = [task for task in run.tasks if task.state is TaskState.FAILED]
     if failed:
-        kept = [(task.name, directory) for task in failed if (directory := split_kept_dir(task.message or "")[1])]
+        kept = [(task.name, task.kept_dir) for task in failed if task.kept_dir]
         files = [format_one_line(f"Files that {name} wrote: {directory}", 1_000) for name, directory in kept[:3]]
         return ["", *files, _suggest_log_command(run, failed), *_suggest_retry(run, failed[0])]
     if run.state in FINAL_RUN_STATES or any(
@@ -355,6 +354,7 @@ def _list_task_fields(task: TaskDetailView) -> list[tuple[str, str]]:
             else "",
         ),
         ("code", str(task.exit_code or "")),
+        ("files", format_one_line(task.kept_dir or "", 1_000)),
         (
             "output",
             f"{task.output_length:,} characters in total; see the individual items" if task.output_length else "",

@@ -6,16 +6,17 @@ import hashlib
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from operator import attrgetter
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import structlog
 from pydantic import ValidationError
 
 from warrener.api.alerts import DeadLetterDetailView, DeadLetterView
 from warrener.api.runs import (
+    ArchivedRunView,
     AuditEntryView,
     RunDetailView,
     RunFailureView,
@@ -26,12 +27,12 @@ from warrener.api.runs import (
 )
 from warrener.api.tasks import AttemptView, MapItemsView, StaleReportView, TaskDetailView, TaskView
 from warrener.core.errors import ConflictError, NotFoundError
-from warrener.core.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef
+from warrener.core.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef, is_run_id
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import LEASED_STATES, DeferredWaitType, TaskFlag, TaskState
-from warrener.core.validation_messages import suggest_name
+from warrener.core.validation_messages import format_name, suggest_name
 from warrener.db.base import Transaction
 from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.db.rows.monitoring import RunEndPosition
@@ -45,7 +46,7 @@ from warrener.db.rows.tasks import (
     list_cache_attempts,
     to_visible_attempt,
 )
-from warrener.messages.usage_and_progress import ProgressSnapshot, parse_progress, parse_usage
+from warrener.messages.usage_and_progress import ProgressSnapshot, RequestedResources, parse_progress, parse_usage
 from warrener.scheduling.wait_state import CHECKING_CACHE
 
 R = TypeVar("R")
@@ -210,12 +211,32 @@ def _get_cursor_time(tx: Transaction, cursor: str) -> datetime | None:
 
 
 def build_run_detail(
-    tx: Transaction, run: RunRow, max_tasks: int | None = None, *, with_progress: bool = False
+    tx: Transaction, run: RunRow, max_tasks: int | None = None, *, with_progress: bool = False, with_tasks: bool = True
 ) -> RunDetailView:
     """Build the detail view of a run with all of its tasks, or with at most `max_tasks` of them.
 
-    The view's `etag` field is a digest that changes whenever the run does.
+    Without `with_tasks`, the tasks are neither listed nor counted, so that the size of the run does not matter. The
+    view's `etag` field is a digest that changes whenever the view does.
     """
+    annotations = tx.runs.list_annotations(run.id)
+    progress = tx.monitoring.count_progress([run], _MAX_COUNTED_TASKS)[run.id] if with_progress else None
+    view = build_run_view(run, resume_pending=is_resume_pending(tx, run), failure=build_failure_view(tx, run))
+    detail = RunDetailView(
+        **view.model_dump(exclude={"progress"}),
+        **(_read_task_fields(tx, run, max_tasks) if with_tasks else {}),
+        progress=progress and RunProgressView.from_row(progress),
+        params=_parse_stored_json(run.params),
+        tags=[annotation.text for annotation in annotations if annotation.n],
+        note="".join(annotation.text for annotation in annotations if not annotation.n),
+        audit_log=build_views(tx.commands.list_audit_entries(run.id), _build_audit_entry_view),
+    )
+    # Exclude due times, because they change with every lease renewal.
+    content = detail.model_dump_json(exclude={"tasks": {"__all__": {"due_at"}}})
+    return detail.model_copy(update={"etag": hashlib.blake2b(content.encode(), digest_size=8).hexdigest()})
+
+
+def _read_task_fields(tx: Transaction, run: RunRow, max_tasks: int | None) -> dict[str, Any]:
+    """Return the fields of `RunDetailView` that list and count the run's tasks."""
     maps = build_map_views(tx, run.id)
     item_count = sum(sum(items.counts.values()) for items in maps.values())
     if max_tasks is None or run.tasks - item_count <= max_tasks:
@@ -231,30 +252,24 @@ def build_run_detail(
     # The task that reads a map's items is not itself an item.
     top_level_count = sum(row.parent not in maps for row in rows)
     cached_count = (
-        tx.tasks.count_cache_hits(run.id).get(None, 0)
+        tx.tasks.count_cache_hits(run.id)
         if truncated
         else sum(TaskFlag.CACHE_HIT in row.flags for row in rows if row.parent is None)
     )
-    annotations = tx.runs.list_annotations(run.id)
-    detail = RunDetailView(
-        **build_run_view(
-            run, resume_pending=is_resume_pending(tx, run), failure=build_failure_view(tx, run)
-        ).model_dump(),
-        params=_parse_stored_json(run.params),
-        tags=[annotation.text for annotation in annotations if annotation.n],
-        note="".join(annotation.text for annotation in annotations if not annotation.n),
-        counts=counts,
-        cached=sum(items.cached for items in maps.values()) + cached_count,
-        tasks=build_task_views(tx, rows, maps),
-        audit_log=build_views(tx.commands.list_audit_entries(run.id), _build_audit_entry_view),
-        omitted=sum(counts.values()) - item_count - top_level_count if truncated else 0,
-    )
-    if with_progress:
-        progress = tx.monitoring.count_progress([run], _MAX_COUNTED_TASKS)[run.id]
-        detail = detail.model_copy(update={"progress": RunProgressView.from_row(progress)})
-    # Exclude due times, because they change with every lease renewal.
-    content = detail.model_dump_json(exclude={"tasks": {"__all__": {"due_at"}}})
-    return detail.model_copy(update={"etag": hashlib.blake2b(content.encode(), digest_size=8).hexdigest()})
+    return {
+        "counts": counts,
+        "cached": sum(items.cached for items in maps.values()) + cached_count,
+        "tasks": build_task_views(tx, rows, maps),
+        "omitted": sum(counts.values()) - item_count - top_level_count if truncated else 0,
+    }
+
+
+def build_archived_run_view(tx: Transaction, name: str) -> ArchivedRunView:
+    """Return what is known about a run that has left the database. Raise `NotFoundError` if nothing is."""
+    if (outcome := tx.retention.get_outcome(RunId(name)) if is_run_id(name) else None) is None:
+        raise NotFoundError(format_run_not_found(format_name(name)))
+    project, _, workflow = outcome.workflow.partition("/")
+    return ArchivedRunView.from_row(outcome, id=outcome.run, project=project, workflow=workflow)
 
 
 def _build_audit_entry_view(entry: RunAuditEntry) -> AuditEntryView:
@@ -263,18 +278,15 @@ def _build_audit_entry_view(entry: RunAuditEntry) -> AuditEntryView:
     return AuditEntryView.from_row(entry, detail=detail, ticket=ticket)
 
 
-def build_map_views(tx: Transaction, run: RunId, only: int | None = None) -> dict[int, MapItemsView]:
-    """Count the items of a run's maps, or only of the map with the task number `only`. The keys are task numbers."""
+def build_map_views(tx: Transaction, run: RunId, only: Collection[int] | None = None) -> dict[int, MapItemsView]:
+    """Count the items of a run's maps, or `only` of those with these task numbers. The keys are task numbers."""
     progress = tx.maps.get_progress(run, only)
     if not progress:
         return {}
-    hits, maps = tx.tasks.count_cache_hits(run), tx.maps.load([TaskRef(run, n) for n in progress])
+    maps = tx.maps.load([TaskRef(run, n) for n in progress])
     first_items = tx.tasks.load([TaskRef(run, row.first) for row in maps.values()]).values()
     starts = {item.parent: item.started_at or item.finished_at for item in first_items}
-    return {
-        n: MapItemsView(size=size, counts=counts, cached=hits.get(n, 0), started_at=starts.get(n))
-        for n, (size, counts) in progress.items()
-    }
+    return {n: MapItemsView.from_row(counts, started_at=starts.get(n)) for n, counts in progress.items()}
 
 
 def build_task_views(tx: Transaction, rows: Sequence[TaskRow], maps: Mapping[int, MapItemsView]) -> list[TaskView]:
@@ -324,19 +336,29 @@ def build_task_view(row: TaskRow, items: MapItemsView | None = None, usage: Atte
     )
 
 
-def build_task_detail(tx: Transaction, row: TaskRow) -> TaskDetailView:
-    """Build the detail view of a task, including its earlier attempts and its stale reports."""
+def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool = True) -> TaskDetailView:
+    """Build the detail view of a task, including its earlier attempts and its stale reports.
+
+    Without `with_item_outputs`, the view of a map has no output.
+    """
     attempts, stale_reports = tx.tasks.list_attempts(row.ref), tx.diagnostics.list_stale_reports(row.ref)
-    items = build_map_views(tx, row.run, row.n).get(row.n)
+    items = build_map_views(tx, row.run, [row.n]).get(row.n)
     usage = {item.attempt: item for item in tx.tasks.list_usage([row.ref])}
     latest, hidden = usage.get(row.attempt), list_cache_attempts(row, attempts)
-    length = _get_item_outputs_length(tx, row) if items else 0
-    output = list_item_outputs(tx, row) if items and length <= _MAX_INLINE_OUTPUT_CHARS else get_task_output(row)
+    has_item_outputs = items is not None and with_item_outputs
+    length = _get_item_outputs_length(tx, row) if has_item_outputs else 0
+    output = (
+        list_item_outputs(tx, row) if has_item_outputs and length <= _MAX_INLINE_OUTPUT_CHARS else get_task_output(row)
+    )
     return TaskDetailView(
         **build_task_view(row, items, latest).model_dump(),
         usage=None if latest is None else parse_usage(latest.usage),
         run=row.run,
         needs=list(tx.tasks.list_upstream_names(row.ref)),
+        requested=_build_requested_resources(row),
+        limits=[use.name for use in row.limits],
+        timeout_s=row.policy.timeout_s,
+        max_tries=row.policy.retry.count + 1,
         output=output,
         output_length=length if length > _MAX_INLINE_OUTPUT_CHARS else None,
         attempts=build_views(
@@ -348,6 +370,19 @@ def build_task_detail(tx: Transaction, row: TaskRow) -> TaskDetailView:
             lambda item: StaleReportView.from_row(item, attempt=to_visible_attempt(item.attempt, hidden)),
         ),
     )
+
+
+def _build_requested_resources(row: TaskRow) -> RequestedResources:
+    """Return the `resources` of a task, except for those that are given by templates which are still unrendered."""
+    spec = row.parse_spec()
+    try:
+        given = spec.get("template", spec).get("resources") or {}
+        amounts = {name: given.get(name.removesuffix("_bytes")) for name in RequestedResources.model_fields}
+        return RequestedResources.model_validate(
+            {name: value for name, value in amounts.items() if not isinstance(value, str)}
+        )
+    except (AttributeError, ValidationError):  # The spec is corrupt.
+        return RequestedResources()
 
 
 def _build_attempt_view(row: EndedAttemptRow, usage: AttemptUsageRow | None, hidden: Sequence[int]) -> AttemptView:

@@ -8,12 +8,21 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
+from datetime import datetime
 
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.run_files import JsonTextPage
-from warrener.api.tasks import TaskGroupPage, TaskGroupView, TaskPage
+from warrener.api.tasks import (
+    OutputPreviewView,
+    TaskDependenciesView,
+    TaskGroupPage,
+    TaskGroupView,
+    TaskPage,
+    TaskSortOrder,
+    TaskView,
+)
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
-from warrener.core.ids import RunId
+from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.base import Transaction
@@ -28,8 +37,9 @@ from warrener.db.rows.tasks import (
 from warrener.workflows.planning.task_results import format_output_page, load_task_results
 from warrener.workflows.planning.unresolved_spec import apply_memory_growth, parse_unresolved_spec, resolve_spec
 from warrener.workflows.templates.filters import TemplateCostBudget
-from warrener_services.gateway.queries.runs import build_map_views, build_task_views, build_views
+from warrener_services.gateway.queries.runs import build_map_views, build_task_view, build_task_views, build_views
 
+_OUTPUT_PREVIEW_CHARS = 2_000
 _CHANGE_CURSOR = re.compile(r"([0-9]{1,18})-([0-9a-f]{8})")
 """The format of the `since` cursor: a change number, and a digest that changes when such numbers become invalid."""
 
@@ -56,9 +66,40 @@ def build_task_page(tx: Transaction, run: RunId, filters: TaskFilter, since: str
             )
         changed = f"{last.number}-{current_era}"
     rows, next_cursor = tx.tasks.list_page(run, replace(filters, since=number))
-    has_maps = tx.maps.load([row.ref for row in rows if row.parent is None])
-    views = build_task_views(tx, rows, build_map_views(tx, run) if has_maps else {})
-    return TaskPage(tasks=views, next=next_cursor, changed=changed)
+    return TaskPage(tasks=_build_listed_views(tx, run, rows, filters), next=next_cursor, changed=changed)
+
+
+def build_sorted_task_page(
+    tx: Transaction, run: RunId, filters: TaskFilter, *, sort: TaskSortOrder, offset: int, now: datetime
+) -> TaskPage:
+    """Build the page of a run's tasks that starts at an offset in the given order."""
+    rows = tx.tasks.list_sorted(run, replace(filters, limit=filters.limit + 1), sort, offset, now)
+    views = _build_listed_views(tx, run, rows[: filters.limit], filters)
+    return TaskPage(tasks=views, next=offset + filters.limit if len(rows) > filters.limit else None)
+
+
+def _build_listed_views(tx: Transaction, run: RunId, rows: Sequence[TaskRow], filters: TaskFilter) -> list[TaskView]:
+    maps = [ref.n for ref in tx.maps.load([row.ref for row in rows if row.parent is None])]
+    views = build_task_views(tx, rows, build_map_views(tx, run, maps) if maps else {})
+    if not filters.with_output:
+        return views
+    found = tx.tasks.get_output_previews(run, [row.n for row in rows], _OUTPUT_PREVIEW_CHARS)
+    previews = {n: OutputPreviewView(text=str(text), length=length) for n, (text, length) in found.items()}
+    return [view.model_copy(update={"output_preview": previews.get(view.n)}) for view in views]
+
+
+def build_task_dependencies(tx: Transaction, task: TaskRow, limit: int) -> TaskDependenciesView:
+    """List up to `limit` tasks that a task or its map depends on, and as many that depend on it."""
+    parent = None if task.parent is None else tx.tasks.load([ref := TaskRef(task.run, task.parent)]).get(ref)
+    upstream, upstream_count = tx.tasks.list_adjacent((parent or task).ref, limit, is_upstream=True)
+    downstream, downstream_count = tx.tasks.list_adjacent((parent or task).ref, limit, is_upstream=False)
+    return TaskDependenciesView(
+        map=parent and parent.name,
+        upstream=build_views(upstream, build_task_view),
+        upstream_count=upstream_count,
+        downstream=build_views(downstream, build_task_view),
+        downstream_count=downstream_count,
+    )
 
 
 def _parse_change_cursor(since: str) -> tuple[int, str]:

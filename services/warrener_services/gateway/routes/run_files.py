@@ -51,7 +51,7 @@ async def download_file(
     row = await gateway.read(lambda tx: find_run(tx, run))
     first = await _read_page(gateway, row, path, 0)
     if first.entries is not None:
-        raise InvalidRequestError(f"{path} is a directory; download the files in it one by one")
+        raise InvalidRequestError(f"{path or 'the path'} is a directory; download the files in it one by one")
 
     async def iter_content() -> AsyncIterator[bytes]:
         page = first
@@ -71,17 +71,21 @@ async def download_file(
 @router.get("/file-pages", summary="Read a page of a run's file or directory")
 async def get_file_page(
     run: RunIdParam,
-    path: Annotated[str, Query(max_length=MAX_PATH_LENGTH, description=_PATH_DESCRIPTION)],
+    path: Annotated[
+        str,
+        Query(max_length=MAX_PATH_LENGTH, description=f"{_PATH_DESCRIPTION} If it is empty, that directory is listed."),
+    ],
     gateway: GatewayDep,
     start: Annotated[int, Query(ge=0, le=2**50, description="Pass `next` from the previous page.")] = 0,
 ) -> RunFilePageView:
-    """Return a part of a file in the run directory, or some of the names in one of its subdirectories."""
+    """Return a part of a file in the run directory, or some of the entries of a directory."""
     return await _read_page(gateway, await gateway.read(lambda tx: find_run(tx, run)), path, start)
 
 
 async def _read_page(gateway: GatewayContext, run: RunRow, path: str, start: int) -> RunFilePageView:
     try:
-        split_relative_path(path)
+        if path:
+            split_relative_path(path)
     except OSError as error:
         raise InvalidRequestError(str(error)) from None
     site, local_path = gateway.site, None
@@ -91,7 +95,7 @@ async def _read_page(gateway: GatewayContext, run: RunRow, path: str, start: int
     else:
         page = await _request_page(gateway, run, path, start)
     if page.error:
-        raise NotFoundError(f"{path} of run {run.id} cannot be read: {page.error}")
+        raise NotFoundError(f"{path or 'the directory'} of run {run.id} cannot be read: {page.error}")
     fields = page.model_dump(include={"content", "entries", "size_bytes", "version", "next"})
     return RunFilePageView(**fields, local_path=local_path)
 

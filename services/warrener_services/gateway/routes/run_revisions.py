@@ -81,7 +81,7 @@ async def get_rescue_file(run: RunIdParam, gateway: GatewayDep) -> dict[str, Jso
         if (current.digest, current.params) != (row.digest, row.params):
             raise ConflictError(f"run {row.id} was changed while its rescue file was being written; try again")
         check_output_size(tx, current)
-        maps = tx.maps.get_progress(row.id)
+        maps = {item.n for item in tx.maps.list_with_items(row.id)}
         tasks = {task.name: task for task in tx.tasks.list_by_run(row.id, collapse_maps=True)}
         states = {name: task.state for name, task in tasks.items() if TaskFlag.OUTDATED not in task.flags}
         started = {name for name, task in tasks.items() if task.has_executed or task.n in maps}

@@ -7,11 +7,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Annotated, Any, TypeVar
 
-from fastapi import APIRouter, Query, Response
+from fastapi import APIRouter, Path, Query, Response
 from pydantic import AfterValidator, Field, PlainValidator
 
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel
 from warrener.api.runs import (
+    ArchivedRunView,
     BulkCommandRequest,
     BulkCommandResult,
     BulkRunsRequest,
@@ -43,6 +44,7 @@ from warrener.scheduling.joins import ON_SUCCEEDED, EdgeCondition
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import MAX_EXPLAINED, add_wait_reasons, build_run_explanation
 from warrener_services.gateway.queries.runs import (
+    build_archived_run_view,
     build_run_detail,
     build_run_page,
     build_run_view,
@@ -176,13 +178,16 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
     ] = None,
     *,
     progress: Annotated[bool, Query(description="Whether to set `progress`.")] = False,
+    tasks: Annotated[
+        bool, Query(description="Whether to set `tasks`, `counts`, `cached` and `omitted`. This reads all tasks.")
+    ] = True,
 ) -> Any:
     """Return a run with its tasks.
 
     For long polling, set `wait_s` and pass the `etag` value of the previous response. The response is then delayed
     until the run has changed or `wait_s` seconds have passed.
     """
-    build_view = partial(build_run_detail, max_tasks=max_tasks, with_progress=progress)
+    build_view = partial(build_run_detail, max_tasks=max_tasks, with_progress=progress, with_tasks=tasks)
     detail = await gateway.read(lambda tx: build_view(tx, find_run(tx, run)))
     if wait_s and detail.etag == etag:
         detail = await _poll_run(gateway, detail.id, build_view, lambda view: view.etag != etag, wait_s)
@@ -213,6 +218,17 @@ async def _poll_run(
             await watcher.wait(deadline_s - clock(), debounce_s=_DEBOUNCE_S)
 
 
+@router.get("/archived-runs/{run}", summary="Get the outcome of an archived run")
+async def get_archived_run(
+    run: Annotated[str, Path(description="The run's full ID.")], gateway: GatewayDep
+) -> ArchivedRunView:
+    """Return the workflow and the final state of a top-level run that has been archived or purged.
+
+    They are kept for the latest runs of each workflow. `warrener admin archive` reads and restores the rest of a run.
+    """
+    return await gateway.read(lambda tx: build_archived_run_view(tx, run))
+
+
 @router.get("/runs/{run}/outputs", summary="Get the outputs of a run's tasks")
 async def get_outputs(run: RunIdParam, gateway: GatewayDep) -> dict[str, Json]:
     """Return the outputs of the run's succeeded tasks, by task name. The output of a `for_each` task is a list."""
@@ -220,7 +236,7 @@ async def get_outputs(run: RunIdParam, gateway: GatewayDep) -> dict[str, Json]:
     def read(tx: Transaction) -> dict[str, Json]:
         row = find_run(tx, run)
         check_output_size(tx, row)
-        maps = tx.maps.get_progress(row.id)
+        maps = {item.n for item in tx.maps.list_with_items(row.id)}
         rows = [item for item in tx.tasks.list_by_run(row.id, collapse_maps=True) if item.state is TaskState.SUCCEEDED]
         return {item.name: list_item_outputs(tx, item) if item.n in maps else get_task_output(item) for item in rows}
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated
 
 from fastapi import APIRouter, Query
@@ -10,7 +11,16 @@ from starlette.convertors import PathConvertor, register_url_convertor
 
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel
 from warrener.api.run_files import JsonTextPage
-from warrener.api.tasks import ReferenceView, TaskDetailView, TaskExplanationView, TaskGroupPage, TaskPage
+from warrener.api.tasks import (
+    ReferenceView,
+    TaskDependenciesView,
+    TaskDetailView,
+    TaskExplanationView,
+    TaskGroupPage,
+    TaskPage,
+    TaskSortOrder,
+)
+from warrener.core.errors import InvalidRequestError
 from warrener.core.field_types import MAX_INT32, SanitizeForStorage
 from warrener.core.ids import ITEM_NAME_PATTERN
 from warrener.core.task_states import TaskState
@@ -22,6 +32,8 @@ from warrener_services.gateway.queries.runs import build_task_detail, find_run, 
 from warrener_services.gateway.queries.tasks import (
     build_group_page,
     build_output_page,
+    build_sorted_task_page,
+    build_task_dependencies,
     build_task_page,
     get_attempt_spec,
 )
@@ -58,16 +70,42 @@ class ListTasksRequest(RequestModel):
         "Pass `changed` from the first page of an earlier listing.",
     )
     limit: int = Field(default=100, ge=1, le=MAX_PAGE_SIZE)
+    search: Annotated[str, Field(max_length=300), SanitizeForStorage] = Field(
+        default="", description="Only tasks whose name contains this text, in any case."
+    )
+    with_output: bool = Field(
+        default=False, description="Only succeeded tasks that have an output, each with its `output_preview`."
+    )
+    sort: TaskSortOrder | None = Field(
+        default=None,
+        description="`state` puts failed tasks first and tasks in flight next, and `duration` the longest first. "
+        "With any `sort`, pages are selected with `offset` instead of `after`, and `since` is not available.",
+    )
+    offset: int = Field(default=0, ge=0, le=MAX_INT32, description="With `sort`, the number of tasks to skip.")
 
 
 @router.get("/tasks", summary="List the tasks of a run")
 async def list_tasks(run: RunIdParam, request: Annotated[ListTasksRequest, Query()], gateway: GatewayDep) -> TaskPage:
-    """List one page of a run's tasks, including `for_each` items, ordered by task number.
+    """List one page of a run's tasks, including `for_each` items, by default ordered by task number.
 
     If `since` is given, status 409 means that the changes are no longer known, and that the client must read all tasks
     again.
     """
-    filters = TaskFilter(request.group, frozenset(request.state), request.after, limit=request.limit)
+    filters = TaskFilter(
+        request.group,
+        frozenset(request.state),
+        request.after,
+        limit=request.limit,
+        search=request.search,
+        with_output=request.with_output,
+    )
+    if (sort := request.sort) is not None:
+        if request.after is not None or request.since is not None:
+            raise InvalidRequestError("sort: cannot be combined with `after` or `since`; select a page with `offset`")
+        build = partial(build_sorted_task_page, sort=sort, offset=request.offset, now=gateway.clock.now())
+        return await gateway.read(lambda tx: build(tx, find_run(tx, run).id, filters))
+    if request.offset:
+        raise InvalidRequestError("offset: requires `sort`; without it, select a page with `after`")
     return await gateway.read(lambda tx: build_task_page(tx, find_run(tx, run).id, filters, request.since))
 
 
@@ -85,15 +123,28 @@ async def get_task(
     attempt: Annotated[
         int | None, Query(ge=1, le=MAX_INT32, description="Include the task spec that this attempt was given.")
     ] = None,
+    *,
+    item_outputs: Annotated[bool, Query(description="Whether the output of a map lists those of its items.")] = True,
 ) -> TaskDetailView:
     """Return a task with its output, its earlier attempts, and any stale reports that were not applied."""
 
     def read(tx: Transaction) -> TaskDetailView:
         _, task = find_task(tx, run, name)
-        detail = build_task_detail(tx, task)
+        detail = build_task_detail(tx, task, with_item_outputs=item_outputs)
         return detail if attempt is None else detail.model_copy(update={"spec": get_attempt_spec(tx, task, attempt)})
 
     return await gateway.read(read)
+
+
+@router.get("/tasks/{name:task}/dependencies", summary="List the tasks upstream and downstream of a task")
+async def get_task_dependencies(
+    run: RunIdParam,
+    name: TaskNameParam,
+    gateway: GatewayDep,
+    limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE, description="The maximum number in each direction.")] = 20,
+) -> TaskDependenciesView:
+    """Return the tasks that a task depends on directly, and those that depend on it, with their states."""
+    return await gateway.read(lambda tx: build_task_dependencies(tx, find_task(tx, run, name)[1], limit))
 
 
 @router.get("/tasks/{name:task}/output", summary="Read a page of a task's output")

@@ -655,6 +655,7 @@ _INITIAL_FIELDS = dict.fromkeys(
         "cause",
         "message",
         "exit_code",
+        "kept_dir",
         "output",
         "worker",
         "instance_id",

@@ -53,7 +53,7 @@ MAX_CHANGED_TASKS = 5_000
 MAX_PLANNING_COST = 500_000_000
 """A tick also postpones further work when its planning cost reaches this value, which is about half a second."""
 _ATTEMPT_FIELDS = dict.fromkeys(
-    ("worker", "instance_id", "dispatched_at", "started_at", "cause", "message", "exit_code")
+    ("worker", "instance_id", "dispatched_at", "started_at", "cause", "message", "exit_code", "kept_dir")
 )
 
 
