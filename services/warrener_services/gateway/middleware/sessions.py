@@ -39,6 +39,7 @@ _EXTEND_INTERVAL = timedelta(minutes=1)
 _MAX_CACHED_SESSIONS = 1000
 _MAX_UNKNOWN_LOOKUPS = 64
 _CSRF_BYTES = 16
+_CSRF_SEED = slice(32, None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,12 +47,18 @@ class SessionCredentials:
     """What a request presents as proof of its session.
 
     Attributes:
-        secret: The value of the cookie.
+        secret: The value of the cookie, as 64 hexadecimal digits. Its second half determines the CSRF tokens.
         local_user: The ID of the user on this host who owns the connection, or `None` if that is unknown.
     """
 
     secret: str = field(repr=False)
     local_user: int | None
+
+    @classmethod
+    def generate(cls, local_user: int | None, previous: SessionCredentials | None = None) -> SessionCredentials:
+        """Return new credentials. They accept the CSRF tokens of `previous`, which a browser's other tabs still use."""
+        csrf_seed = secrets.token_hex(16) if previous is None else previous.secret[_CSRF_SEED]
+        return cls(secrets.token_hex(16) + csrf_seed, local_user)
 
     def compute_digest(self, token: str) -> str:
         """Return the key of the session's row, if the session belongs to this gateway token."""
@@ -75,7 +82,7 @@ class SessionCredentials:
         return len(masked) == _CSRF_BYTES and hmac.compare_digest(masked, self._mask_csrf_secret(mask))
 
     def _mask_csrf_secret(self, mask: bytes) -> bytes:
-        csrf_secret = _compute_hmac(self.secret, "csrf")[:_CSRF_BYTES]
+        csrf_secret = _compute_hmac(self.secret[_CSRF_SEED], "csrf")[:_CSRF_BYTES]
         return bytes(left ^ right for left, right in zip(csrf_secret, mask, strict=True))
 
 
@@ -122,8 +129,8 @@ class SessionManager:
         Args:
             code: The code, which this call uses up.
             local_user: See `SessionCredentials`.
-            current: The session that the browser already has. It starts over instead of being replaced, so that the
-                CSRF tokens in the browser's other tabs remain valid.
+            current: The session that the browser already has, which the new one replaces. It stays in the cache, for
+                the requests that other tabs have sent before the new cookie has arrived.
 
         Returns:
             The session, or `None` if the code is unknown, used or expired.
@@ -134,14 +141,14 @@ class SessionManager:
         found = await self._gateway.read(lambda tx: tx.sessions.find_code(tokens))
         if found is None or found.expires_at <= now:
             return None
-        credentials = current.credentials if current else SessionCredentials(secrets.token_hex(32), local_user)
+        credentials = SessionCredentials.generate(local_user, current.credentials if current else None)
         digest = credentials.compute_digest(tokens[found.digest])
         row = SessionRow(digest, now + SESSION_LIFETIME, now + SESSION_IDLE_TIMEOUT)
 
         def exchange(tx: Transaction) -> bool:
             if not tx.sessions.delete_code(found.digest):
                 return False
-            if current is not None and current.row.digest != digest:
+            if current is not None:
                 tx.sessions.delete(current.row.digest)
             tx.sessions.set(row)
             return True
