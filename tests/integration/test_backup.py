@@ -14,10 +14,11 @@ from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, StoreUnavailableError
 from warrener.core.ids import RunId, new_run_id
 from warrener.db.backup import restore_store
-from warrener.db.base import InstallationInfo
+from warrener.db.base import InstallationInfo, Transaction
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.retention import ArchiveRow
 from warrener.db.rows.runs import RunFilter, RunRow
+from warrener.db.rows.sessions import LoginCodeRow, SessionRow
 from warrener.db.store import open_store
 from warrener.maintenance.archive import ArchiveWriter, RunArchiveReader
 from warrener.messages.signing import create_keys
@@ -76,6 +77,20 @@ async def test_restore_returns_installation_to_backed_up_state(settings: Setting
     assert [(item.number, item.last_run) for item in installation.restore_points] == [(numbers[1], last)]
     assert (settings.keys_dir / "claims.key").stat().st_mode & 0o777 == 0o600
     assert [run for run, _ in RunArchiveReader(settings.archive_dir).iter_runs()] == ["x"]
+
+
+async def test_restore_brings_back_neither_sessions_nor_login_codes(settings: Settings, tmp_path: Path) -> None:
+    def find(tx: Transaction) -> list[object]:
+        return [tx.sessions.find(["session"]), tx.sessions.find_code(["code"])]
+
+    await accept(settings, "one")
+    async with open_store(settings.store_url) as store:
+        await store.transact(lambda tx: tx.sessions.set(SessionRow("session", NOW, NOW)))
+        await store.transact(lambda tx: tx.sessions.add_code(LoginCodeRow("code", NOW)))
+        assert all(await store.read(find))
+    await restore_backup(settings, await create_backup(settings, tmp_path / "backup"))
+    async with open_store(settings.store_url) as store:
+        assert await store.read(find) == [None, None]
 
 
 async def test_damaged_backup_is_rejected_and_changes_nothing(tmp_path: Path) -> None:
