@@ -38,6 +38,7 @@ from warrener_services.gateway.middleware.request_guard import (
     RequestGuardMiddleware,
     Scope,
     Send,
+    is_event_stream_request,
     is_submission,
 )
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
@@ -234,8 +235,10 @@ async def _serve_web_ui(scope: Scope, receive: Receive, send: Send) -> None:
     # Most embedded servers never serve a page, and should not take longer to start because of the UI.
     from warrener_services.gateway.web.app import get_web_app
 
-    # Event streams are not compressed. Higher levels take much longer, and make a page only slightly smaller.
-    await GZipMiddleware(get_web_app(), compresslevel=6)(scope, receive, send)
+    if is_event_stream_request(scope):  # Older versions of Starlette would hold events back to compress them.
+        await get_web_app()(scope, receive, send)
+    else:  # Higher levels take much longer, and make a page only slightly smaller.
+        await GZipMiddleware(get_web_app(), compresslevel=6)(scope, receive, send)
 
 
 def _is_login_request(scope: Scope) -> bool:

@@ -207,7 +207,7 @@ class RequestGuardMiddleware:
 
     async def _admit(self, scope: Scope, receive: Receive, stack: ExitStack, *, is_authenticated: bool) -> bytes:
         """Count a request against its limits until `stack` is closed, and return its body."""
-        if is_authenticated and scope["method"] == "GET" and get_header(scope, b"accept") == _EVENT_STREAM:
+        if is_authenticated and is_event_stream_request(scope):
             session: Session | None = scope[SESSION_SCOPE_KEY]
             stack.enter_context(self._streams.admit(session and session.row.digest))
             return b""
@@ -324,6 +324,11 @@ async def _receive_chunk(receive: Receive, extra_s: float) -> AsgiMessage:
 def _get_client_address(scope: Scope) -> str:
     """Return the client's IP address, or a placeholder for a Unix socket."""
     return scope["client"][0] if scope.get("client") else "unix socket"
+
+
+def is_event_stream_request(scope: Scope) -> bool:
+    """Return whether a request asks for server-sent events, as a browser's `EventSource` does."""
+    return bool(scope["method"] == "GET" and get_header(scope, b"accept") == _EVENT_STREAM)
 
 
 def is_submission(scope: Scope) -> bool:
