@@ -82,14 +82,15 @@ def _unless_samtools() -> str:
     return "bwa, bcftools, or samtools with its sample reads is not installed. Run `scripts/setup examples` as root."
 
 
+_chromium_missing = _unless_installed("Chromium", "chromium", "browser")
 _slurm_missing = _unless_installed("Slurm", "slurmctld", "cluster")
 
 REQUIREMENTS = {
     "integration": Requirement(
         "runs Warrener's own services or other programs, for real or in the simulation",
         Tier.STANDARD,
-        ("terminal",),
-        directories=("e2e", "integration", "simulation"),
+        ("terminal", "ui_server"),
+        directories=("browser", "e2e", "integration", "simulation"),
     ),
     "rabbitmq": Requirement(
         "needs RabbitMQ",
@@ -109,6 +110,10 @@ REQUIREMENTS = {
         "needs Serf", Tier.STANDARD, ("serf_agent",), ("serf",), _unless_installed("Serf", "serf", "fleet")
     ),
     "samtools": Requirement("needs bwa, samtools and bcftools", Tier.STANDARD, skip_reason=_unless_samtools),
+    "browser": Requirement("needs Chromium", Tier.STANDARD, ("browser",), skip_reason=_chromium_missing),
+    "nginx": Requirement(
+        "needs nginx", Tier.ALL, ("nginx",), ("nginx",), _unless_installed("nginx", "nginx", "browser")
+    ),
     "slurm": Requirement(
         "needs Slurm", Tier.ALL, ("slurm",), ("slurmctld",), lambda: _slurm_missing() or _unless_root()
     ),
@@ -122,7 +127,9 @@ REQUIREMENTS = {
     "root": Requirement(
         "mounts file systems or creates network namespaces", Tier.ALL, ("small_disk",), skip_reason=_unless_root
     ),
-    "slow": Requirement("takes several seconds or more, because of real timeouts or large input", Tier.ALL),
+    "slow": Requirement(
+        "takes several seconds or more, because of real timeouts or large input", Tier.ALL, ("sample_server",)
+    ),
 }
 
 
@@ -141,7 +148,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--tier",
         choices=[tier.name.lower() for tier in Tier],
         default="all",
-        help="fast: only tests without servers. standard: also those on RabbitMQ, PostgreSQL and Serf. Default: all.",
+        help="fast: only tests without servers. standard: also those on RabbitMQ, PostgreSQL, Serf and Chromium. "
+        "Default: all.",
     )
 
 

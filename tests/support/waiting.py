@@ -17,6 +17,7 @@ async def wait_until(
     *,
     ignore: ExceptionTypes = (),
     timeout_s: float = 30.0,
+    interval_s: float = 0.02,
 ) -> Any:
     """Call `poll` until its result satisfies `condition`, and return that result.
 
@@ -37,7 +38,7 @@ async def wait_until(
             found = error
         if time.monotonic() > deadline_s:
             raise TimeoutError(f"it did not happen within {timeout_s:g} s; the last answer was {found!r}")
-        await asyncio.sleep(0.02)
+        await asyncio.sleep(interval_s)
 
 
 async def retry_until_success(

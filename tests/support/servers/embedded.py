@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from warrener import Worker
 from warrener.broker.base import Broker
@@ -29,13 +30,17 @@ class EmbeddedInstallation:
 
 @asynccontextmanager
 async def start_embedded(
-    state: Path, *, slots: int, apps: Sequence[Worker] = (), with_gateway: bool = False
+    state: Path, *, slots: int, apps: Sequence[Worker] = (), with_gateway: bool = False, **overrides: Any
 ) -> AsyncIterator[EmbeddedInstallation]:
-    """Run the scheduler, the built-in workers and the workers in `apps` until the context exits."""
-    settings = Settings.read(
-        state=state, slots=slots, broker="memory://", store="", gossip="static://",
-        load_throttle=False,  # The installation shares the machine with the code that observes it.
-    )  # fmt: skip
+    """Run the scheduler, the built-in workers and the workers in `apps` until the context exits.
+
+    `overrides` are further settings.
+    """
+    defaults = {
+        "broker": "memory://", "store": "", "gossip": "static://",
+        "load_throttle": False,  # The installation shares the machine with the code that observes it.
+    }  # fmt: skip
+    settings = Settings.read(state=state, slots=slots, **defaults | overrides)
     state.mkdir(parents=True, exist_ok=True)
     create_keys(settings.keys_dir)
     broker = open_broker(settings.broker, name="embedded")

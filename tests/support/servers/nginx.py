@@ -1,0 +1,82 @@
+"""A private nginx on 127.0.0.1, as a reverse proxy for a gateway."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.support.servers.process import HOST, ManagedProcess, find_free_port, find_program, is_listening
+
+_CONFIGURATION = """
+daemon off;
+master_process off;
+pid nginx.pid;
+events {{}}
+http {{
+    access_log access.log;
+    client_body_temp_path temp;
+    proxy_temp_path temp;
+    fastcgi_temp_path temp;
+    scgi_temp_path temp;
+    uwsgi_temp_path temp;
+    server {{
+        listen {host}:{port};
+        location {base_path}/ {{
+            proxy_pass http://{host}:{upstream_port};
+            proxy_http_version 1.1;
+            proxy_set_header Host $http_host;
+            {buffering}
+        }}
+        location / {{
+            return 404;
+        }}
+    }}
+}}
+"""
+_FORCED_BUFFERING = """
+            proxy_ignore_headers X-Accel-Buffering;
+            proxy_set_header Accept-Encoding "";
+            gzip on;
+            gzip_proxied any;
+            gzip_types text/event-stream;
+"""
+
+
+class NginxServer:
+    """An nginx that forwards the requests below a base path, and responds to all others with 404.
+
+    Args:
+        directory: The directory for its configuration and logs.
+        upstream_port: The gateway's port on 127.0.0.1.
+        base_path: The base path, such as `/tools/warrener`.
+        buffering: Whether it holds back server-sent events, as some company proxies do. Otherwise it has nginx's
+            default settings, with which a response can turn off buffering.
+    """
+
+    def __init__(
+        self, directory: Path, upstream_port: int, *, base_path: str = "/tools/warrener", buffering: bool = False
+    ) -> None:
+        self.directory = directory
+        self.upstream_port = upstream_port
+        self.base_path = base_path
+        self.buffering = buffering
+        self.port = find_free_port()
+        self._process: ManagedProcess | None = None
+
+    @property
+    def url(self) -> str:
+        """The address for browsers, with the base path."""
+        return f"http://{HOST}:{self.port}{self.base_path}"
+
+    def start(self) -> None:
+        nginx = find_program("nginx", package="nginx", search_dirs=[Path("/usr/sbin")])
+        self.directory.mkdir(parents=True, exist_ok=True)
+        file = self.directory / "nginx.conf"
+        buffering = _FORCED_BUFFERING if self.buffering else ""
+        file.write_text(_CONFIGURATION.format_map(vars(self) | {"host": HOST, "buffering": buffering}))
+        command = [nginx, "-p", self.directory, "-c", file, "-e", "stderr"]
+        self._process = ManagedProcess.start("nginx", command, log=self.directory / "nginx.log")
+        self._process.wait_until(lambda: is_listening(self.port))
+
+    def stop(self) -> None:
+        if self._process is not None:
+            self._process.stop()

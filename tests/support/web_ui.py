@@ -1,0 +1,81 @@
+"""A gateway that serves the web UI in the test's event loop, and a way to read its pages without a browser."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import httpx
+from bs4 import BeautifulSoup
+
+from tests.support.servers.embedded import start_embedded
+from tests.support.servers.process import HOST, find_free_port
+from tests.support.waiting import wait_until
+from warrener import Worker
+from warrener.client.async_client import AsyncClient
+from warrener.config.settings import Settings
+from warrener.core.errors import GatewayUnavailableError
+
+
+@dataclass(frozen=True)
+class UiServer:
+    """A running installation whose gateway listens on a Unix socket, and on a loopback port for browsers.
+
+    Attributes:
+        settings: The gateway's settings.
+        client: A client on the Unix socket.
+        http: An HTTP client on the Unix socket, where pages need no login.
+        url: The address for browsers, without a trailing slash.
+    """
+
+    settings: Settings
+    client: AsyncClient
+    http: httpx.AsyncClient
+    url: str
+
+    async def fetch(self, path: str, *, status: int = 200) -> BeautifulSoup:
+        """Request a page, check its status code, and parse it. Query the result with `select` and `select_one`."""
+        response = await self.http.get(path, headers={"Accept": "text/html"})
+        assert response.status_code == status, f"{path} responded with {response.status_code}: {response.text[:500]}"
+        return BeautifulSoup(response.text, "html.parser")
+
+
+def build_ui_settings(port: int, public_url: str = "") -> dict[str, Any]:
+    """Return the settings with which a gateway serves browsers on `port`, behind a proxy at `public_url` if given."""
+    return {"ui_listen": f"http://{HOST}:{port}", "public_url": public_url}
+
+
+@asynccontextmanager
+async def connect_to_ui_server(settings: Settings) -> AsyncIterator[UiServer]:
+    """Wait until the gateway with these settings is ready, and connect to it."""
+    transport = httpx.AsyncHTTPTransport(uds=settings.listen_url.removeprefix("unix:"))
+    async with (
+        AsyncClient(settings.listen_url) as client,
+        httpx.AsyncClient(transport=transport, base_url="http://gateway", timeout=120) as http,
+    ):
+        await wait_until(client.get_health, lambda health: health.store, ignore=GatewayUnavailableError, timeout_s=120)
+        yield UiServer(settings, client, http, settings.public_url or settings.ui_listen)
+
+
+@asynccontextmanager
+async def start_ui_server(
+    state: Path, *, port: int = 0, public_url: str = "", apps: Sequence[Worker] = (), **overrides: Any
+) -> AsyncIterator[UiServer]:
+    """Run an empty installation with a scheduler, workers and a gateway in this process.
+
+    Args:
+        state: The state directory.
+        port: The port for browsers. The default is a free one.
+        public_url: The address of a proxy that forwards to `port`.
+        apps: Python workers to run.
+        **overrides: Further settings.
+    """
+    overrides = {"slots": 4, "shards": 4, **build_ui_settings(port or find_free_port(), public_url), **overrides}
+    async with (
+        start_embedded(state, apps=apps, with_gateway=True, **overrides) as installation,
+        connect_to_ui_server(installation.settings) as server,
+    ):
+        yield server
