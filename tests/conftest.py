@@ -9,9 +9,10 @@ import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import nullcontext
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import pytest
 import structlog
@@ -30,6 +31,10 @@ from tests.support.servers.sshd import SshServer
 from tests.support.slurm import get_shared_slurm
 from tests.support.ssh import get_shared_sshd
 from warrener.core.task_kinds import TaskKind
+
+if TYPE_CHECKING:
+    from tests.support.sample_data.server import SampleServer
+    from tests.support.web_ui import UiServer
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell makes its background jobs ignore SIGINT. Every process that a test interrupts would inherit that.
@@ -183,6 +188,37 @@ def slurm() -> SlurmServer:
 def sshd() -> SshServer:
     """Provide the SSH server that the tests of this process share."""
     return get_shared_sshd()
+
+
+@pytest.fixture
+async def ui_server(tmp_path: Path) -> AsyncIterator[UiServer]:
+    """Provide an empty installation in this process, whose pages `fetch` reads without a browser."""
+    from tests.support.web_ui import start_ui_server
+
+    async with start_ui_server(tmp_path / "state") as server:
+        yield server
+
+
+@pytest.fixture(scope="session")
+def sample_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SampleServer]:
+    """Provide one process with realistic, hostile and large sample data for all tests, which must not change it."""
+    from tests.support.sample_data.server import SampleOptions, SampleServer
+
+    server = SampleServer(tmp_path_factory.mktemp("sample"))
+    try:
+        server.start(SampleOptions(hostile=True, large_runs=(1_000,)))
+        yield server
+    finally:
+        server.stop()
+
+
+@pytest.fixture
+async def sample(sample_server: SampleServer) -> AsyncIterator[UiServer]:
+    """Provide a connection to the sample server."""
+    from tests.support.web_ui import connect_to_ui_server
+
+    async with connect_to_ui_server(sample_server.settings) as server:
+        yield server
 
 
 @pytest.fixture

@@ -1,0 +1,86 @@
+"""Spread the sample runs over the past week, and stretch each from seconds to the time that real work would take.
+
+The order of the runs, and the proportions of the times within each run, stay as they really were.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from random import Random
+
+from sqlalchemy import BigInteger, Connection, Table, cast, select, type_coerce, update
+
+from warrener.core.ids import get_creation_key
+from warrener.db import tables
+from warrener.messages.usage_and_progress import ResourceUsage
+
+_DURATIONS = {
+    "variant-calling": timedelta(minutes=95),
+    "model-sweep": timedelta(minutes=70),
+    "satellite-ingest": timedelta(minutes=24),
+    "daily-sales": timedelta(minutes=11),
+}
+_DEFAULT_DURATION = timedelta(minutes=3)
+_RUN_COLUMNS = ("root", "run")
+"""The columns that say to which run a row belongs."""
+_UNCHANGED_COLUMNS = ("logical_time", "due_at", "deadline_at", "not_before", "expires_at")
+
+
+def backdate_runs(connection: Connection) -> None:
+    """Change the times of all runs in the database, and make the resource usage of jobs fit the new times."""
+    rng, now, runs = Random(0), datetime.now(UTC), tables.runs
+    rows = sorted(connection.execute(select(runs)), key=lambda row: get_creation_key(row.id))
+    finished = [row for row in rows if row.parent is None and row.finished_at]
+    unfinished = [row for row in rows if row.parent is None and not row.finished_at]
+    for group, oldest, newest in (
+        (finished, timedelta(days=7), timedelta(hours=3)),
+        (unfinished, timedelta(minutes=55), timedelta(minutes=4)),
+    ):
+        for index, row in enumerate(reversed(group)):
+            age = newest + (oldest - newest) * ((index + rng.random() / 3) / len(group)) ** 1.5
+            duration = _DURATIONS.get(row.workflow, _DEFAULT_DURATION) * rng.uniform(0.7, 1.3)
+            factor = (duration if row.finished_at else age) / ((row.finished_at or now) - row.accepted_at)
+            family = [row.id, *(child.id for child in rows if child.parent == row.id)]
+            _move_times(connection, family, row.accepted_at, now - age, factor)
+    _scale_usage(connection, rng)
+
+
+def _move_times(connection: Connection, runs: Sequence[str], old: datetime, new: datetime, factor: float) -> None:
+    """Move the time `old` to `new` in all rows of some runs, and multiply the distances from it by `factor`."""
+    old_us, new_us = tables.to_microseconds(old), tables.to_microseconds(new)
+    for table in tables.metadata.tables.values():
+        owner = table.c.id if table is tables.runs else next((table.c[n] for n in _RUN_COLUMNS if n in table.c), None)
+        values = {
+            name: cast((type_coerce(table.c[name], BigInteger) - old_us) * factor, BigInteger) + new_us
+            for name in _list_time_columns(table)
+        }
+        if owner is not None and values:
+            connection.execute(update(table).where(owner.in_(runs)).values(values))
+
+
+def _list_time_columns(table: Table) -> list[str]:
+    return [
+        column.name
+        for column in table.c
+        if isinstance(column.type, tables.TimestampColumnType) and column.name not in _UNCHANGED_COLUMNS
+    ]
+
+
+def _scale_usage(connection: Connection, rng: Random) -> None:
+    usage, tasks = tables.usage, tables.tasks
+    query = select(usage, tasks.c.started_at, tasks.c.finished_at).where(
+        usage.c.run == tasks.c.run, usage.c.n == tasks.c.n, usage.c.usage.is_not(None), tasks.c.started_at.is_not(None)
+    )
+    for row in connection.execute(query).all():
+        used = ResourceUsage.model_validate_json(row.usage)
+        seconds = ((row.finished_at or datetime.now(UTC)) - row.started_at).total_seconds()
+        scaled = {
+            "cpu_s": round(seconds * (used.requested.cpus or 1) * rng.uniform(0.55, 0.95), 1),
+            "memory_bytes": int((used.requested.memory_bytes or 2**29) * rng.uniform(0.3, 0.9)),
+        }
+        connection.execute(
+            update(usage)
+            .where(usage.c.run == row.run, usage.c.n == row.n, usage.c.attempt == row.attempt)
+            .values(usage=used.model_copy(update=scaled).model_dump_json(exclude_defaults=True))
+        )

@@ -1,0 +1,34 @@
+workflow: satellite-ingest
+version: "3.1"
+description: Corrects the tiles of one Sentinel-2 orbit, and joins them into a mosaic.
+params:
+  orbit: {type: integer, min: 1, max: 143, default: 22, description: The relative orbit number.}
+  tiles: {type: list, default: [32UMU, 32UNU], description: The tiles to process.}
+  max_cloud_cover: {type: number, min: 0, max: 1, default: 0.6}
+  token: {type: secret, default: "secret://copernicus", description: The access token for the archive.}
+schedule: {cron: "15 */6 * * *"}
+workflows:
+  correct-tile:
+    params: {tile: {type: string}}
+    tasks:
+      download: {call: {function: imagery.process, args: {step: Downloading, tile: "{{ params.tile }}"}}}
+      mask-clouds:
+        needs: [download]
+        call: {function: imagery.process, args: {step: Masking, tile: "{{ params.tile }}"}}
+      calibrate:
+        needs: [download]
+        call: {function: imagery.process, args: {step: Calibrating, tile: "{{ params.tile }}"}}
+tasks:
+  search: {call: {function: imagery.process, args: {step: Searching, tile: "orbit {{ params.orbit }}"}}}
+  correct:
+    needs: [search]
+    for_each: params.tiles
+    workflow: correct-tile
+    params: {tile: "{{ item }}"}
+  mosaic:
+    needs: [correct]
+    call: {function: imagery.process, args: {step: Joining, tile: all}}
+    produces: ["mosaics/{{ params.orbit }}"]
+  flag-clouds:
+    when: tasks.mosaic.output.cloud_cover > params.max_cloud_cover
+    call: {function: imagery.process, args: {step: Flagging, tile: all}}

@@ -1,0 +1,179 @@
+"""Take screenshots of the web UI with sample data.
+
+  scripts/screenshots                                  all pages in both themes
+  scripts/screenshots --keep runs 'task-*' -t dark     some pages; the server keeps running
+  scripts/screenshots --keep '/runs/{failed}?view=tasks' -w 320 -w 1280
+  scripts/screenshots --stop
+
+The sample data is created on first use. Each later call picks up your edits: it restarts only the gateway after a
+change to the gateway's code, templates or static files, and creates the data again only if the schema has changed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import re
+import sys
+import textwrap
+from collections.abc import Mapping, Sequence
+from fnmatch import fnmatch
+from pathlib import Path
+
+from playwright.async_api import Page
+
+from tests.support.browser import (
+    THEMES,
+    BrowserProblems,
+    find_axe_violations,
+    find_horizontal_overflow,
+    launch_browser,
+    log_in,
+    open_page,
+)
+from tests.support.sample_data.server import SampleOptions, SampleServer
+from tests.support.servers.process import ServerError, install_cleanup_signal_handlers
+from tests.support.web_ui import connect_to_ui_server
+
+_DEFAULT_DIRECTORY = Path(__file__).parents[2] / ".warrener"
+_RUN_NAME = re.compile(r"\{([\w-]+)\}")
+
+PAGES = {
+    "overview": "/",
+    "runs": "/runs",
+    "run-graph": "/runs/{running}",
+    "run-timeline": "/runs/{succeeded}?view=timeline",
+    "run-tasks": "/runs/{map}?view=tasks",
+    "run-outputs": "/runs/{succeeded}?view=outputs",
+    "run-failed": "/runs/{failed}",
+    "run-waiting": "/runs/{waits-for-limit}",
+    "run-approval": "/runs/{waits-for-approval}",
+    "run-archived": "/runs/{archived}",
+    "task-failed": "/runs/{failed}/tasks/transform",
+    "task-retried": "/runs/{succeeded}/tasks/align%5BNA12891%5D",
+    "task-running": "/runs/{waits-for-slot}/tasks/train%5Blr0.1-l2%5D",
+    "task-waiting": "/runs/{waits-for-worker}/tasks/predict",
+    "workflows": "/workflows",
+    "workflow": "/workflows/daily-sales",
+    "workers": "/workers",
+    "worker": "/workers/job-node-01",
+    "queues": "/queues",
+    "limit": "/limits/warehouse-writers",
+    "datasets": "/datasets",
+    "alerts": "/alerts",
+    "dead-letters": "/dead-letters",
+}
+"""The path of each page by name. `{NAME}` stands for the ID of a sample run."""
+
+
+def _parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="scripts/screenshots",
+        description=__doc__,
+        epilog=textwrap.fill(f"pages: {', '.join(PAGES)}", 110, break_on_hyphens=False),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("pages", nargs="*", metavar="PAGE", help="a page's name, a pattern of names, or a path (default: all pages)")
+    add("-t", "--theme", action="append", choices=THEMES, help="repeatable (default: both)")
+    add("-w", "--width", action="append", type=int, metavar="PX", help="repeatable (default: 1440)")
+    add("--height", type=int, metavar="PX", help="capture only this much of each page (default: the whole page)")
+    add("--scale", type=float, default=1, help="device pixels for each CSS pixel (default: 1)")
+    add("--click", action="append", default=[], metavar="SELECTOR", help="first click this element; repeatable")
+    add("--check", action="store_true", help="also report accessibility violations and sideways scrolling")
+    add("--out", type=Path, default=_DEFAULT_DIRECTORY / "screenshots", metavar="DIR", help="(default: %(default)s)")
+    add("--data", type=Path, default=_DEFAULT_DIRECTORY / "sample-data", metavar="DIR", help="(default: %(default)s)")
+    add("--hostile", action="store_true", help="add hostile text, with the runs {hostile} and {hostile-running}")
+    add(
+        "--large", action="append", type=int, default=[], metavar="N",
+        help="add runs of N tasks: {map-N}, {graph-N}, {map-N-running} and {graph-N-running}; repeatable",
+    )  # fmt: skip
+    add("--keep", action="store_true", help="leave the server running")
+    add("--serve", action="store_true", help="take no screenshots, print a login link, and leave the server running")
+    add("--rebuild", action="store_true", help="create the sample data again")
+    add("--stop", action="store_true", help="stop the server, and keep its data")
+    return parser.parse_args()
+
+
+def select_pages(requested: Sequence[str], runs: Mapping[str, str]) -> dict[str, str]:
+    """Return the paths of the requested pages, by the start of their file names.
+
+    Raises:
+        SystemExit: If a page or a run is unknown.
+    """
+    paths: dict[str, str] = {}
+    for text in requested or ["*"]:
+        if text.startswith("/"):
+            paths[re.sub(r"\W+", "-", text).strip("-") or "overview"] = text
+        elif matches := {name: path for name, path in PAGES.items() if fnmatch(name, text)}:
+            paths |= matches
+        else:
+            sys.exit(f"There is no page {text}. Give a path that starts with /, or one of: {', '.join(PAGES)}")
+    if unknown := {name for path in paths.values() for name in _RUN_NAME.findall(path)} - runs.keys():
+        sys.exit(f"There is no sample run {min(unknown)}. Choose from: {', '.join(runs)}")
+    return {name: _RUN_NAME.sub(lambda found: runs[found[1]], path) for name, path in paths.items()}
+
+
+async def _capture(page: Page, name: str, arguments: argparse.Namespace) -> None:
+    """Write the files of one page. It is loaded only once for all themes and widths."""
+    for selector in arguments.click:
+        await page.click(selector, timeout=10_000)
+    for width in arguments.width or [1440]:
+        await page.set_viewport_size({"width": width, "height": arguments.height or 900})
+        for theme in arguments.theme or THEMES:
+            await page.emulate_media(color_scheme=theme)
+            file = arguments.out / f"{name}-{theme}-{width}.png"
+            await page.screenshot(path=file, full_page=not arguments.height)
+            print(file)
+            if arguments.check:
+                for fault in [*await find_axe_violations(page), *await find_horizontal_overflow(page)]:
+                    print(f"  {fault}")
+
+
+async def _take_screenshots(server: SampleServer, arguments: argparse.Namespace) -> None:
+    paths, problems = select_pages(arguments.pages, server.runs), BrowserProblems()
+    async with (
+        connect_to_ui_server(server.settings) as ui,
+        launch_browser() as browser,
+        open_page(browser, ui.url, problems, device_scale_factor=arguments.scale) as page,
+    ):
+        await log_in(page, ui.client, next(iter(paths.values())))
+        for name, path in paths.items():
+            if page.url != ui.url + path:
+                await page.goto(ui.url + path)
+            # Wait until a live page has connected, so that the screenshot does not show it connecting.
+            await page.locator('#connection[data-state="connecting"]').wait_for(state="detached")
+            await _capture(page, name, arguments)
+            while problems.seen:
+                print(f"  {problems.seen.pop(0)}")
+
+
+async def _print_login_url(server: SampleServer) -> None:
+    async with connect_to_ui_server(server.settings) as ui:
+        for name, run in server.runs.items():
+            print(f"{name:<22} {ui.url}/runs/{run}")
+        print(f"\nLog in at {(await ui.client.create_login_url()).url}")
+
+
+def main() -> None:
+    arguments = _parse_arguments()
+    server, keep = SampleServer(arguments.data), arguments.keep or arguments.serve
+    if arguments.stop:
+        server.stop()
+        return
+    install_cleanup_signal_handlers()
+    options = SampleOptions(hostile=arguments.hostile, large_runs=tuple(arguments.large))
+    try:
+        if arguments.rebuild:
+            server.delete()
+        print(f"{server.directory}: {server.start(options, detach=keep)}")
+        asyncio.run(_print_login_url(server) if arguments.serve else _take_screenshots(server, arguments))
+    except ServerError as error:
+        sys.exit(str(error))
+    finally:
+        if not keep:
+            server.stop()
+
+
+if __name__ == "__main__":
+    main()
