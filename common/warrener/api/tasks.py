@@ -101,22 +101,6 @@ class TaskPage(ResponseModel):
     )
 
 
-class TaskGroupView(ResponseModel):
-    """A summary of the tasks in one group of a run, or of the items of a map that have started."""
-
-    name: LongString = Field(description="The name of the group or map. It is empty for the summary of all tasks.")
-    counts: ResponseDict[Int64] = Field(description="The number of tasks in each state.")
-    first_start: UtcDatetime | None = None
-    last_end: UtcDatetime | None = None
-
-
-class TaskGroupPage(ResponseModel):
-    """The first task groups of a run. `omitted` is the number of further groups."""
-
-    groups: ResponseList[TaskGroupView]
-    omitted: Int64 = 0
-
-
 class AttemptView(ResponseModel):
     """An attempt that ended without putting its task in a final state, for example because a retry followed."""
 

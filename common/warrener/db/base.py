@@ -38,6 +38,7 @@ from warrener.db.queries.map_tasks import MapTaskQueries
 from warrener.db.queries.monitoring import MonitoringQueries
 from warrener.db.queries.retention import RunRetentionQueries
 from warrener.db.queries.run_commands import RunCommandQueries
+from warrener.db.queries.run_graphs import RunGraphQueries
 from warrener.db.queries.runs import CodePackageQueries, RunQueries
 from warrener.db.queries.schedules import ScheduleOccurrenceQueries, ScheduleQueries
 from warrener.db.queries.sessions import SessionQueries
@@ -61,6 +62,7 @@ class Transaction:
         self.runs = RunQueries(connection)
         self.packages = CodePackageQueries(connection)
         self.tasks = TaskQueries(connection)
+        self.graphs = RunGraphQueries(connection)
         self.maps = MapTaskQueries(connection)
         self.messages = InboxOutboxQueries(connection)
         self.commands = RunCommandQueries(connection)

@@ -64,6 +64,7 @@ from warrener.db.tables import (
     schedules,
     share_usage,
     stale_reports,
+    task_groupings,
     tasks,
     to_microseconds,
     usage,
@@ -388,6 +389,7 @@ _TASK_EDITS = (
     ),
     _TableWriteSpec("tasks.removed_needs", "delete", needs, ("run", "upstream", "n"), tuple),
     _build_insert_edit("tasks.revised_needs", needs, _get_edge_values, upsert=True),
+    _build_insert_edit("tasks.groupings", task_groupings, upsert=True),
 )
 
 # Maps

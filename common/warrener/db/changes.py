@@ -16,6 +16,7 @@ from warrener.db.rows.limits import FairShareUsageRow, LimitHoldRow, RetainedLim
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.run_commands import NewRunCommand, RunAuditEntry
+from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow
 from warrener.db.rows.schedules import BackfillRow, ScheduleOccurrenceRow, ScheduleRow
 from warrener.db.rows.tasks import AttemptUsageRow, ConditionalTaskUpdate, DependencyEdge, EndedAttemptRow, TaskRow
@@ -43,6 +44,7 @@ class TaskChanges:
     new_needs: list[DependencyEdge] = field(default_factory=list)
     revised_needs: list[DependencyEdge] = field(default_factory=list)  # Added or changed by a revision.
     removed_needs: list[tuple[RunId, int, int]] = field(default_factory=list)  # Removed by a revision.
+    groupings: Sequence[TaskGroupingRow] = ()  # Only for large runs.
 
 
 @dataclass(slots=True)

@@ -54,6 +54,7 @@ from warrener.db.rows.limits import FairShareUsageRow, LimitHoldRow, RetainedLim
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.run_commands import RunAuditEntry
+from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow
 from warrener.db.rows.schedules import BackfillRow, ScheduleOccurrenceRow, ScheduleRow, WorkflowDeploymentRow
 from warrener.db.rows.sessions import LoginCodeRow, SessionRow
@@ -460,6 +461,8 @@ needs = Table(
     Column("cases", Text),  # If the condition is `case`, the names of the cases as a JSON array.
     PrimaryKeyConstraint("run", "upstream", "n"),
 )
+
+task_groupings = _build_table("task_groupings", TaskGroupingRow, ["run"])
 
 maps = _build_table("maps", MapTaskRow, ["run", "n"], _build_partial_index("maps_open", IS_OPEN, "shard"))
 

@@ -43,6 +43,7 @@ from warrener_services.gateway.cluster_status import (
 from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.live_pages import LivePageRegistry
 from warrener_services.gateway.long_polling import RunChangeWaiterRegistry
+from warrener_services.gateway.run_graphs.reader import RunGraphReader
 from warrener_services.gateway.submissions.validation import TargetsAndSchedulingPolicy
 from warrener_services.gateway.submissions.writer import RunBacklogLimiter, SubmissionWriter
 
@@ -115,6 +116,7 @@ class GatewayContext:
     apply_config: Callable[[Mapping[str, str]], None] = field(default=lambda _: None)
     """Applies the live configuration to this process, whose other services may have no Serf agent to receive it."""
     submission_writer: SubmissionWriter = field(init=False)
+    graphs: RunGraphReader = field(init=False)
     store_health: TtlCache[bool] = field(
         default_factory=lambda: TtlCache(lambda is_available: 0.1 + 0.9 * is_available)
     )
@@ -151,6 +153,7 @@ class GatewayContext:
     def __post_init__(self) -> None:
         self.submission_writer = SubmissionWriter(self.store)
         self.live_pages = LivePageRegistry(self.run_watchers)
+        self.graphs = RunGraphReader(self.store)
 
     async def open(self, *, shards: int) -> None:
         """Connect to the database, load the live configuration, and then keep the clock in sync until cancelled.

@@ -18,7 +18,7 @@ from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, MapTaskChanges, RunChanges, TaskChanges
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.runs import WorkflowDefinitionRow
-from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskChangeCursor, TaskFilter, TaskStateCount
+from warrener.db.rows.tasks import ConditionalTaskUpdate, GroupMembers, TaskChangeCursor, TaskFilter
 from warrener.db.scheduling_keys import encode_scheduling_key
 from warrener.db.tables import restore_points, tasks
 from warrener.scheduling.task_policy import parse_policy
@@ -65,13 +65,11 @@ async def test_group_contains_tasks_that_name_it_or_current_items_of_map(store: 
         ),
     )
     members = {"": [0, 1, 2, 4, 5], "a%": [0, 4, 5], "A%": [1], "t0": [4, 5]}
-    groups = await store.read(lambda tx: tx.tasks.count_by_group(RUN))
-    assert list(groups) == list(members)
-    assert groups["t0"] == [TaskStateCount("ready", 2, NOW + 4 * DAY, NOW + 5 * DAY)]
     for name, numbers in members.items():
         assert await page(store, group=name) == (numbers, None)
-        assert sum(count.number for count in groups[name]) == len(numbers)
     assert await page(store, group="a") == ([], None)
+    for group, numbers in enumerate([[1, 5], [0, 2], []]):
+        assert await page(store, group=GroupMembers(bytes([1, 0, 1, 255, 255, 0]), group)) == (numbers, None)
 
 
 async def test_change_numbers_increase_across_shard_leaders(store: Store) -> None:

@@ -49,7 +49,7 @@ async def test_change_cursor_is_valid_until_map_gets_new_items(client: AsyncClie
     updates = await client.list_tasks(run, since=first.changed)
     assert [(task.name, task.message) for task in updates.tasks] == [("m[0]", "no")]
     assert (await client.list_tasks(run, since=updates.changed)).tasks == []
-    assert (await client.list_groups(run)).groups[1].counts == {"failed": 1, "ready": 2}
+    assert (await client.get_graph(run)).groups[0].counts == {"failed": 1, "ready": 2}
     await store.transact(
         lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(new=[MapTaskRow(run, 0, 1, first=5, size=1)])))
     )

@@ -266,7 +266,7 @@ def test_cache_attempts_are_invisible(harness: CacheHarness) -> None:
             harness.grant(harness.job_worker, attempts[0])
             view = harness.list_views(run)["a"]
             seen.append((view.state, view.attempt))
-            assert harness.client.list_groups(run).groups[0].counts == {view.state: 1}
+            assert harness.client.get_graph(run).counts == {view.state: 1}
             assert attempts[0].attempt - attempts[0].cache_attempts == view.attempt
             harness.execute(attempts)
         task = harness.client.get_task(run, "a")

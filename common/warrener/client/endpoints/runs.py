@@ -11,6 +11,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
 
+from warrener.api.run_graphs import RunGraphView, RunResourcesView, RunTimelineView
 from warrener.api.runs import (
     ArchivedRunView,
     BulkCommandResult,
@@ -33,7 +34,6 @@ from warrener.api.tasks import (
     TaskDependenciesView,
     TaskDetailView,
     TaskExplanationView,
-    TaskGroupPage,
     TaskPage,
     TaskSortOrder,
     TimedTaskList,
@@ -569,9 +569,30 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         """
         return await self._get(StatsView, "/stats", workflow=workflow, since=_format_past_time("since", since))
 
-    async def list_groups(self, run: str) -> TaskGroupPage:
-        """Count a run's tasks by group and state. The items of a map form a group with the map's name."""
-        return await self._get(TaskGroupPage, build_path("runs", run, "groups"))
+    async def get_graph(self, run: str) -> RunGraphView:
+        """Return a run's tasks as at most 60 groups, with their counts by state and the edges between them."""
+        return await self._get(RunGraphView, build_path("runs", run, "graph"))
+
+    async def get_timeline(
+        self, run: str, *, group: str = "", from_s: float | None = None, to_s: float | None = None
+    ) -> RunTimelineView:
+        """Return when a run's tasks were queued and running, and its critical path.
+
+        Args:
+            run: The ID of the run.
+            group: The name of a group from `get_graph`, to get rows for its tasks.
+            from_s: The start of the window, in seconds since the run was accepted.
+            to_s: The end of the window.
+
+        Raises:
+            NotFoundError: If the run or the group does not exist.
+        """
+        path = build_path("runs", run, "timeline")
+        return await self._get(RunTimelineView, path, group=group, from_s=from_s, to_s=to_s)
+
+    async def get_resources(self, run: str) -> RunResourcesView:
+        """Return the CPU time, memory and disk traffic of each group of a run, together with its requests."""
+        return await self._get(RunResourcesView, build_path("runs", run, "resources"))
 
     async def get_task(self, run: str, task: str, *, attempt: int | None = None) -> TaskDetailView:
         """Return a task with its output and earlier attempts. With `attempt`, include the spec sent to that attempt."""

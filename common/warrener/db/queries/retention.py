@@ -36,6 +36,7 @@ from warrener.db.tables import (
     runs,
     shards,
     stale_reports,
+    task_groupings,
     tasks,
     usage,
     waits,
@@ -46,6 +47,7 @@ from warrener.db.tables import (
 _RUN_CHILD_TABLES = (
     tasks,
     needs,
+    task_groupings,
     maps,
     items,
     attempts,

@@ -18,12 +18,14 @@ from sqlalchemy import (
     Double,
     Executable,
     Integer,
+    LargeBinary,
     Select,
     Text,
     and_,
     bindparam,
     case,
     func,
+    literal,
     literal_column,
     or_,
     select,
@@ -66,11 +68,11 @@ from warrener.db.rows.tasks import (
     AttemptUsageRow,
     ConditionalTaskUpdate,
     EndedAttemptRow,
+    GroupMembers,
     TaskChangeCursor,
     TaskDurationRow,
     TaskFilter,
     TaskRow,
-    TaskStateCount,
 )
 from warrener.db.scheduling_keys import decode_scheduling_key, encode_scheduling_key
 from warrener.db.tables import (
@@ -231,23 +233,6 @@ class TaskQueries(BaseQueries):
         """Return how many of a run's tasks outside maps got a cached result."""
         return self._count(select(tasks.c.n).where(tasks.c.run == run, IS_CACHE_HIT, tasks.c.parent.is_(None)))
 
-    def count_by_group(self, run: RunId) -> dict[str, list[TaskStateCount]]:
-        """Return a run's task counts by group, with the groups in the order of their first tasks.
-
-        A group's list may have several entries for the same state. The group `""` contains all tasks, and the items of
-        a map form a group with the map's name.
-        """
-        group_columns = (tasks.c.parent, tasks.c.groups, VISIBLE_STATE)
-        query = select(*group_columns, func.count(), func.min(tasks.c.started_at), func.max(tasks.c.finished_at))
-        query = query.where(tasks.c.run == run, _IS_LISTED).group_by(*group_columns).order_by(func.min(tasks.c.n))
-        names = {row.n: row.name for row in self._connection.execute(_select_maps(run))}
-        found: dict[str, list[TaskStateCount]] = {"": []}
-        for parent, groups, *count in self._connection.execute(query):
-            named = (group for group in _parse_names(groups) if not group.endswith(MAP_GROUP_SUFFIX))
-            for group in sorted({"", names.get(parent, ""), *named}):
-                found.setdefault(group, []).append(TaskStateCount(*count))
-        return found
-
     def list_page(self, run: RunId, criteria: TaskFilter) -> tuple[Sequence[TaskRow], int | None]:
         """Return a page of tasks without their specs and outputs, and the `after` value for the next page, if any."""
         query = self._build_select_listed(run, criteria).order_by(tasks.c.n).limit(criteria.limit + 1)
@@ -318,8 +303,15 @@ class TaskQueries(BaseQueries):
         rows = self.load(refs)
         return [rows[item] for item in refs if item in rows], len(refs) if len(refs) < limit else self._count(numbers)
 
-    def _build_group_condition(self, run: RunId, group: str) -> ColumnElement[bool]:
+    def _build_group_condition(self, run: RunId, group: str | GroupMembers) -> ColumnElement[bool]:
         """Return the condition that a task of a run belongs to a group."""
+        if isinstance(group, GroupMembers):
+            first, last = group.members.find(group.group), group.members.rfind(group.group)
+            members = literal(group.members[first : last + 1], LargeBinary)
+            # PostgreSQL rejects an index that is out of range, and may test the conditions in any order.
+            in_range = tasks.c.n.between(first, last)
+            index = case((in_range, build_group_index(self._dialect, members, tasks.c.n - first)))
+            return and_(in_range, index == group.group)
         names_group = self._build_in_groups_condition(
             tasks.c.run == run, () if group.endswith(MAP_GROUP_SUFFIX) else {group}
         )
@@ -452,14 +444,14 @@ class TaskQueries(BaseQueries):
     def list_run_needs(self, run: RunId) -> Sequence[tuple[int, int, EdgeCondition | None]]:
         """Return `(upstream, n, condition)` for each dependency in a run."""
         query = select(needs.c.upstream, needs.c.n, needs.c.condition, needs.c.cases).where(needs.c.run == run)
-        return [(upstream, n, _to_condition(on, cases)) for upstream, n, on, cases in self._connection.execute(query)]
+        return [(upstream, n, parse_condition(on, cases)) for upstream, n, on, cases in self._connection.execute(query)]
 
     def list_needs(self, ref: TaskRef) -> Sequence[tuple[int, EdgeCondition | None]]:
         """Return `(upstream, condition)` for each dependency of a task."""
         query = select(needs.c.upstream, needs.c.condition, needs.c.cases).where(
             needs.c.run == ref.run, needs.c.n == ref.n
         )
-        return [(upstream, _to_condition(on, cases)) for upstream, on, cases in self._connection.execute(query)]
+        return [(upstream, parse_condition(on, cases)) for upstream, on, cases in self._connection.execute(query)]
 
     def list_upstream_names(self, ref: TaskRef, limit: int = 1_000) -> Sequence[str]:
         """Return the names of a task's first dependencies, sorted by task number."""
@@ -476,7 +468,7 @@ class TaskQueries(BaseQueries):
         rows = self._connection.execute(query, bound.bind(refs)).all()
         tasks_of = {task.ref: task for task in self._parse_rows(row[3:] for row in rows)}
         return [
-            (row[0], _to_condition(row[1], row[2]), tasks_of[ref])
+            (row[0], parse_condition(row[1], row[2]), tasks_of[ref])
             for row in rows
             if (ref := TaskRef(row.run, row.n)) in tasks_of
         ]
@@ -608,6 +600,14 @@ def _is_in_run_of_shard(creation_key: str | BindParameter[Any], shard: int | Bin
     return and_(tasks.c.shard == shard, build_creation_key(tasks.c.run) == creation_key)
 
 
+def build_group_index(dialect: str, members: ColumnElement[bytes], offset: ColumnElement[int]) -> ColumnElement[int]:
+    """Return the byte at an offset of `members`. It is exact up to 127, and larger than that for all other bytes."""
+    if dialect == "postgresql":
+        return func.get_byte(members, offset, type_=Integer)
+    # SQLite gives no number for a zero byte.
+    return func.coalesce(func.unicode(func.substr(members, offset + 1, 1)), 0, type_=Integer)
+
+
 def _select_maps(run: RunId) -> Select[Any]:
     """Return a query for the numbers and names of a run's map tasks."""
     numbers = select(maps.c.n).where(maps.c.run == run)
@@ -671,7 +671,8 @@ def _build_select_due(shards: tuple[int, ...]) -> Select[Any]:
     )
 
 
-def _to_condition(on: str | None, cases: str | None) -> EdgeCondition | None:
+def parse_condition(on: str | None, cases: str | None) -> EdgeCondition | None:
+    """Parse the columns `condition` and `cases` of a dependency."""
     if on is None:
         return None
     condition = EdgeCondition(on, () if cases is None else tuple(_parse_names(cases)))

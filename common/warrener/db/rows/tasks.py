@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 from pydantic import TypeAdapter
 
@@ -240,6 +240,7 @@ class EndedAttemptRow:
     """Whether the attempt found its target down while the target was already known to be down for all tasks."""
     is_cache_attempt: bool = False
     """Whether the attempt only hashed inputs or restored cached outputs."""
+    ready_at: datetime | None = None
 
 
 def list_cache_attempts(row: TaskRow, attempts: Sequence[EndedAttemptRow]) -> list[int]:
@@ -281,14 +282,22 @@ class AttemptUsageRow:
     progress: str | None = None
 
 
+class GroupMembers(NamedTuple):
+    """The tasks of one group: those whose number `n` has `members[n] == group`."""
+
+    members: bytes
+    group: int
+
+
 @dataclass(frozen=True, slots=True)
 class TaskFilter:
     """Criteria for listing a page of a run's tasks.
 
     `after` selects tasks with a higher number, and `since` selects tasks that changed after that change number.
+    `group` is the value of a `group` field, the name of a map, or the members of one group of the run's graph.
     """
 
-    group: str = ""
+    group: str | GroupMembers = ""
     states: Collection[TaskState] = ()
     after: int | None = None
     since: int | None = None
@@ -297,16 +306,6 @@ class TaskFilter:
     """A text that the name must contain, in any case."""
     with_output: bool = False
     """Whether the task must have succeeded with an output other than `null`."""
-
-
-@dataclass(frozen=True, slots=True)
-class TaskStateCount:
-    """The number of a run's tasks in one state, with their earliest start time and their latest end time."""
-
-    state: str
-    number: int
-    first_start: datetime | None
-    last_end: datetime | None
 
 
 @dataclass(frozen=True, slots=True)

@@ -46,7 +46,8 @@ _SUMMARY_EPILOG = """
 [bold]Example[/bold]
   warrener tasks summary k7f2
 
-A task sets its group with the `group` field. The started items of a map form a group with the map's name.
+The items of a map form a group, and so do the tasks with the same `group` field. In a large run, tasks with similar \
+names are combined too.
 """
 
 
@@ -168,24 +169,17 @@ def summary(run: RunArgument, *, as_json: JsonOption = False) -> None:
     from warrener_services.cli.formatting.runs import format_state_counts
 
     with open_client() as client:
-        page = client.list_groups(run)
+        graph = client.get_graph(run)
     if as_json:
-        print_json(page)
+        print_json(graph)
         return
+    rows = [
+        (group.name, format_state_counts(group), format_age(group.first_start), format_age(group.last_end))
+        for group in graph.groups
+    ]
     print_table(
-        ("GROUP", "TASKS", "FIRST START", "LAST END"),
-        [
-            (
-                item.name or "(all)",
-                format_state_counts(item) or "none",
-                format_age(item.first_start),
-                format_age(item.last_end),
-            )
-            for item in page.groups
-        ],
+        ("GROUP", "TASKS", "FIRST START", "LAST END"), [*rows, ("(all)", format_state_counts(graph) or "none", "", "")]
     )
-    if page.omitted:
-        print_line(f"… and {page.omitted:,} more groups")
 
 
 _SKIP_EPILOG = """

@@ -9,8 +9,9 @@ from shlex import quote
 
 from rich.text import Text
 
+from warrener.api.run_graphs import RunGraphView, TaskGroupView
 from warrener.api.runs import AuditEntryView, RunDetailView
-from warrener.api.tasks import DependencyView, TaskDetailView, TaskGroupView, TaskView
+from warrener.api.tasks import DependencyView, TaskDetailView, TaskView
 from warrener.client.run_progress import format_map_progress
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.durations import format_duration, format_elapsed
@@ -224,7 +225,7 @@ def print_headline(run: RunDetailView) -> None:
         print_line(f"parent   {run.parent}")
 
 
-def format_state_counts(view: RunDetailView | TaskGroupView) -> str:
+def format_state_counts(view: RunDetailView | RunGraphView | TaskGroupView) -> str:
     """Format the number of tasks in each state."""
     order = {state.value: n for n, state in enumerate(TaskState)}
     parts = sorted(view.counts.items(), key=lambda part: order.get(part[0], 99))

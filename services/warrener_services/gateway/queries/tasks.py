@@ -1,39 +1,22 @@
-"""Build pages of a run's tasks and task groups, and reconstruct the task spec that an attempt was given."""
+"""Build pages of a run's tasks, and reconstruct the task spec that an attempt was given."""
 
 from __future__ import annotations
 
 import hashlib
 import json
 import re
-from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.run_files import JsonTextPage
-from warrener.api.tasks import (
-    OutputPreviewView,
-    TaskDependenciesView,
-    TaskGroupPage,
-    TaskGroupView,
-    TaskPage,
-    TaskSortOrder,
-    TaskView,
-)
+from warrener.api.tasks import OutputPreviewView, TaskDependenciesView, TaskPage, TaskSortOrder, TaskView
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.base import Transaction
-from warrener.db.rows.tasks import (
-    TaskFilter,
-    TaskRow,
-    TaskStateCount,
-    list_cache_attempts,
-    list_failed_tries,
-    to_visible_attempt,
-)
+from warrener.db.rows.tasks import TaskFilter, TaskRow, list_cache_attempts, list_failed_tries, to_visible_attempt
 from warrener.workflows.planning.task_results import format_output_page, load_task_results
 from warrener.workflows.planning.unresolved_spec import apply_memory_growth, parse_unresolved_spec, resolve_spec
 from warrener.workflows.templates.filters import TemplateCostBudget
@@ -109,27 +92,6 @@ def _parse_change_cursor(since: str) -> tuple[int, str]:
             f"since: {since[:40]!r} is not a valid change cursor; pass the `changed` value of a first page unmodified"
         )
     return int(found[1]), found[2]
-
-
-def build_group_page(tx: Transaction, run: RunId) -> TaskGroupPage:
-    """Build the first page of a run's task groups."""
-    groups = list(tx.tasks.count_by_group(run).items())
-    return TaskGroupPage(
-        groups=build_views(groups[:MAX_PAGE_SIZE], lambda entry: _build_group_view(*entry)),
-        omitted=len(groups[MAX_PAGE_SIZE:]),
-    )
-
-
-def _build_group_view(name: str, counts: Sequence[TaskStateCount]) -> TaskGroupView:
-    by_state = Counter[str]()
-    for count in counts:
-        by_state[count.state] += count.number
-    return TaskGroupView(
-        name=name,
-        counts=by_state,
-        first_start=min((count.first_start for count in counts if count.first_start), default=None),
-        last_end=max((count.last_end for count in counts if count.last_end), default=None),
-    )
 
 
 def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:

@@ -1,4 +1,4 @@
-"""Routes to list and count a run's tasks, and to get a task's details and the reason why it is waiting."""
+"""Routes to list a run's tasks, and to get a task's details and the reason why it is waiting."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from warrener.api.tasks import (
     TaskDependenciesView,
     TaskDetailView,
     TaskExplanationView,
-    TaskGroupPage,
     TaskPage,
     TaskSortOrder,
 )
@@ -30,7 +29,6 @@ from warrener_services.gateway.explain.blocked_tasks import find_pending_map
 from warrener_services.gateway.explain.tasks import explain_tasks
 from warrener_services.gateway.queries.runs import build_task_detail, find_run, find_task
 from warrener_services.gateway.queries.tasks import (
-    build_group_page,
     build_output_page,
     build_sorted_task_page,
     build_task_dependencies,
@@ -58,7 +56,8 @@ class ListTasksRequest(RequestModel):
     """The filters for listing tasks."""
 
     group: Annotated[str, Field(max_length=1_000), SanitizeForStorage] = Field(
-        default="", description="Only tasks of this group, or items of this map."
+        default="",
+        description="Only tasks of this group of the run's graph, with this `group` field, or of this map.",
     )
     state: list[TaskState] = Field(default=[], description="Only tasks in one of these states.")
     after: int | None = Field(
@@ -91,8 +90,11 @@ async def list_tasks(run: RunIdParam, request: Annotated[ListTasksRequest, Query
     If `since` is given, status 409 means that the changes are no longer known, and that the client must read all tasks
     again.
     """
+    members = None
+    if request.group:
+        members = await gateway.graphs.find_group(await gateway.read(lambda tx: find_run(tx, run)), request.group)
     filters = TaskFilter(
-        request.group,
+        members or request.group,
         frozenset(request.state),
         request.after,
         limit=request.limit,
@@ -107,12 +109,6 @@ async def list_tasks(run: RunIdParam, request: Annotated[ListTasksRequest, Query
     if request.offset:
         raise InvalidRequestError("offset: requires `sort`; without it, select a page with `after`")
     return await gateway.read(lambda tx: build_task_page(tx, find_run(tx, run).id, filters, request.since))
-
-
-@router.get("/groups", summary="Count the tasks of a run by group and state")
-async def list_groups(run: RunIdParam, gateway: GatewayDep) -> TaskGroupPage:
-    """Return the task counts by state for the whole run, then for each group and for each `for_each` task's items."""
-    return await gateway.read(lambda tx: build_group_page(tx, find_run(tx, run).id))
 
 
 @router.get("/tasks/{name:task}", summary="Get a task with its output and attempts")

@@ -251,6 +251,8 @@ def write_new_run_chunk(tick: Tick, run: RunRow, chunk: RunPlanChunk | RejectedR
         run.tasks = run.unfinished = chunk.total
     if chunk.is_last:
         tick.runs.transition(run, RunTransition.EXPAND)
+    if chunk.grouping is not None:
+        tick.changes.tasks.groupings = [*tick.changes.tasks.groupings, chunk.grouping]
     tick.changes.maps.new_items.extend(chunk.items)
     tick.expand(run, chunk.tasks, chunk.needs)
     return chunk.is_last

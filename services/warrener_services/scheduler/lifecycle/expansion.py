@@ -18,10 +18,12 @@ from warrener.core.task_states import TaskState
 from warrener.core.timezones import get_next_wall_time
 from warrener.db.base import Transaction
 from warrener.db.rows.map_tasks import MapItemChunkRow
+from warrener.db.rows.run_graphs import TaskGroupingRow, get_revision
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.critical_paths import build_successor_lists, compute_upward_ranks, find_downstream
 from warrener.scheduling.ordering import NEVER, get_initial_level
+from warrener.scheduling.task_groups import GroupableTask, group_tasks
 from warrener.scheduling.task_policy import parse_policy
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
@@ -156,9 +158,27 @@ def plan_in_chunks(inputs: RunExpansionInput) -> Iterator[RunPlanChunk]:
             [(run.id, n, follower, plan.tasks[follower].conditions.get(n)) for n in batch for follower in followers[n]],
             [item for n in batch for item in build_item_rows(run, plan.tasks[n])],
             is_last=end == len(missing),
+            grouping=None if start or inputs.existing else _build_grouping_row(run, plan),
         )
         if end == len(missing):
             return
+
+
+def _build_grouping_row(run: RunRow, plan: RunPlan) -> TaskGroupingRow:
+    """Divide a large run into groups now, because a gateway would have to read all of its rows to do so."""
+    tasks = [
+        GroupableTask(
+            task.n,
+            task.name,
+            task.kind.value,
+            task.policy,
+            task.is_unresolved and "for_each" in task.spec,
+            task.needs,
+            task.conditions,
+        )
+        for task in plan.tasks
+    ]
+    return TaskGroupingRow(run.id, get_revision(run), group_tasks(tasks).to_json())
 
 
 def _iter_reverse_topological(needs: Sequence[Sequence[int]], followers: Sequence[Sequence[int]]) -> Iterator[int]:

@@ -19,6 +19,7 @@ from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.map_tasks import MapItemChunkRow
 from warrener.db.rows.run_commands import RunCommand
+from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import DependencyEdge, TaskRow
 from warrener.messages.submissions import SubmissionResult
@@ -43,7 +44,7 @@ _RECHECK_INTERVAL = timedelta(seconds=1)
 class RunPlanChunk:
     """One chunk of a new large run: tasks, the edges to their successors, and map items.
 
-    `total` is the number of tasks in the whole run.
+    `total` is the number of tasks in the whole run. Only the first chunk has the run's `grouping`.
     """
 
     total: int
@@ -51,6 +52,7 @@ class RunPlanChunk:
     needs: Sequence[DependencyEdge]
     items: Sequence[MapItemChunkRow]
     is_last: bool
+    grouping: TaskGroupingRow | None = None
 
 
 @dataclass(frozen=True, slots=True)

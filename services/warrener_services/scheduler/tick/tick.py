@@ -260,6 +260,7 @@ class Tick:
                 exit_code,
                 was_circuit_open,
                 row.is_cache_attempt,
+                row.ready_at,
             )
         )
 

@@ -9,7 +9,6 @@ from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
 from warrener_services.cli.formatting.runs import print_run
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
-from warrener_services.gateway.queries.tasks import build_group_page
 
 
 def test_truncated_task_list_prefers_failed_and_active_tasks(harness: SchedulerHarness) -> None:
@@ -24,14 +23,6 @@ def test_truncated_task_list_prefers_failed_and_active_tasks(harness: SchedulerH
     assert [task.state for task in some.tasks] == [TaskState.FAILED, TaskState.DISPATCHED, TaskState.DISPATCHED]
     assert (some.omitted, none.omitted) == (17, 20)
     assert whole.counts == some.counts == none.counts
-
-
-def test_groups_are_counted_with_and_without_limit(harness: SchedulerHarness) -> None:
-    tasks = {"a": call(group="bound"), "m": call(group="loose", for_each=[1, 2]), "z": call()}
-    run = submit_run(harness, tasks, groups={"bound": {"max": 1}})
-    harness.advance(seconds=1)
-    groups = harness.transact(lambda tx: build_group_page(tx, run)).groups
-    assert {group.name: sum(group.counts.values()) for group in groups} == {"": 5, "bound": 1, "loose": 3, "m": 2}
 
 
 def test_child_run_shows_its_parent_run(harness: SchedulerHarness, capsys: pytest.CaptureFixture[str]) -> None:

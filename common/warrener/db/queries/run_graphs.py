@@ -1,0 +1,238 @@
+"""SQL queries for the summaries of a run: its task groups, and the counts and times of its tasks.
+
+No column or index exists for these queries, so that they cost the scheduler nothing. A query gets the group of each
+task from a parameter that has one byte for each task number, like `TaskGrouping.members`. Most queries read one range
+of task numbers, so that the gateway can cache their results and repeat them only where tasks have changed.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from datetime import datetime
+from functools import cache
+from typing import Any
+
+from sqlalchemy import (
+    BigInteger,
+    ColumnElement,
+    Double,
+    Integer,
+    LargeBinary,
+    Select,
+    Table,
+    and_,
+    bindparam,
+    case,
+    cast,
+    func,
+    literal,
+    literal_column,
+    select,
+    type_coerce,
+)
+
+from warrener.core.ids import RunId
+from warrener.core.json_utils import parse_json_object
+from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
+from warrener.db.queries.base import BaseQueries
+from warrener.db.queries.map_tasks import VISIBLE_STATE
+from warrener.db.queries.tasks import build_group_index, parse_condition
+from warrener.db.rows.run_graphs import AttemptTimes, GroupStateCount, MapExtent, TaskGroupingRow
+from warrener.db.tables import attempts, maps, needs, restore_points, task_groupings, tasks, to_microseconds, usage
+from warrener.scheduling.joins import ON_EACH, EdgeCondition
+from warrener.scheduling.task_groups import GroupableTask
+from warrener.scheduling.task_policy import parse_policy
+
+EDGE_BITS = 32
+"""The number of bits for the upstream task and the `each` flag in the result of `list_packed_needs`."""
+
+_NOT_YET = 2**62
+"""A stored time that is later than all others."""
+NOT_YET_S = 1e12
+"""All times of an `AttemptTimes` from this value on stand for infinity."""
+
+
+def _build_range_condition(table: Table) -> ColumnElement[bool]:
+    return and_(table.c.run == bindparam("run"), table.c.n >= bindparam("start"), table.c.n < bindparam("stop"))
+
+
+def _bind_range(run: RunId, numbers: range) -> dict[str, Any]:
+    return {"run": run, "start": numbers.start, "stop": numbers.stop}
+
+
+def _as_number(column: ColumnElement[Any]) -> ColumnElement[int]:
+    return type_coerce(column, BigInteger)
+
+
+def _has_flag(flag: TaskFlag) -> ColumnElement[bool]:
+    return tasks.c.flags.bitwise_and(literal_column(str(flag.value), Integer)) != 0
+
+
+_STARTED_AT = case((~_has_flag(TaskFlag.CACHE_ATTEMPT), _as_number(tasks.c.started_at)))
+"""When the latest attempt started, unless it only checks the cache."""
+
+
+class RunGraphQueries(BaseQueries):
+    """Read-only queries that summarize the tasks of one run."""
+
+    def get_stored_grouping(self, run: RunId) -> TaskGroupingRow | None:
+        return self._fetch_first(TaskGroupingRow, select(task_groupings).where(task_groupings.c.run == run))
+
+    def list_groupable_tasks(self, run: RunId) -> list[GroupableTask]:
+        """Return a run's tasks other than map items and helpers, with their dependencies, sorted by number."""
+        map_spec = case((and_(tasks.c.templated, tasks.c.spec.contains('"for_each"')), tasks.c.spec))
+        query = select(tasks.c.n, tasks.c.name, tasks.c.kind, tasks.c.policy, map_spec)
+        query = query.where(tasks.c.run == run, tasks.c.parent.is_(None)).order_by(tasks.c.n)
+        rows = self._connection.execute(query).all()
+        edges = select(*needs.c["upstream", "n", "condition", "cases"])
+        edges = edges.where(needs.c.run == run, needs.c.upstream <= (rows[-1].n if rows else -1))
+        upstreams, conditions = defaultdict[int, list[int]](list), defaultdict[int, dict[int, EdgeCondition]](dict)
+        for upstream, n, on, cases in self._connection.execute(edges):
+            upstreams[n].append(upstream)
+            if on is not None and (condition := parse_condition(on, cases)):
+                conditions[n][upstream] = condition
+        return [
+            GroupableTask(
+                n,
+                str(name),
+                str(kind),
+                parse_policy(policy),
+                spec is not None and "for_each" in parse_json_object(spec),
+                upstreams.get(n, ()),
+                conditions.get(n, {}),
+            )
+            for n, name, kind, policy, spec in rows
+        ]
+
+    def list_packed_needs(self, run: RunId, upstreams: range) -> Sequence[int]:
+        """Return the dependencies on some tasks, each as one number so that a great many can be sorted quickly.
+
+        The number is `downstream << EDGE_BITS | upstream << 1 | is_each`.
+        """
+        is_each = case((needs.c.condition == ON_EACH.on, 1), else_=0)
+        packed = cast(needs.c.n, BigInteger) * literal(2**EDGE_BITS, BigInteger) + needs.c.upstream * 2 + is_each
+        in_range = needs.c.upstream.between(upstreams.start, upstreams.stop - 1)
+        return self._connection.scalars(select(packed).where(needs.c.run == run, in_range)).all()
+
+    def list_maps(self, run: RunId) -> list[MapExtent]:
+        """Return the maps of a run that have items."""
+        query = select(maps.c.n, VISIBLE_STATE, *maps.c["first", "size", "created"])
+        query = query.join_from(maps, tasks, and_(tasks.c.run == maps.c.run, tasks.c.n == maps.c.n))
+        return self._fetch_all(MapExtent, query.where(maps.c.run == run, maps.c.size > 0))
+
+    def get_restore_number(self) -> int:
+        """Return how often a backup has been restored. Change numbers can be reused after that."""
+        return self._connection.scalar(select(func.max(restore_points.c.number))) or 0
+
+    def find_changed_blocks(self, run: RunId, since: int, block_size: int) -> dict[int, int]:
+        """Return the highest change number in each block of task numbers that has changed after `since`.
+
+        The keys are the task numbers divided by `block_size`. This scans all tasks of the run, but reads only the
+        changed ones.
+        """
+        block = tasks.c.n // literal_column(str(block_size), Integer)
+        query = select(block, func.max(tasks.c.changed)).where(tasks.c.run == run, tasks.c.changed > since)
+        return self._fetch_dict(query.group_by(block))
+
+    def count_by_group(self, run: RunId, start: int, members: bytes) -> tuple[list[GroupStateCount], int]:
+        """Count tasks by group and state.
+
+        Args:
+            run: The run.
+            start: The first task number.
+            members: The index of the group of that task and each following one. Further tasks are not counted.
+
+        Returns:
+            The counts, and the highest change number among the tasks.
+        """
+        bound = {**_bind_range(run, range(start, start + len(members))), "members": members}
+        rows = self._connection.execute(_build_count_by_group(self._dialect), bound).all()
+        return [GroupStateCount(*row[1:]) for row in rows], max((row[0] or 0 for row in rows), default=0)
+
+    def list_attempt_times(self, run: RunId, numbers: range, accepted_at: datetime) -> list[AttemptTimes]:
+        """Return the times of some tasks' attempts, sorted by task and attempt. They are plain tuples, for speed.
+
+        Tasks that are waiting and attempts that only check the cache are left out. A task that has ended without an
+        attempt has an entry that takes no time.
+        """
+        bound = {**_bind_range(run, numbers), "origin": to_microseconds(accepted_at)}
+        earlier, latest = (self._connection.execute(query, bound).all() for query in _build_attempt_times())
+        rows: list[Any] = sorted([*earlier, *latest], key=lambda row: row[0]) if earlier else [*latest]
+        return rows
+
+    def list_task_labels(self, run: RunId, numbers: Collection[int]) -> dict[int, tuple[str, str, bool]]:
+        """Return the name and the state of a few tasks, and whether they got a cached result, by task number."""
+        query = select(tasks.c.n, tasks.c.name, VISIBLE_STATE, _has_flag(TaskFlag.CACHE_HIT))
+        rows = self._connection.execute(query.where(tasks.c.run == run, tasks.c.n.in_(sorted(numbers))))
+        return {n: (str(name), state, bool(is_cached)) for n, name, state, is_cached in rows}
+
+    def list_latest_usage(self, run: RunId, numbers: range) -> Sequence[tuple[int, str, float | None]]:
+        """Return the number, the resource usage as JSON and the run time in seconds of each task that has reported."""
+        is_latest = and_(tasks.c.run == usage.c.run, tasks.c.n == usage.c.n, tasks.c.attempt == usage.c.attempt)
+        query = select(usage.c.n, usage.c.usage, _to_seconds(_as_number(tasks.c.finished_at) - _STARTED_AT))
+        query = query.join_from(usage, tasks, is_latest).where(
+            _build_range_condition(usage), usage.c.usage.is_not(None)
+        )
+        return [(n, text, run_s) for n, text, run_s in self._connection.execute(query, _bind_range(run, numbers))]
+
+
+def _to_seconds(microseconds: ColumnElement[Any]) -> ColumnElement[float]:
+    return cast(microseconds, Double) * literal_column("1e-6", Double)
+
+
+@cache
+def _build_count_by_group(dialect: str) -> Select[Any]:
+    group = build_group_index(dialect, bindparam("members", type_=LargeBinary), tasks.c.n - bindparam("start"))
+    rows = select(
+        group.label("group_index"),
+        VISIBLE_STATE.label("state"),
+        case((_has_flag(TaskFlag.CACHE_HIT), 1)).label("cached"),
+        case((tasks.c.tries > case((tasks.c.state == TaskState.FAILED, 1), else_=0), 1)).label("retried"),
+        _STARTED_AT.label("started_at"),
+        *tasks.c["ready_at", "finished_at", "changed"],
+    ).where(_build_range_condition(tasks))
+    task = rows.subquery().c
+    run_time, queue_time = _as_number(task.finished_at) - task.started_at, task.started_at - _as_number(task.ready_at)
+    return select(
+        func.max(task.changed),
+        task.group_index,
+        task.state,
+        func.count(),
+        func.count(task.cached),
+        func.count(task.retried),
+        type_coerce(func.min(task.started_at), tasks.c.started_at.type),
+        func.max(task.finished_at),
+        *(
+            aggregate
+            for duration in (run_time, queue_time)
+            for aggregate in (func.count(duration), func.coalesce(func.sum(_to_seconds(duration)), 0.0))
+        ),
+    ).group_by(task.group_index, task.state)
+
+
+@cache
+def _build_attempt_times() -> tuple[Select[Any], Select[Any]]:
+    """Return the queries for the earlier attempts and for the latest attempts of a range of tasks."""
+
+    def select_times(table: Table, *times: ColumnElement[Any]) -> Select[Any]:
+        # A missing time is replaced by the next one, so that its phase takes no time.
+        filled = (func.coalesce(*times[index:], literal_column(str(_NOT_YET))) for index in range(len(times)))
+        offsets = (_to_seconds(_as_number(time) - bindparam("origin", type_=BigInteger)) for time in filled)
+        return select(table.c.n, *offsets).where(_build_range_condition(table))
+
+    outcome = case(
+        (attempts.c.transition.in_([TaskTransition.SUCCEED, TaskTransition.REPEAT]), TaskState.SUCCEEDED.value),
+        (attempts.c.transition == TaskTransition.CONFIRM_CANCEL, TaskState.CANCELLED.value),
+        # A dispatch that no worker claimed did not fail.
+        (attempts.c.started_at.is_(None), TaskState.EXPIRED.value),
+        else_=TaskState.FAILED.value,
+    )
+    earlier = select_times(attempts, *attempts.c["ready_at", "started_at", "ended_at"]).add_columns(outcome)
+    earlier = earlier.where(~attempts.c.is_cache_attempt).order_by(attempts.c.n, attempts.c.attempt)
+    ready_at = case((~_has_flag(TaskFlag.CACHE_ATTEMPT), _as_number(tasks.c.ready_at)))
+    latest = select_times(tasks, ready_at, _STARTED_AT, tasks.c.finished_at).add_columns(tasks.c.state)
+    has_times = tasks.c.finished_at.is_not(None) | and_(
+        VISIBLE_STATE != TaskState.WAITING, (tasks.c.state != TaskState.DEFERRED) | _STARTED_AT.is_not(None)
+    )
+    return earlier, latest.where(has_times).order_by(tasks.c.n)

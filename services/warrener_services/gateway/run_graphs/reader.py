@@ -1,0 +1,160 @@
+"""Read the summaries of runs, and keep what is needed to read them again cheaply."""
+
+from __future__ import annotations
+
+import asyncio
+from array import array
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from datetime import datetime
+from functools import partial
+
+from cachetools import LRUCache
+
+from warrener.api.run_graphs import RunGraphView, RunResourcesView, RunTimelineView
+from warrener.core.errors import NotFoundError
+from warrener.core.ids import RunId
+from warrener.core.validation_messages import suggest_name
+from warrener.db.base import Store, Transaction
+from warrener.db.rows.run_graphs import get_revision
+from warrener.db.rows.runs import RunRow
+from warrener.db.rows.tasks import GroupMembers
+from warrener.scheduling.task_groups import TaskGrouping, group_tasks
+from warrener_services.gateway.run_graphs.graph import build_graph_view
+from warrener_services.gateway.run_graphs.resources import build_resources_view
+from warrener_services.gateway.run_graphs.snapshots import RunSnapshot, build_members, iter_blocks, refresh_snapshot
+from warrener_services.gateway.run_graphs.timeline import TimelineBuilder, TimelineScope, round_elapsed
+
+_CAPACITY_TASKS = 1_000_000
+"""The number of tasks in all cached runs. With its times and two dependencies, a task takes about 60 bytes."""
+_RUN_OVERHEAD_TASKS = 10_000
+"""The number of tasks that take as much memory as the views of a run."""
+_TIMELINES_PER_RUN = 4
+
+
+@dataclass(slots=True)
+class _CachedRun:
+    """What is known about one run. `key` says for which revision of the run and which restore of the database."""
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    size: int = 0
+    key: tuple[str, int, bool] | None = None
+    snapshot: RunSnapshot = field(default_factory=lambda: RunSnapshot(TaskGrouping()))
+    needs: Sequence[int] | None = None
+    timelines: LRUCache[tuple[TimelineScope, float], RunTimelineView] = field(
+        default_factory=lambda: LRUCache(_TIMELINES_PER_RUN)
+    )
+
+
+class RunGraphReader:
+    """Reads the graphs, timelines and resource use of runs for one gateway.
+
+    Every result is current: the cache only saves reading tasks that have not changed. Concurrent requests for one run
+    take turns, so that only the first does the work. Lengthy computations run in threads.
+    """
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._runs = LRUCache[RunId, _CachedRun](_CAPACITY_TASKS, getsizeof=lambda cached: cached.size)
+
+    async def get_graph(self, run: RunRow) -> RunGraphView:
+        """Return the groups of a run with their counts, and the edges between them."""
+        async with self._open(run) as cached:
+            return build_graph_view(run.id, await self._refresh(run, cached))
+
+    async def find_group(self, run: RunRow, name: str) -> GroupMembers | None:
+        """Return the tasks of the group with this name in a run's graph, or `None` if it has no such group."""
+        async with self._open(run) as cached:
+            grouping = cached.snapshot.grouping
+        names = [group.name for group in grouping.groups]
+        if name not in names:
+            return None
+        maps = await self._store.read(lambda tx: tx.graphs.list_maps(run.id))
+        return GroupMembers(build_members(grouping, maps), names.index(name))
+
+    async def get_timeline(
+        self, run: RunRow, now: datetime, *, group: str = "", from_s: float | None = None, to_s: float | None = None
+    ) -> RunTimelineView:
+        """Return the timeline of a run.
+
+        Args:
+            run: The run.
+            now: The current time.
+            group: The name of a group whose tasks to show.
+            from_s: The start of the window, in seconds since the run was accepted.
+            to_s: The end of the window.
+
+        Raises:
+            NotFoundError: If the run's graph has no such group.
+        """
+        if run.is_finished and run.finished_at is not None:
+            elapsed_s = (run.finished_at - run.accepted_at).total_seconds()
+        else:
+            elapsed_s = round_elapsed((now - run.accepted_at).total_seconds())
+        async with self._open(run) as cached:
+            names = [entry.name for entry in cached.snapshot.grouping.groups]
+            if group and group not in names:
+                raise NotFoundError(
+                    f"the graph of run {run.id} has no group {group[:80]!r}{suggest_name(group, names)}"
+                )
+            scope = TimelineScope(names.index(group) if group else None, from_s, to_s)
+            snapshot = await self._refresh(run, cached, with_times=True)
+            if (view := cached.timelines.get((scope, elapsed_s))) is not None:
+                return view
+            if cached.needs is None:
+                needs = await self._store.read(partial(_list_needs, run.id, snapshot.grouping))
+                cached.needs = await asyncio.to_thread(lambda: array("q", sorted(needs)))
+            builder = await asyncio.to_thread(TimelineBuilder, run, snapshot, cached.needs, scope, elapsed_s)
+            labels = await self._store.read(lambda tx: tx.graphs.list_task_labels(run.id, builder.list_task_numbers()))
+            view = await asyncio.to_thread(builder.build, build_graph_view(run.id, snapshot), labels)
+            cached.timelines[scope, elapsed_s] = view
+            return view
+
+    async def get_resources(self, run: RunRow) -> RunResourcesView:
+        """Return the resources that each group of a run used and requested. This reads every task's report."""
+        async with self._open(run) as cached:
+            snapshot = await self._refresh(run, cached)
+        reports: list[tuple[int, str, float | None]] = []
+        for _, numbers in iter_blocks(snapshot.members):
+            reports += await self._store.read(partial(_list_usage, run.id, numbers))
+        return await asyncio.to_thread(build_resources_view, run.id, snapshot, reports)
+
+    @asynccontextmanager
+    async def _open(self, run: RunRow) -> AsyncIterator[_CachedRun]:
+        """Lock the cache entry of a run, and make sure that it has the run's current grouping."""
+        cached = self._runs.get(run.id) or _CachedRun()
+        cached.size = min(_RUN_OVERHEAD_TASKS + run.tasks, _CAPACITY_TASKS)
+        self._runs[run.id] = cached
+        async with cached.lock:
+            restores = await self._store.read(lambda tx: tx.graphs.get_restore_number())
+            if cached.key != (key := (get_revision(run), restores, run.tasks > 0)):
+                cached.snapshot = RunSnapshot(await self._load_grouping(run))
+                cached.key, cached.needs = key, None
+                cached.timelines.clear()
+            yield cached
+
+    async def _load_grouping(self, run: RunRow) -> TaskGrouping:
+        if not run.tasks:
+            return TaskGrouping()
+        stored = await self._store.read(lambda tx: tx.graphs.get_stored_grouping(run.id))
+        if stored is not None and stored.revision == get_revision(run):
+            with suppress(ValueError):
+                return TaskGrouping.parse_json(stored.grouping)
+        tasks = await self._store.read(lambda tx: tx.graphs.list_groupable_tasks(run.id))
+        return await asyncio.to_thread(group_tasks, tasks)
+
+    async def _refresh(self, run: RunRow, cached: _CachedRun, *, with_times: bool = False) -> RunSnapshot:
+        old = cached.snapshot
+        cached.snapshot = await self._store.read(lambda tx: refresh_snapshot(tx, run, old, with_times=with_times))
+        if cached.snapshot is not old:
+            cached.timelines.clear()
+        return cached.snapshot
+
+
+def _list_needs(run: RunId, grouping: TaskGrouping, tx: Transaction) -> list[int]:
+    return [need for _, numbers in iter_blocks(grouping.members) for need in tx.graphs.list_packed_needs(run, numbers)]
+
+
+def _list_usage(run: RunId, numbers: range, tx: Transaction) -> Sequence[tuple[int, str, float | None]]:
+    return tx.graphs.list_latest_usage(run, numbers)
