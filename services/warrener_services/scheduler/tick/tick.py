@@ -254,7 +254,7 @@ class Tick:
                 worker or row.worker,
                 row.dispatched_at,
                 row.started_at,
-                self.now,
+                row.finished_at or self.now,  # A task that is rerun may have finished long ago.
                 cause,
                 message,
                 exit_code,
