@@ -317,7 +317,10 @@ def _name_groups(tasks: Sequence[GroupableTask], parts: Sequence[_Part]) -> Iter
         else:
             name, is_exact = _describe_names([task.name for task in members]), False
         if not is_exact:
-            candidates = (name if number == 1 else f"{name} ({number})" for number in range(1, MAX_GROUPS + 3))
+            candidates = [
+                name,
+                *(f"{name} ({number})" for number in range(1 if name in declared else 2, MAX_GROUPS + 2)),
+            ]
             name = next(candidate for candidate in candidates if candidate not in used)
         used.add(name)
         yield TaskGroup(name, first.name, first.kind, first.is_map) if len(members) == 1 else TaskGroup(name)

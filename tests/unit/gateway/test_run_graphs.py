@@ -1,0 +1,197 @@
+"""Tests for the graph and the timeline of runs that a real scheduler executes."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
+from warrener.api.run_graphs import RunGraphView, RunTimelineView
+from warrener.core.errors import NotFoundError
+from warrener.core.ids import RunId
+from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.queries.run_graphs import RunGraphQueries
+from warrener.db.rows.run_commands import NewRunCommand
+from warrener.messages.reports import AttemptOutcome
+from warrener.scheduling.task_groups import group_tasks
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.routes.run_graphs import TimelineRequest, get_graph, get_timeline
+from warrener_services.gateway.routes.tasks import ListTasksRequest, list_tasks
+from warrener_services.gateway.run_graphs.reader import RunGraphReader
+from warrener_services.gateway.web.charts.graph import lay_out_graph
+from warrener_services.scheduler.lifecycle import expansion
+
+
+@pytest.fixture
+def worker(harness: SchedulerHarness) -> FakeWorker:
+    worker = FakeWorker("a")
+    harness.add_workers(worker)
+    return worker
+
+
+async def _read(harness: SchedulerHarness, gateway: GatewayContext, run: RunId) -> tuple[RunGraphView, RunTimelineView]:
+    """Return a run's graph and timeline, and check that a gateway without a cache returns the same."""
+    graph, timeline = await get_graph(run, gateway), await get_timeline(run, TimelineRequest(), gateway)
+    fresh, row = RunGraphReader(harness.store), harness.get_run(run)
+    assert (graph, timeline) == (await fresh.get_graph(row), await fresh.get_timeline(row, harness.now))
+    assert timeline.critical_path.total_s == pytest.approx(timeline.duration_s)
+    return graph, timeline
+
+
+def _wait(harness: SchedulerHarness, worker: FakeWorker, seconds: int) -> None:
+    for _ in range(seconds):
+        harness.advance(seconds=1)
+        harness.deliver(worker.heartbeat())
+
+
+def _run(
+    harness: SchedulerHarness, worker: FakeWorker, name: str, *, seconds: int, queued: int = 0, fails: bool = False
+) -> None:
+    dispatch = harness.last_dispatch(name)
+    _wait(harness, worker, queued + seconds)
+    outcome = {"outcome": AttemptOutcome.FAILED, "cause": "exit", "exit_code": 1} if fails else {}
+    harness.deliver(worker.report(dispatch, seconds=seconds, **outcome))  # type: ignore[arg-type]
+
+
+def _command(harness: SchedulerHarness, run: RunId, action: str) -> None:
+    command = NewRunCommand(run, action, harness.now)
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
+    harness.advance(seconds=1)
+
+
+def _list_bars(timeline: RunTimelineView, name: str) -> list[tuple[str, float, float, str | None]]:
+    (row,) = (row for row in timeline.rows if row.name == name)
+    return [(bar.phase, round(bar.start_s, 3), round(bar.end_s, 3), bar.state) for bar in row.bars]
+
+
+async def test_timeline_separates_queue_time_retries_and_run_time(
+    harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
+) -> None:
+    retry = {"count": 1, "delay": "1.8s"}
+    run = submit_run(harness, {"quick": call(), "slow": call(retry=retry), "last": call(needs=["quick", "slow"])})
+    before, _ = await _read(harness, gateway, run)
+    finish_call(harness, worker, "quick")
+    _run(harness, worker, "slow", queued=1, seconds=2, fails=True)
+    await _read(harness, gateway, run)
+    _wait(harness, worker, 2)
+    _run(harness, worker, "slow", seconds=3)
+    _run(harness, worker, "last", queued=2, seconds=1)
+    graph, timeline = await _read(harness, gateway, run)
+    assert _list_bars(timeline, "slow") == [
+        ("queued", 0, 1, None),
+        ("running", 1, 3, "failed"),
+        ("waiting", 3, 5, None),
+        ("running", 5, 8, "succeeded"),
+    ]
+    path = timeline.critical_path
+    assert (path.running_s, path.queued_s, path.waiting_s) == pytest.approx((6, 3, 2))
+    assert (
+        [row.name for row in timeline.rows if row.critical] == [part.task for part in path.groups] == ["slow", "last"]
+    )
+    assert [(group.retried, group.mean_run_s) for group in graph.groups] == [(0, 0), (1, 3), (0, 1)]
+    assert before.counts != graph.counts == {"succeeded": 3}
+    assert lay_out_graph(before) == lay_out_graph(graph)
+
+
+async def test_rerun_keeps_earlier_attempts_and_folds_the_time_in_between(
+    harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
+) -> None:
+    run = submit_run(harness, {"a": call(), "tidy": call()}, **{"finally": ["tidy"]})
+    _run(harness, worker, "a", seconds=1, fails=True)
+    _wait(harness, worker, 1)
+    finish_call(harness, worker, "tidy")
+    graph, _ = await _read(harness, gateway, run)
+    assert ([group.state for group in graph.groups], graph.edges[0].condition) == (["failed", "succeeded"], "finally")
+    _wait(harness, worker, 20)
+    _command(harness, run, "rerun")
+    _run(harness, worker, "a", seconds=2)
+    _run(harness, worker, "tidy", seconds=1)
+    graph, timeline = await _read(harness, gateway, run)
+    assert graph.counts == {"succeeded": 2}
+    assert [bar[3] for bar in _list_bars(timeline, "a") if bar[0] == "running"] == ["failed", "succeeded"]
+    assert [(gap.start_s, gap.end_s) for gap in timeline.gaps] == [pytest.approx((2, 23))]
+    assert [part.group for part in timeline.critical_path.groups] == ["a", "tidy"]
+
+
+async def test_map_counts_as_its_items_even_before_they_are_created(
+    harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
+) -> None:
+    items = {"over": [*range(100)], "max_parallel": 2}
+    run = submit_run(harness, {"first": call(), "m": call(needs=["first"], for_each=items)})
+    before, _ = await _read(harness, gateway, run)
+    assert (before.groups[1].is_map, before.groups[1].size) == (True, 1)
+    finish_call(harness, worker, "first")
+    _wait(harness, worker, 1)
+    graph, timeline = await _read(harness, gateway, run)
+    assert (graph.groups[1].counts, graph.groups[1].uncreated) == ({"waiting": 98, "dispatched": 2}, 98)
+    assert lay_out_graph(before) == lay_out_graph(graph)
+    assert [(row.name, row.band is not None) for row in timeline.rows] == [("first", False), ("m", True)]
+    opened = await get_timeline(run, TimelineRequest(group="m"), gateway)
+    listed = await list_tasks(run, ListTasksRequest(group="m"), gateway)
+    assert [row.task for row in opened.rows[1:]] == [task.name for task in listed.tasks] == ["m[0]", "m[1]"]
+    _command(harness, run, "cancel")
+    for name in ("m[0]", "m[1]"):
+        finish_call(harness, worker, name)
+    _wait(harness, worker, 1)
+    graph, _ = await _read(harness, gateway, run)
+    assert (graph.groups[1].state, graph.groups[1].counts) == ("cancelled", {"succeeded": 2, "cancelled": 98})
+    with pytest.raises(NotFoundError, match="has no group 'firts'"):
+        await get_timeline(run, TimelineRequest(group="firts"), gateway)
+
+
+async def test_critical_path_follows_items_through_chained_maps(
+    harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
+) -> None:
+    follower = call(needs=[{"task": "a", "each": True}])
+    run = submit_run(harness, {"a": call(for_each=[0, 1]), "b": follower, "z": call(needs=["b"])})
+    _wait(harness, worker, 2)
+    for name in ("a[0]", "a[1]", "b[1]", "b[0]", "z"):
+        _run(harness, worker, name, seconds=1)
+    _, timeline = await _read(harness, gateway, run)
+    assert [part.task for part in timeline.critical_path.groups] == ["a[0]", "b[0]", "z"]
+
+
+async def test_generated_tasks_and_sub_workflows_appear_in_the_graph(
+    harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
+) -> None:
+    tasks = {"plan": call(generates_tasks=True), "inner": {"workflow": "in"}}
+    run = submit_run(harness, tasks, workflows={"in": {"tasks": {"b": call()}}})
+    _wait(harness, worker, 1)
+    assert len((await _read(harness, gateway, run))[0].groups) == 2
+    finish_call(harness, worker, "plan", output={"tasks": {"extra": call()}})
+    _wait(harness, worker, 2)
+    graph, timeline = await _read(harness, gateway, run)
+    assert [(group.kind, group.size) for group in graph.groups] == [("call", 1), ("workflow", 1), ("call", 1)]
+    assert [(edge.upstream, edge.downstream) for edge in graph.edges] == [("plan", graph.groups[2].name)]
+    assert [bar[0] for bar in _list_bars(timeline, "inner")] == ["running"]
+
+
+async def test_declared_groups_are_counted_and_listed(harness: SchedulerHarness, gateway: GatewayContext) -> None:
+    tasks = {"a": call(group="bound"), "m": call(group="loose", for_each=[1, 2]), "y": call(group="loose"), "z": call()}
+    run = submit_run(harness, tasks, groups={"bound": {"max": 1}})
+    harness.advance(seconds=1)
+    graph, _ = await _read(harness, gateway, run)
+    assert {group.name: group.size for group in graph.groups} == {"a": 1, "loose": 3, "z": 1}
+    for group, names in {"bound": ["a"], "loose": ["y", "m[0]", "m[1]"], "m": ["m[0]", "m[1]"]}.items():
+        assert [task.name for task in (await list_tasks(run, ListTasksRequest(group=group), gateway)).tasks] == names
+
+
+async def test_large_run_is_grouped_by_its_planner(
+    harness: SchedulerHarness, gateway: GatewayContext, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(expansion, "LARGE_RUN_TASKS", 10)
+    monkeypatch.setattr(expansion, "CHUNK_ROWS", 30)
+    parts = {f"part_{n}": call() for n in range(70)}
+    run = submit_run(harness, {**parts, "m": call(needs=[{"task": "part_0", "on": "failed"}], for_each=[1])})
+    with monkeypatch.context() as patch:
+        patch.delattr(RunGraphQueries, "list_groupable_tasks")
+        states = set()
+        for _ in range(5):
+            harness.advance(seconds=1)
+            graph, _ = await _read(harness, gateway, run)
+            if graph.groups:
+                assert {group.name: sum(group.counts.values()) for group in graph.groups} == {"part": 70, "m": 1}
+                states.add(harness.get_run(run).state)
+    assert states == {"accepted", "running"}
+    stored = harness.transact(lambda tx: tx.graphs.get_stored_grouping(run))
+    assert stored is not None
+    assert stored.grouping == group_tasks(harness.transact(lambda tx: tx.graphs.list_groupable_tasks(run))).to_json()
