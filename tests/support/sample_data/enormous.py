@@ -22,6 +22,7 @@ from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransiti
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import AttemptChanges, ChangeSet, MapTaskChanges, RunChanges, TaskChanges
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
+from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow, build_annotations
 from warrener.db.rows.tasks import DependencyEdge, EndedAttemptRow, TaskRow
 from warrener.messages.submissions import RunSubmission
@@ -168,6 +169,7 @@ class _PlannedRows:
     tasks: list[TaskRow] = field(default_factory=list)
     needs: list[DependencyEdge] = field(default_factory=list)
     item_chunks: list[MapItemChunkRow] = field(default_factory=list)
+    groupings: list[TaskGroupingRow] = field(default_factory=list)
 
 
 def _plan(run: RunRow, definition: WorkflowDefinition) -> _PlannedRows:
@@ -176,6 +178,7 @@ def _plan(run: RunRow, definition: WorkflowDefinition) -> _PlannedRows:
         rows.tasks += chunk.tasks
         rows.needs += chunk.needs
         rows.item_chunks += chunk.items
+        rows.groupings += [chunk.grouping] if chunk.grouping else []
     rows.tasks.sort(key=lambda task: task.n)
     return rows
 
@@ -274,7 +277,7 @@ class _Timeline:
             run.finished_at = max(task.finished_at for task in tasks if task.finished_at)
         return ChangeSet(
             runs=RunChanges(new=[run]),
-            tasks=TaskChanges(new=tasks, new_needs=self._rows.needs),
+            tasks=TaskChanges(new=tasks, new_needs=self._rows.needs, groupings=self._rows.groupings),
             maps=MapTaskChanges(new=maps, new_items=self._rows.item_chunks),
             attempts=AttemptChanges(ended=retried),
         )
