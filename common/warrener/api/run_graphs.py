@@ -18,6 +18,7 @@ class TaskGroupView(ResponseModel):
     task: LongString | None = Field(default=None, description="The task, if the group is a single task or map.")
     kind: LongString | None = Field(default=None, description="The kind of that task.")
     is_map: bool = Field(default=False, description="Whether that task has `for_each`.")
+    has_items: bool = Field(default=False, description="Whether the group has map items.")
     state: TaskState = Field(description="The state of that task, or the state that best describes the whole group.")
     size: Int64 = Field(description="The number of tasks.")
     counts: ResponseDict[Int64] = Field(description="The number of tasks in each state.")

@@ -112,6 +112,19 @@ async def test_rerun_keeps_earlier_attempts_and_folds_the_time_in_between(
     assert [part.group for part in timeline.critical_path.groups] == ["a", "tidy"]
 
 
+async def test_wait_for_an_approval_is_attributed_to_that_task(
+    harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
+) -> None:
+    run = submit_run(harness, {"a": call(), "publish": call(needs=["a"], approve=True)})
+    _run(harness, worker, "a", seconds=2)
+    _wait(harness, worker, 10)
+    _, timeline = await _read(harness, gateway, run)
+    parts = [(part.task, part.running_s, part.waiting_s) for part in timeline.critical_path.groups]
+    assert parts == [("a", 2, 0), ("publish", 0, 10)]
+    assert [(gap.start_s, gap.end_s) for gap in timeline.gaps] == [(2, 12)]
+    assert (await get_timeline(run, TimelineRequest(group="publish"), gateway)).window.start_s == 0
+
+
 async def test_map_counts_as_its_items_even_before_they_are_created(
     harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
 ) -> None:

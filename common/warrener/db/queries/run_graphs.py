@@ -154,7 +154,7 @@ class RunGraphQueries(BaseQueries):
         """Return the times of some tasks' attempts, sorted by task and attempt. They are plain tuples, for speed.
 
         Tasks that are waiting and attempts that only check the cache are left out. A task that has ended without an
-        attempt has an entry that takes no time.
+        attempt has an entry that takes no time, and one that is deferred without an attempt has only infinite times.
         """
         bound = {**_bind_range(run, numbers), "origin": to_microseconds(accepted_at)}
         earlier, latest = (self._connection.execute(query, bound).all() for query in _build_attempt_times())
@@ -230,9 +230,10 @@ def _build_attempt_times() -> tuple[Select[Any], Select[Any]]:
     )
     earlier = select_times(attempts, *attempts.c["ready_at", "started_at", "ended_at"]).add_columns(outcome)
     earlier = earlier.where(~attempts.c.is_cache_attempt).order_by(attempts.c.n, attempts.c.attempt)
-    ready_at = case((~_has_flag(TaskFlag.CACHE_ATTEMPT), _as_number(tasks.c.ready_at)))
-    latest = select_times(tasks, ready_at, _STARTED_AT, tasks.c.finished_at).add_columns(tasks.c.state)
-    has_times = tasks.c.finished_at.is_not(None) | and_(
-        VISIBLE_STATE != TaskState.WAITING, (tasks.c.state != TaskState.DEFERRED) | _STARTED_AT.is_not(None)
+    has_no_attempt = _has_flag(TaskFlag.CACHE_ATTEMPT) | and_(
+        tasks.c.state == TaskState.DEFERRED, tasks.c.started_at.is_(None)
     )
+    ready_at = case((~has_no_attempt, _as_number(tasks.c.ready_at)))
+    latest = select_times(tasks, ready_at, _STARTED_AT, tasks.c.finished_at).add_columns(tasks.c.state)
+    has_times = VISIBLE_STATE != TaskState.WAITING
     return earlier, latest.where(has_times).order_by(tasks.c.n)

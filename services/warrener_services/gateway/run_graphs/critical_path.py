@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from warrener.api.run_graphs import TimelinePhase
+from warrener.core.task_states import TaskState
 from warrener.db.queries.run_graphs import EDGE_BITS, NOT_YET_S
 from warrener.db.rows.run_graphs import AttemptTimes, MapExtent
 from warrener.scheduling.task_groups import ON_FINALLY
@@ -55,9 +56,14 @@ class CriticalPathFinder:
             self._ends_s[index * BLOCK_SIZE : index * BLOCK_SIZE + len(block.members)] = array("d", block.times.ends_s)
 
     def find(self, duration_s: float) -> list[PathSegment]:
-        """Return segments that cover the time from 0 to `duration_s` in order, or none if nothing has started."""
+        """Return consecutive segments from the time 0 on.
+
+        They end before `duration_s` if the run has since been waiting for no particular task, as it does when paused.
+        """
         segments: list[PathSegment] = []
         n, cursor_s, visited = self._find_last_task(), duration_s, set[int]()
+        if n is not None and list_attempts(self._snapshot, n)[-1].state != TaskState.FAILED:  # It may await a retry.
+            cursor_s = min(cursor_s, self._ends_s[n])
         while n is not None and n not in visited:  # Corrupt rows could form a cycle.
             visited.add(n)
             attempts = list_attempts(self._snapshot, n)
@@ -84,7 +90,7 @@ class CriticalPathFinder:
         yield 0.0, "waiting"
 
     def _find_last_task(self) -> int | None:
-        """Return the task that ended last, or else the unfinished task that has been running or queued longest."""
+        """Return the task that ended last, or else the unfinished task that is running, or else queued, or else deferred."""
         last_s = max(self._ends_s, default=NO_END)
         if last_s == NO_END:
             return None
@@ -108,7 +114,8 @@ class CriticalPathFinder:
         members, ends_s = self._snapshot.members, self._ends_s
         if not candidates and members[n] in self._final_groups:
             candidates = [other for other, group in enumerate(members) if group < members[n]]
-        ended = [other for other in candidates if other < len(ends_s) and NO_END < ends_s[other] <= ready_s]
+        latest_s = min(ready_s, NOT_YET_S)
+        ended = [other for other in candidates if other < len(ends_s) and NO_END < ends_s[other] <= latest_s]
         return max(ended, key=ends_s.__getitem__, default=None)
 
     def _list_upstream(self, n: int) -> list[int]:

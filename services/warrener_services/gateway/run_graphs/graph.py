@@ -77,6 +77,7 @@ def _build_group_view(
     ran, started = sum(count.ran for count in counts), sum(count.started for count in counts)
     return TaskGroupView(
         **group._asdict(),
+        has_items=bool(maps),
         state=state,
         size=size,
         counts=_sort_counts(by_state),

@@ -79,6 +79,10 @@ class _Activity:
         for times in (self.ready_s, self.start_s, self.end_s, self.failed_s):
             times.sort()
 
+    @property
+    def has_begun(self) -> bool:
+        return bool(self.ready_s) and self.ready_s[0] < NOT_YET_S
+
     def build_band(self, edges_s: Sequence[float]) -> TimelineBandView:
         ready, started, ended = (_count_past(times, edges_s) for times in (self.ready_s, self.start_s, self.end_s))
         # A failure exactly at the end of the window belongs to the last bucket.
@@ -202,7 +206,7 @@ class TimelineBuilder:
     def _choose_window(self) -> Span:
         """Return the requested window. By default, it covers the run or the chosen group."""
         start_s, end_s, scope = 0.0, self._duration_s, self._scope
-        if scope.group is not None and (activity := self._activities[scope.group]).ready_s:
+        if scope.group is not None and (activity := self._activities[scope.group]).has_begun:
             start_s, end_s = max(0, activity.ready_s[0]), activity.end_s[-1]
         start_s = min(start_s if scope.from_s is None else scope.from_s, self._duration_s - _MIN_WINDOW_S)
         end_s = min(end_s if scope.to_s is None else scope.to_s, self._duration_s)
@@ -234,7 +238,7 @@ class TimelineBuilder:
 
     def _build_group_row(self, graph: RunGraphView, index: int) -> TimelineRowView:
         group, activity = graph.groups[index], self._activities[index]
-        is_single = group.task is not None and not group.is_map
+        is_single = group.task is not None and not group.has_items
         attempts = list_attempts(self._snapshot, self._snapshot.members.find(index)) if is_single else None
         row = TimelineRowView(
             name=group.name,
@@ -270,7 +274,7 @@ class TimelineBuilder:
                 for bar in _iter_bars(attempts, self._duration_s)
                 if bar.start_s <= self._window[1] and bar.end_s >= self._window[0]
             ]
-        elif activity.ready_s:
+        elif activity.has_begun:
             fields["band"] = activity.build_band(self._edges_s)
         return row.model_copy(update=fields)
 
@@ -281,11 +285,13 @@ class TimelineBuilder:
             task = labels[segments[0].n][0] if is_one_task else None
             groups.append(CriticalGroupView(group=graph.groups[index].name, task=task, **_sum_phases(segments)))
         from_s, to_s = self._window
-        bars = [segment[:3] for segment in self._path if segment.start_s < to_s and segment.end_s > from_s]
+        rest = PathSegment(self._path[-1].end_s if self._path else 0, self._duration_s, "waiting", -1)
+        path = [*self._path, rest]
+        bars = [segment[:3] for segment in path if max(segment.start_s, from_s) < min(segment.end_s, to_s)]
         if len(bars) > _MAX_PATH_BARS:
             bars = _keep_longest_phases(bars, self._edges_s)
         return CriticalPathView(
-            **(_sum_phases(self._path) if self._path else {"waiting_s": self._duration_s}),
+            **_sum_phases(path),
             tasks=len({*map(attrgetter("n"), self._path)}),
             groups=groups,
             bars=[TimelineBarView(start_s=start_s, end_s=end_s, phase=phase) for start_s, end_s, phase in bars],

@@ -143,7 +143,7 @@ def _build_box(graph: RunGraphView, group: TaskGroupView, at: Point, width: int)
     room = inner_width - 22 - estimate_width(look, _SMALL_FONT)
     return _Box(
         group=group,
-        path=build_tasks_path(graph.run, group.name, None if _has_items(group) else group.task),
+        path=build_tasks_path(graph.run, group.name, None if group.has_items else group.task),
         x=at[0],
         y=at[1],
         height=_GROUP_HEIGHT if _has_bar(group) else _TASK_HEIGHT,
@@ -155,11 +155,6 @@ def _build_box(graph: RunGraphView, group: TaskGroupView, at: Point, width: int)
         bar=[*_iter_bar_segments(group, inner_width)],
         description=_describe(graph, group, look),
     )
-
-
-def _has_items(group: TaskGroupView) -> bool:
-    """Return whether a group is a map with items. A map without items counts as one task, which never starts."""
-    return group.is_map and (group.size > 1 or group.first_start is not None or group.cached > 0)
 
 
 def _choose_fitting(texts: Sequence[str], width: float) -> str:
@@ -177,7 +172,7 @@ def _list_notes(group: TaskGroupView) -> list[str]:
 
 def _list_progress_texts(group: TaskGroupView) -> list[str]:
     """Return the texts that could give a group's size and progress, longest first."""
-    if group.is_map and not _has_items(group):
+    if group.is_map and not group.has_items:
         return ["No items" if group.state in FINAL_TASK_STATES else "No items yet"]
     size = f"{group.size:,} {'item' if group.is_map else 'task'}{'' if group.size == 1 else 's'}"
     done = sum(number for state, number in group.counts.items() if state in FINAL_TASK_STATES)
