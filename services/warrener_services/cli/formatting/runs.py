@@ -12,6 +12,7 @@ from rich.text import Text
 from warrener.api.run_graphs import RunGraphView, TaskGroupView
 from warrener.api.runs import AuditEntryView, RunDetailView
 from warrener.api.tasks import DependencyView, TaskDetailView, TaskView
+from warrener.client.audit_log import format_audit_action
 from warrener.client.run_progress import format_map_progress
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.durations import format_duration, format_elapsed
@@ -70,12 +71,6 @@ _MAX_OUTPUT_CHARS = 2000
 _MAX_MESSAGE_CHARS = 100
 _MAX_MESSAGE_LINES = 20
 _MAX_AUDIT_ENTRIES = 5
-_MAX_CHANGE_CHARS = 200
-_OPTION_LABELS = {
-    "succeeded": "as succeeded",
-    "skip_downstream": "without downstream tasks",
-    "fresh_items": "with fresh items",
-}
 _CONDITION_LABELS = {
     ON_EACH.on: "item by item",
     ON_ANY_PRODUCER.on: "or another writer",
@@ -176,33 +171,10 @@ def _render_graph_label(
 
 def _format_audit_entry(entry: AuditEntryView) -> str:
     """Format a user's action on a run as one line."""
-    about = [*map(str, entry.detail.get("tasks") or []), *_format_changes(entry.detail)]
-    named = f" {', '.join(about)}" if about else ""
     because = f": {format_one_line(entry.reason)}" if entry.reason else ""
     problem = f" (without effect: {format_one_line(entry.problem)})" if entry.problem else ""
     by = f" by {entry.actor}" if entry.actor else ""
-    return f"{entry.action}{named}{_format_command_options(entry.detail)}{by} {format_age(entry.at)}{because}{problem}"
-
-
-def _format_command_options(detail: Mapping[str, Json]) -> str:
-    """Format the options of a user's action on a run, such as `without downstream tasks`, for the audit log.
-
-    For a run that was started from a rescue file, format the number of completed tasks that it reused.
-    """
-    if (done := detail.get("done")) is not None:
-        return f" of {len(done):,} done task{'' if len(done) == 1 else 's'}"
-    return "".join(f" {label}" for option, label in _OPTION_LABELS.items() if detail.get(option))
-
-
-def _format_changes(detail: Mapping[str, Json]) -> Iterator[str]:
-    """Yield a short text for each parameter, priority or task field that a user's update to a run changed."""
-    before = detail.get("was", {}).get("params", {})
-    for name, value in detail.get("params", {}).items():
-        if name not in before or before[name] != value:
-            yield format_one_line(f"{name}={json.dumps(value, ensure_ascii=False)}", _MAX_CHANGE_CHARS)
-    yield from (f"{name}={detail[name]}" for name in ("priority", "max_parallel") if name in detail)
-    for task in detail.get("must", ()):
-        yield from (f"{task}.{format_one_line(name)}" for name in detail.get("fields", ()))
+    return f"{format_audit_action(entry)}{by} {format_age(entry.at)}{because}{problem}"
 
 
 def print_headline(run: RunDetailView) -> None:

@@ -1,0 +1,47 @@
+"""Describes the entries of a run's audit log, for the CLI and the web UI."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+
+from warrener.api.runs import AuditEntryView
+from warrener.core.control_characters import strip_control_characters
+from warrener.core.json_utils import Json
+
+_MAX_CHANGE_CHARS = 200
+_OPTION_LABELS = {
+    "succeeded": "as succeeded",
+    "skip_downstream": "without downstream tasks",
+    "fresh_items": "with fresh items",
+}
+
+
+def format_audit_action(entry: AuditEntryView) -> str:
+    """Format what a user did as one line, such as `rerun fetch, plot without downstream tasks`."""
+    about = [*map(str, entry.detail.get("tasks") or []), *map(_shorten, _format_changes(entry.detail))]
+    named = f" {', '.join(about)}" if about else ""
+    return f"{entry.action}{named}{_format_options(entry.detail)}"
+
+
+def _format_options(detail: Mapping[str, Json]) -> str:
+    """Format the options of an action or, for a run that started from a rescue file, how many tasks it reused."""
+    if (done := detail.get("done")) is not None:
+        return f" of {len(done):,} done task{'' if len(done) == 1 else 's'}"
+    return "".join(f" {label}" for option, label in _OPTION_LABELS.items() if detail.get(option))
+
+
+def _format_changes(detail: Mapping[str, Json]) -> Iterator[str]:
+    """Yield a text for each parameter, priority or task field that a user's update to a run changed."""
+    before = detail.get("was", {}).get("params", {})
+    for name, value in detail.get("params", {}).items():
+        if name not in before or before[name] != value:
+            yield f"{name}={json.dumps(value, ensure_ascii=False)}"
+    yield from (f"{name}={detail[name]}" for name in ("priority", "max_parallel") if name in detail)
+    for task in detail.get("must", ()):
+        yield from (f"{task}.{name}" for name in detail.get("fields", ()))
+
+
+def _shorten(text: str) -> str:
+    line = " ".join(strip_control_characters(text).split())
+    return line if len(line) <= _MAX_CHANGE_CHARS else f"{line[: _MAX_CHANGE_CHARS - 1]}…"
