@@ -348,6 +348,7 @@ class RunDetailView(RunView):
     params: ResponseDict[Json] = Field(default={})
     tags: ResponseList[LongString] = Field(default=[])
     note: LongString = ""
+    has_children: bool = Field(default=False, description="Whether it has child runs. List them with `parent`.")
     counts: ResponseDict[Int64] = Field(default={}, description="The number of tasks in each state.")
     cached: Int64 = Field(default=0, description="The number of tasks and map items that got a cached result.")
     tasks: ResponseList[TaskView] = Field(default=[])

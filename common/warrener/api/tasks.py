@@ -138,6 +138,10 @@ class TaskDetailView(TaskView):
     limits: ResponseList[LongString] = Field(default=[], description="The names of the limits that apply to it.")
     timeout_s: Seconds | None = Field(default=None, description="The timeout of its first attempt.")
     max_tries: Int64 = Field(default=1, description="The number of failed attempts after which the task fails.")
+    approval_fields: ResponseDict[Json] = Field(
+        default={}, description="The values that an approval task asks for, each declared like a parameter."
+    )
+    cached_from: LongString | None = Field(default=None, description="The run that computed its cached result.")
     output: Json = None
     output_length: Int64 | None = Field(
         default=None,

@@ -12,7 +12,7 @@ CACHED_ENV_VAR = "WARRENER_CACHED"
 POSIX_SHEBANG = "#!/bin/sh\n"
 """The first line of a script that keeps running after a command has failed."""
 
-_STRICT_BASH = ("bash", "-e", "-u", "-o", "pipefail", "-c")
+STRICT_BASH = ("bash", "-e", "-u", "-o", "pipefail", "-c")
 _FIND_BASH = """\
 for bash in bash /bin/bash; do
   command -v "$bash" >/dev/null && exec "$bash" "$@"
@@ -39,7 +39,7 @@ def build_script_command(script: str) -> list[str]:
         ValueError: The `#!` line names no interpreter.
     """
     if not script.startswith("#!"):
-        return [*_STRICT_BASH, script]
+        return [*STRICT_BASH, script]
     interpreter = script[2:].partition("\n")[0].split()
     if not interpreter:
         raise ValueError("the #! line of the script names no interpreter; write for example #!/bin/sh")
@@ -57,7 +57,7 @@ def add_shell_fallback(argv: Sequence[str]) -> Sequence[str]:
     Returns:
         A command that runs bash if it exists, and otherwise prints a warning and runs `/bin/sh -e -u`.
     """
-    if tuple(argv[:-1]) != _STRICT_BASH:
+    if tuple(argv[:-1]) != STRICT_BASH:
         return argv
     return ("/bin/sh", "-c", _FIND_BASH, "sh", *argv[1:])
 

@@ -205,6 +205,7 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         state: Sequence[str] = (),
         owner: str | None = None,
         workflow: str | None = None,
+        parent: str | None = None,
         tags: Sequence[str] = (),
         params: Mapping[str, Json] | None = None,
         outputs: Mapping[str, Json] | None = None,
@@ -227,6 +228,7 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             state: The run states to list. The default is all states.
             owner: List only the runs of this owner.
             workflow: List only the runs of the workflow with this name.
+            parent: List only the child runs of the run with this full ID.
             tags: List only runs that have all of these tags.
             params: List only runs that were given all of these parameter values.
             outputs: List only runs whose tasks' outputs contain all of these values.
@@ -244,6 +246,7 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             state=as_list(state),
             owner=owner,
             workflow=workflow,
+            parent=parent,
             tag=as_list(tags),
             param=_format_pairs(params),
             output=_format_pairs(outputs),

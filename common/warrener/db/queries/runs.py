@@ -102,7 +102,7 @@ _ALL_RUNS = _CandidateIndex(select(runs.c.id), _CREATED)
 
 
 def _list_candidate_indexes(criteria: RunFilter) -> list[_CandidateIndex]:
-    """Return an index range for each tag, workflow and owner in the criteria."""
+    """Return an index range for each tag, workflow, owner and parent in the criteria."""
     tagged = select(run_annotations.c.run.label("id")).where(IS_TAG)
     indexes = [
         _CandidateIndex(tagged.where(run_annotations.c.text == tag), build_creation_key(run_annotations.c.run))
@@ -112,6 +112,9 @@ def _list_candidate_indexes(criteria: RunFilter) -> list[_CandidateIndex]:
         if value is not None:
             ids = select(runs.c.id).where(build_filter_key(column) == value)
             indexes.append(_CandidateIndex(ids, build_filter_key(_CREATED)))
+    if criteria.parent is not None:
+        children = select(runs.c.id).where(runs.c.parent == criteria.parent)
+        indexes.append(_CandidateIndex(children, build_filter_key(_CREATED)))
     return indexes
 
 
@@ -294,6 +297,10 @@ class RunQueries(BaseQueries):
         query = select(*_COLUMNS).where(runs.c.parent == ref.run, runs.c.parent_n == ref.n)
         return self._fetch_first(_to_run_row, query.order_by(_CREATED.desc()))
 
+    def has_children(self, run: RunId) -> bool:
+        """Return whether a run has any child runs."""
+        return self._connection.scalar(select(runs.c.parent).where(runs.c.parent == run).limit(1)) is not None
+
     def list_active_children(self, run: RunId) -> Sequence[RunId]:
         """Return the child runs of a run that are unfinished or have pending commands."""
         is_active = runs.c.finished_at.is_(None) | has_pending_command()
@@ -429,6 +436,8 @@ def _build_select_filtered(criteria: RunFilter) -> Select[Any]:
         query = query.where(runs.c.owner == criteria.owner)
     if criteria.workflow is not None:
         query = query.where(runs.c.workflow == criteria.workflow)
+    if criteria.parent is not None:
+        query = query.where(runs.c.parent == criteria.parent)
     if criteria.before is not None:
         query = query.where(get_creation_key(criteria.before) > _CREATED)
     return query

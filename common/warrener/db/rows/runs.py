@@ -241,6 +241,7 @@ class RunFilter:
         tags: Tags that a run must all have.
         params: Names and values of parameters that a run must have been given, as a user would type them.
         outputs: Names and values that must appear in the output of one of the run's tasks.
+        parent: Selects the child runs of the run with this ID.
     """
 
     states: Collection[str] = ()
@@ -253,6 +254,7 @@ class RunFilter:
     outputs: Sequence[tuple[str, str]] = ()
     since: datetime | None = None
     until: datetime | None = None
+    parent: str | None = None
 
     @property
     def is_by_end_time(self) -> bool:
@@ -265,5 +267,5 @@ class RunFilter:
     @property
     def has_conditions(self) -> bool:
         """Whether the filter can exclude a run, other than by the page that it selects."""
-        has_name = self.owner is not None or self.workflow is not None
+        has_name = any(name is not None for name in (self.owner, self.workflow, self.parent))
         return has_name or any((self.states, self.tags, self.params, self.outputs, self.since, self.until))

@@ -99,6 +99,7 @@ def list_runs(
     state: Annotated[list[str] | None, typer.Option(help="Only runs in this state. Repeatable.")] = None,
     owner: Annotated[str | None, typer.Option(help="Only runs of this owner.")] = None,
     workflow: Annotated[str | None, typer.Option(help="Only runs of this workflow.")] = None,
+    parent: Annotated[str | None, typer.Option(metavar="RUN", help="Only the child runs of this run.")] = None,
     tag: Annotated[list[str] | None, typer.Option(help="Only runs with this tag. Repeatable.")] = None,
     param: Annotated[
         list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="Only runs with this parameter.")
@@ -124,7 +125,7 @@ def list_runs(
         if before is not None and not is_run_id(before) and "-" not in before:
             before = client.get_run(before).id  # Like every other command, this one accepts a prefix of an id.
         page = client.list_runs(
-            state=states, owner=owner, workflow=workflow, tags=tag or (),
+            state=states, owner=owner, workflow=workflow, parent=parent and client.get_run(parent).id, tags=tag or (),
             params=_parse_filter_pairs("--param", param), outputs=_parse_filter_pairs("--output", output),
             since=begin, until=end, before=before, limit=limit, progress=not only_failed,
         )  # fmt: skip
@@ -132,7 +133,7 @@ def list_runs(
         print_json(page)
         return
     if not page.runs:
-        is_filtered = owner or workflow or before or tag or param or output or (states and not only_failed)
+        is_filtered = any((owner, workflow, parent, before, tag, param, output, states and not only_failed))
         kind = "matching " if is_filtered else "failed " if only_failed else ""
         bounds = (("since", begin), ("before", end))
         period = " and".join(f" {word} {at.astimezone():%Y-%m-%d %H:%M %Z}" for word, at in bounds if at)

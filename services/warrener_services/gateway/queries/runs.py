@@ -48,6 +48,8 @@ from warrener.db.rows.tasks import (
 )
 from warrener.messages.usage_and_progress import ProgressSnapshot, RequestedResources, parse_progress, parse_usage
 from warrener.scheduling.wait_state import CHECKING_CACHE
+from warrener.workflows.planning.unresolved_spec import get_approval_fields
+from warrener.workflows.spec.params import parse_params
 
 R = TypeVar("R")
 V = TypeVar("V")
@@ -228,6 +230,7 @@ def build_run_detail(
         params=_parse_stored_json(run.params),
         tags=[annotation.text for annotation in annotations if annotation.n],
         note="".join(annotation.text for annotation in annotations if not annotation.n),
+        has_children=tx.runs.has_children(run.id),
         audit_log=build_views(tx.commands.list_audit_entries(run.id), _build_audit_entry_view),
     )
     # Exclude due times, because they change with every lease renewal.
@@ -345,6 +348,7 @@ def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool 
     items = build_map_views(tx, row.run, [row.n]).get(row.n)
     usage = {item.attempt: item for item in tx.tasks.list_usage([row.ref])}
     latest, hidden = usage.get(row.attempt), list_cache_attempts(row, attempts)
+    hit = row.wait_state.cache_hit if TaskFlag.CACHE_HIT in row.flags else None
     has_item_outputs = items is not None and with_item_outputs
     length = _get_item_outputs_length(tx, row) if has_item_outputs else 0
     output = (
@@ -359,6 +363,8 @@ def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool 
         limits=[use.name for use in row.limits],
         timeout_s=row.policy.timeout_s,
         max_tries=row.policy.retry.count + 1,
+        approval_fields=_list_approval_fields(row),
+        cached_from=hit.producer["run"] if hit else None,
         output=output,
         output_length=length if length > _MAX_INLINE_OUTPUT_CHARS else None,
         attempts=build_views(
@@ -370,6 +376,12 @@ def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool 
             lambda item: StaleReportView.from_row(item, attempt=to_visible_attempt(item.attempt, hidden)),
         ),
     )
+
+
+def _list_approval_fields(row: TaskRow) -> dict[str, Json]:
+    if row.kind != TaskKind.APPROVE:
+        return {}
+    return {name: spec.model_dump() for name, spec in parse_params(get_approval_fields(row.spec), []).items()}
 
 
 def _build_requested_resources(row: TaskRow) -> RequestedResources:
