@@ -5,26 +5,26 @@ Templates are autoescaped, and an undefined name is an error. All links go throu
 
 from __future__ import annotations
 
-import json
-import shlex
 from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from functools import cache
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 from fastapi import Request
 from fastapi.responses import HTMLResponse
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
 from warrener.api.base import API_PREFIX
+from warrener.api.links import build_run_path, build_task_path
+from warrener.client.audit_log import format_audit_action
 from warrener.core.durations import format_duration
 from warrener.core.sizes import format_binary_size, format_size
 from warrener_services.gateway.middleware.browsers import CSRF_TOKEN_SCOPE_KEY
+from warrener_services.gateway.web import formatting
 from warrener_services.gateway.web.static_files import get_static_version
 
 
@@ -115,25 +115,12 @@ def _build_icon_url(name: str) -> str:
     return f"{'' if _has_inline_icons.get() else _build_static_url('icons.svg')}#icon-{name}"
 
 
-def _format_count(count: int, noun: str, plural: str = "") -> str:
-    return f"{count:,} {noun if count == 1 else plural or noun + 's'}"
+def _build_run_url(run: str, /, **query: Any) -> str:
+    return build_url(build_run_path(run), **query)
 
 
-def _format_json(value: Any, indent: int | None = None) -> str:
-    return json.dumps(value, indent=indent, ensure_ascii=False)
-
-
-def _format_label(name: str) -> str:
-    """Convert an identifier or a message into sentence case, such as `Upstream failed`."""
-    return _capitalize(name.replace("_", " "))
-
-
-def _capitalize(text: str) -> str:
-    return text[:1].upper() + text[1:]
-
-
-def _format_iso_time(moment: datetime) -> str:
-    return moment.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+def _build_task_url(run: str, task: str, /, **query: Any) -> str:
+    return build_url(build_task_path(run, task), **query)
 
 
 @cache
@@ -152,20 +139,31 @@ def get_environment() -> Environment:
         api_url=_build_api_url,
         static_url=_build_static_url,
         icon_url=_build_icon_url,
+        run_url=_build_run_url,
+        task_url=_build_task_url,
         navigation=NAVIGATION,
+        split_bar=formatting.split_bar,
+        state_order=formatting.STATE_ORDER,
     )
     environment.filters.update(
         number="{:,}".format,
-        count=_format_count,
+        count=formatting.format_count,
         duration=format_duration,
         size=format_size,
         binary_size=format_binary_size,
-        json=_format_json,
-        label=_format_label,
-        sentence=_capitalize,
-        iso_time=_format_iso_time,
-        utc_time=lambda moment: f"{moment.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC",
-        segment=lambda text: quote(text, safe=""),
-        shell_quote=lambda text: shlex.quote(str(text)),
+        json=formatting.format_json,
+        value=formatting.format_value,
+        shorten=formatting.shorten,
+        label=formatting.format_label,
+        sentence=formatting.capitalize,
+        iso_time=formatting.format_iso_time,
+        utc_time=formatting.format_utc_time,
+        segment=formatting.quote_segment,
+        shell_quote=formatting.quote_argument,
+        prose=formatting.format_prose,
+        task_state=formatting.get_task_state,
+        task_note=formatting.format_task_note,
+        audit_action=format_audit_action,
+        reference_path=formatting.build_reference_path,
     )
     return environment

@@ -1,4 +1,8 @@
 /** The entry module of every page. */
 
-import "./preferences.js";
+import "./actions.js";
+import "./controls.js";
+import "./keyboard.js";
 import "./live.js";
+import "./preferences.js";
+import "./times.js";

@@ -1,0 +1,162 @@
+"""Convert values of the REST API into what the templates display."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
+from urllib.parse import quote
+
+from markupsafe import Markup
+
+from warrener.api.links import build_run_path, build_task_path
+from warrener.api.tasks import ReferenceView, TaskView
+from warrener.client.run_progress import format_map_progress, get_display_state
+from warrener.core.control_characters import strip_control_characters
+from warrener.core.task_states import LEASED_STATES, DeferredWaitType, TaskState
+
+STATE_ORDER = (
+    TaskState.SUCCEEDED,
+    "cached",
+    TaskState.FAILED,
+    TaskState.EXPIRED,
+    TaskState.RUNNING,
+    TaskState.DISPATCHED,
+    TaskState.DEFERRED,
+    TaskState.UNREACHABLE,
+    TaskState.CANCELLING,
+    TaskState.READY,
+    TaskState.CANCELLED,
+    TaskState.UPSTREAM_FAILED,
+    TaskState.SKIPPED,
+    TaskState.WAITING,
+)
+"""The order of task states in bars and legends."""
+
+_MIN_BAR_PERCENT = 2.0
+"""The least width of a part of a bar, so that one failure among 100,000 tasks is visible."""
+_MAX_VALUE_CHARS = 20_000
+_MAX_NOTE_CHARS = 200
+_CODE_PATTERN = re.compile(r"`([^`\n]+)`")
+
+
+class BarPart(NamedTuple):
+    """The part of a bar for one state. `start` and `width` are percentages."""
+
+    state: str
+    start: float
+    width: float
+
+
+def split_bar(counts: Mapping[str, int], total: int = 0) -> list[BarPart]:
+    """Divide a bar among task states. Waiting tasks, and those that `counts` lacks to reach `total`, leave it empty."""
+    numbers = {state: counts.get(state, 0) for state in STATE_ORDER}
+    numbers[TaskState.WAITING] += max(0, total - sum(numbers.values()))
+    size = sum(numbers.values())
+    widths = {state: max(100 * number / size, _MIN_BAR_PERCENT) for state, number in numbers.items() if number}
+    parts, start, full_width = [], 0.0, sum(widths.values())
+    for state, width in widths.items():
+        percent = 100 * width / full_width
+        if state != TaskState.WAITING:
+            parts.append(BarPart(state, round(start, 2), round(percent, 2)))
+        start += percent
+    return parts
+
+
+def build_reference_path(reference: ReferenceView) -> str:
+    """Return the path of the page for something that an explanation names."""
+    match reference.type:
+        case "run":
+            return build_run_path(reference.name)
+        case "task":
+            return build_task_path(reference.run or "", reference.name)
+        case "limit" | "worker" | "workflow":
+            return f"/{reference.type}s/{quote_segment(reference.name)}"
+        case "queue" | "dataset":
+            return f"/{reference.type}s"
+
+
+def get_task_state(task: TaskView) -> tuple[str, str]:
+    """Return the look and the label of a task's state. They say what a deferred task is doing, and if it was cached."""
+    if task.wait_type == DeferredWaitType.APPROVAL:
+        return "paused", "Needs approval"
+    shown = get_display_state(task)
+    # A map or a child run is deferred in the scheduler's terms, but its work is in progress.
+    is_working = task.state is TaskState.DEFERRED and shown == TaskState.RUNNING
+    state = shown if is_working or shown == "cached" else task.state
+    return state, format_label(state)
+
+
+def format_task_note(task: TaskView) -> str:
+    """Return one line with the progress of a task or its items, or with the reason why it ended."""
+    if task.items is not None and task.state in (TaskState.DEFERRED, TaskState.SUCCEEDED):
+        return format_map_progress(task.items)
+    if task.progress is not None and task.state in LEASED_STATES:
+        percent = "" if task.progress.fraction is None else f"{100 * task.progress.fraction:.0f} %"
+        return shorten(", ".join(filter(None, (percent, task.progress.message))), _MAX_NOTE_CHARS)
+    if task.state is TaskState.SUCCEEDED and not task.has_note:
+        return ""
+    return shorten((task.message or "").strip().partition("\n")[0], _MAX_NOTE_CHARS)
+
+
+def format_prose(text: str) -> Markup:
+    """Convert a message to HTML, in which the parts between backticks are code."""
+    parts = _CODE_PATTERN.split(shorten(text, _MAX_VALUE_CHARS))
+    return Markup().join(Markup("<code>{}</code>").format(part) if n % 2 else part for n, part in enumerate(parts))
+
+
+def format_count(count: int, noun: str, plural: str = "") -> str:
+    """Format a number with its noun, such as `1 task` or `1,200 tasks`."""
+    return f"{count:,} {noun if count == 1 else plural or noun + 's'}"
+
+
+def format_json(value: Any, indent: int | None = None, max_chars: int | None = _MAX_VALUE_CHARS) -> str:
+    """Format a value as JSON. Text that is longer than `max_chars` is cut off, and `None` gives exact JSON."""
+    if max_chars is None:
+        return json.dumps(value, indent=indent)
+    return shorten(json.dumps(value, indent=indent, ensure_ascii=False), max_chars)
+
+
+def format_value(value: Any, max_chars: int = _MAX_VALUE_CHARS) -> str:
+    """Format a value on one line, as it would be typed after `--param NAME=`."""
+    return shorten(value, max_chars) if isinstance(value, str) and value else format_json(value, None, max_chars)
+
+
+def shorten(text: str, max_chars: int) -> str:
+    """Return at most `max_chars` characters of a text, without control characters."""
+    shown = text if len(text) <= max_chars else text[: max_chars - 1] + "…"
+    # JSON from a job can contain half of a surrogate pair, which UTF-8 cannot encode.
+    return strip_control_characters(shown).encode(errors="replace").decode()
+
+
+def format_label(name: str) -> str:
+    """Convert an identifier into sentence case, such as `Upstream failed`."""
+    return capitalize(name.replace("_", " "))
+
+
+def capitalize(text: str) -> str:
+    """Return a text with its first letter in upper case, and the others unchanged."""
+    return text[:1].upper() + text[1:]
+
+
+def format_iso_time(moment: datetime) -> str:
+    """Format a time for the attribute `datetime`."""
+    return moment.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def format_utc_time(moment: datetime) -> str:
+    """Format a time for browsers without JavaScript, which cannot convert it to their own time zone."""
+    return f"{moment.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def quote_segment(text: str) -> str:
+    """Percent-encode a name as one segment of a URL's path."""
+    return quote(text, safe="")
+
+
+def quote_argument(value: object) -> str:
+    """Quote an argument of a shell command."""
+    return shlex.quote(str(value))
