@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import structlog
+from pydantic import BaseModel, ValidationError
 
 from warrener.api.base import API_PREFIX
 from warrener.core.errors import (
@@ -19,6 +20,8 @@ from warrener.core.errors import (
     UnavailableError,
 )
 from warrener.core.validation_messages import MAX_PROBLEMS, format_error_detail, format_path, suggest_name
+
+M = TypeVar("M", bound=BaseModel)
 
 log = structlog.get_logger(__name__)
 
@@ -84,6 +87,14 @@ def build_request_error(
     return (InvalidJsonError if is_invalid_json else MalformedRequestError)(
         list(dict.fromkeys(_format_problem(error, source, known) for error in errors[:MAX_PROBLEMS]))
     )
+
+
+def parse_query(model: type[M], values: Mapping[str, Any]) -> M:
+    """Build a request from the values of query parameters. Raise `MalformedRequestError` if they are invalid."""
+    try:
+        return model.model_validate(values)
+    except ValidationError as error:
+        raise build_request_error(error.errors(), "query", [*model.model_fields]) from None
 
 
 def _format_problem(error: Mapping[str, Any], source: str, known: Sequence[str]) -> str:

@@ -1,0 +1,143 @@
+"""The list of runs, and the previews of cancelling or rerunning several of them.
+
+The query parameters are those of `GET /runs`. In addition, `since` and `until` accept a duration, as in the CLI.
+"""
+
+from __future__ import annotations
+
+import shlex
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Literal
+
+from fastapi import APIRouter, Request, Response
+from fastapi.responses import RedirectResponse
+
+from warrener.api.runs import BulkCommandRequest, BulkCommandResult
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.scheduling.retries import parse_duration
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.request_errors import MalformedRequestError, parse_query
+from warrener_services.gateway.routes import runs
+from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.routes.runs import ListRunsRequest
+from warrener_services.gateway.web.rendering import get_base_path, render
+
+router = APIRouter()
+
+_UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STATES]
+_STATE_TABS = {
+    "All": [],
+    "Active": _UNFINISHED_STATES,
+    "Failed": [RunState.FAILED],
+    "Succeeded": [RunState.SUCCEEDED],
+    "Cancelled": [RunState.CANCELLED],
+}
+_BULK_STATES = {"cancel": [RunState.ACCEPTED, RunState.RUNNING], "rerun": [RunState.FAILED, RunState.CANCELLED]}
+"""The states of the runs that a bulk action takes from the results of a filter."""
+_MAX_BULK_RUNS = 500
+_LIST_FILTERS = ("state", "tag", "param", "output")
+_SINGLE_FILTERS = ("workflow", "owner", "parent", "since", "until")
+
+
+@dataclass(frozen=True)
+class RunFilters:
+    """The filters in a page's address, as they were typed. `values` has no empty lists or strings."""
+
+    values: dict[str, list[str]]
+
+    @classmethod
+    def read(cls, request: Request) -> RunFilters:
+        """Return the filters of a request."""
+        values = {}
+        for name in (*_LIST_FILTERS, *_SINGLE_FILTERS):
+            if given := [text.strip() for text in request.query_params.getlist(name) if text.strip()]:
+                values[name] = given if name in _LIST_FILTERS else given[-1:]
+        return cls(values)
+
+    def replace(self, **changes: list[str]) -> dict[str, list[str]]:
+        """Return the query parameters of a link to these filters, with some of them replaced."""
+        return {**self.values, **changes}
+
+    def build_request(self, now: datetime, **fields: Any) -> ListRunsRequest:
+        """Return the REST request for these filters. Raise `MalformedRequestError` if one of them is invalid."""
+        given: dict[str, Any] = {
+            name: texts if name in _LIST_FILTERS else texts[0] for name, texts in self.values.items()
+        }
+        for name in given.keys() & {"since", "until"}:
+            with suppress(ValueError, OverflowError):
+                given[name] = now - parse_duration(given[name])
+        return parse_query(ListRunsRequest, given | fields)
+
+    def format_command(self) -> str:
+        """Return the CLI command that lists the same runs."""
+        options = [word for name, texts in self.values.items() for text in texts for word in (f"--{name}", text)]
+        return shlex.join(["warrener", "runs", *options])
+
+
+@router.get("/")
+async def open_first_page(request: Request) -> Response:
+    """Redirect to the list of runs."""
+    return RedirectResponse(f"{get_base_path(request)}/runs")
+
+
+@router.get("/runs")
+async def show_runs(request: Request, gateway: GatewayDep, before: str = "") -> Response:
+    """Show a page of runs. If a filter is invalid, show the problem next to what was typed."""
+    filters = RunFilters.read(request)
+    page, problems = None, tuple[str, ...]()
+    try:
+        query = filters.build_request(gateway.clock.now(), before=before or None, progress=True, wait_reason=True)
+    except MalformedRequestError as error:
+        problems = error.problems
+    else:
+        page = await runs.list_runs(query, gateway)
+    return render(
+        request,
+        "runs.html",
+        status_code=422 if problems else 200,
+        page=page,
+        problems=problems,
+        filters=filters,
+        is_first_page=not before,
+        state_tabs=_STATE_TABS,
+        bulk_states=_BULK_STATES,
+    )
+
+
+@router.get("/runs/cancel")
+async def preview_cancel(request: Request, gateway: GatewayDep) -> Response:
+    """Show which of the runs named by `run`, or else of those that match the filters, would be cancelled."""
+    return await _show_preview(request, gateway, "cancel")
+
+
+@router.get("/runs/rerun")
+async def preview_rerun(request: Request, gateway: GatewayDep) -> Response:
+    """Show which of the runs named by `run`, or else of those that match the filters, would be rerun."""
+    return await _show_preview(request, gateway, "rerun")
+
+
+async def _show_preview(request: Request, gateway: GatewayContext, action: Literal["cancel", "rerun"]) -> Response:
+    filters, ids, has_more = RunFilters.read(request), request.query_params.getlist("run"), False
+    is_selection = bool(ids)
+    chosen_states = filters.values.get("state", _BULK_STATES[action])
+    if not is_selection and (states := [state for state in _BULK_STATES[action] if state in chosen_states]):
+        query = filters.build_request(gateway.clock.now(), state=states, limit=_MAX_BULK_RUNS)
+        page = await runs.list_runs(query, gateway)
+        # A command for a run also reaches its child runs.
+        ids, has_more = [run.id for run in page.runs if not run.parent or query.parent], page.next is not None
+    results: list[BulkCommandResult] = []
+    if ids:
+        submit = runs.cancel_many if action == "cancel" else runs.rerun_many
+        results = await submit(parse_query(BulkCommandRequest, {"runs": ids, "dry_run": True}), gateway)
+    return render(
+        request,
+        "bulk_preview.html",
+        action=action,
+        affected=[result.summary for result in results if not result.problem],
+        unaffected=[result for result in results if result.problem],
+        filters=filters,
+        is_selection=is_selection,
+        has_more=has_more,
+    )

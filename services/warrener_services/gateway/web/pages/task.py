@@ -1,0 +1,148 @@
+"""The page of one task: its attempts with their logs, inputs and resources, its output, and its neighbours."""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import dataclass
+from datetime import datetime
+
+from fastapi import APIRouter, Request, Response
+from fastapi.responses import RedirectResponse
+
+from warrener.api.links import build_task_path
+from warrener.api.tasks import TaskDetailView
+from warrener.core.errors import NotFoundError
+from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import STRICT_BASH
+from warrener.core.task_kinds import WORKERLESS_KINDS
+from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
+from warrener.messages.usage_and_progress import ResourceUsage
+from warrener.sdk.encoding import to_readable
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.routes import tasks
+from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.routes.tasks import AttemptParam
+from warrener_services.gateway.web.formatting import get_task_state
+from warrener_services.gateway.web.log_viewer import load_log
+from warrener_services.gateway.web.pages.run import list_overrides, load_run, show_archived_run
+from warrener_services.gateway.web.rendering import get_base_path, render
+
+router = APIRouter()
+
+_MAX_NEIGHBOURS = 12
+_MAX_ITEMS = 20
+_ENDED_ATTEMPT_STATES: dict[str, tuple[str, str]] = {
+    TaskTransition.SUCCEED: (TaskState.SUCCEEDED, "Succeeded"),
+    TaskTransition.CONFIRM_CANCEL: (TaskState.CANCELLED, "Cancelled"),
+    TaskTransition.EXPIRE: (TaskState.EXPIRED, "Expired"),
+    TaskTransition.REQUEUE: (TaskState.UNREACHABLE, "Lost"),
+    TaskTransition.REPEAT: (TaskState.SKIPPED, "Repeated"),
+    TaskTransition.HOLD: (TaskState.CANCELLED, "Stopped"),
+}
+"""The look and the label of an earlier attempt, by the transition that ended it. All others have failed."""
+
+
+@dataclass(frozen=True)
+class Attempt:
+    """An earlier attempt or the latest one, which the REST API describes differently."""
+
+    number: int
+    state: str
+    label: str
+    worker: str | None
+    started_at: datetime | None
+    ended_at: datetime | None
+    exit_code: int | None
+    message: str | None
+    usage: ResourceUsage | None
+
+
+@router.get("/runs/{run}/tasks/{name:task}")
+async def show_task(
+    request: Request, run: str, name: str, gateway: GatewayDep, attempt: AttemptParam = None
+) -> Response:
+    """Show a task. The log, inputs and resources are those of `attempt`, or else of the latest attempt."""
+    try:
+        detail = await load_run(gateway, run)
+    except NotFoundError:
+        return await show_archived_run(request, gateway, run)
+    if detail.id != run:
+        return RedirectResponse(get_base_path(request) + build_task_path(detail.id, name, attempt))
+    task = await tasks.get_task(run, name, gateway, item_outputs=False)
+    attempts = list_attempts(task)
+    if attempt is not None and attempt > max(task.attempt + task.cache_hit, 1):
+        raise NotFoundError(f"task {name} has no attempt {attempt}")
+    shown = next((item for item in attempts if item.number == (attempt or task.attempt)), None)
+    inputs, inputs_problem = await _load_inputs(gateway, task, shown)
+    items = None
+    if task.items is not None:
+        items = await tasks.list_tasks(run, tasks.ListTasksRequest(group=name, sort="state", limit=_MAX_ITEMS), gateway)
+    has_log = task.kind not in WORKERLESS_KINDS and task.items is None
+    return render(
+        request,
+        "task.html",
+        run=detail,
+        task=task,
+        is_finished=task.state in FINAL_TASK_STATES,
+        attempts=attempts,
+        shown=shown,
+        requested_attempt=attempt,
+        command_line=_pop_command(inputs),
+        inputs=inputs,
+        inputs_problem=inputs_problem,
+        output=to_readable(task.output),
+        items=items,
+        neighbours=await tasks.get_task_dependencies(run, name, gateway, _MAX_NEIGHBOURS),
+        explanation=None if task.state in FINAL_TASK_STATES else await tasks.explain_task(run, name, gateway),
+        overrides=[entry for entry in list_overrides(detail) if name in entry.detail["tasks"]],
+        log=await load_log(request, gateway, run, name, attempt) if has_log else None,
+    )
+
+
+def list_attempts(task: TaskDetailView) -> list[Attempt]:
+    """Return all attempts of a task, oldest first."""
+    attempts = {}
+    for ended in task.attempts:
+        state, label = _ENDED_ATTEMPT_STATES.get(ended.transition, (TaskState.FAILED, "Failed"))
+        attempts[ended.attempt] = Attempt(
+            ended.attempt, state, label, ended.worker, ended.started_at, ended.ended_at,
+            ended.exit_code, ended.message, ended.usage,
+        )  # fmt: skip
+    if task.attempt and task.attempt not in attempts:
+        attempts[task.attempt] = Attempt(
+            task.attempt, *get_task_state(task), task.worker, task.started_at, task.finished_at,
+            task.exit_code, task.message, task.usage,
+        )  # fmt: skip
+    return [attempts[number] for number in sorted(attempts)]
+
+
+async def _load_inputs(
+    gateway: GatewayContext, task: TaskDetailView, attempt: Attempt | None
+) -> tuple[dict[str, Json], str]:
+    """Return the fields of the spec that an attempt was given, or the reason why they are no longer known."""
+    if attempt is None:
+        return {}, ""
+    try:
+        spec = (await tasks.get_task(task.run, task.name, gateway, attempt.number, item_outputs=False)).spec
+    except NotFoundError as error:
+        return {}, str(error)
+    return _flatten_spec(spec if isinstance(spec, dict) else {}), ""
+
+
+def _flatten_spec(spec: dict[str, Json]) -> dict[str, Json]:
+    """Return the fields that are set, with an entry such as `args.day` for each key of a mapping."""
+    fields: dict[str, Json] = {}
+    for name, encoded in spec.items():
+        value = to_readable(encoded)
+        if name == "resources" or value in (None, "", []):  # The resources have a card of their own.
+            continue
+        fields |= {f"{name}.{key}": item for key, item in value.items()} if isinstance(value, dict) else {name: value}
+    return fields
+
+
+def _pop_command(inputs: dict[str, Json]) -> str:
+    """Remove the command from the fields of a spec, and return it as the user wrote it, or an empty string."""
+    if not isinstance(inputs.get("argv"), list):
+        return ""
+    argv = [str(word) for word in inputs.pop("argv")]
+    return argv[-1] if tuple(argv[:-1]) == STRICT_BASH else shlex.join(argv)

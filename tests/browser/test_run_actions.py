@@ -1,0 +1,178 @@
+"""The buttons, the keyboard shortcuts and the preferences of the pages Runs, Run and Task."""
+
+from __future__ import annotations
+
+import re
+
+from playwright.async_api import Browser, Page, expect
+
+from tests.support.browser import BrowserProblems, log_in, open_page
+from tests.support.page_scenarios import create_failed_run, create_gated_run, wait_for_run
+from tests.support.waiting import wait_until
+from tests.support.web_ui import UiServer
+
+
+async def open_dialog(page: Page, label: str) -> None:
+    await page.get_by_role("button", name=f"{label}…").click()
+
+
+async def confirm(page: Page, label: str, reason: str = "") -> None:
+    dialog = page.get_by_role("dialog")
+    await dialog.get_by_label("Reason").fill(reason)
+    await dialog.get_by_role("button", name=label, exact=True).click()
+    await expect(dialog).to_have_count(0)
+
+
+async def expect_state(page: Page, label: str) -> None:
+    await expect(page.locator(".page-title .state")).to_have_text(label)
+
+
+async def test_pause_resume_cancel_and_rerun_a_run(page: Page, ui_server: UiServer):
+    run = await create_gated_run(ui_server.client)
+    await page.goto(f"runs/{run}")
+    for button, submit, state in (
+        ("Pause", "Pause", "Paused"),
+        ("Resume", "Resume", "Running"),
+        ("Cancel", "Cancel the run", "Cancelled"),
+        ("Rerun", "Rerun", "Running"),
+    ):
+        await open_dialog(page, button)
+        await confirm(page, submit, f"Testing {button}")
+        await expect_state(page, state)
+    log = (await ui_server.client.get_status(run)).audit_log
+    assert [entry.reason for entry in log] == [f"Testing {name}" for name in ("Pause", "Resume", "Cancel", "Rerun")]
+
+
+async def test_reject_then_approve_with_typed_answers(page: Page, ui_server: UiServer):
+    run = await create_gated_run(ui_server.client)
+    await page.goto(f"runs/{run}/tasks/review")
+    await open_dialog(page, "Reject")
+    await confirm(page, "Reject")
+    await expect_state(page, "Failed")
+    await open_dialog(page, "Rerun")
+    await confirm(page, "Rerun")
+    await expect_state(page, "Needs approval")
+
+    await page.goto(f"runs/{run}")
+    await open_dialog(page, "Approve")
+    await page.get_by_label("audience").select_option("public")
+    await page.get_by_label("copies").fill("3")
+    await confirm(page, "Approve")
+    await expect_state(page, "Succeeded")
+    assert (await ui_server.client.get_task(run, "review")).output == {"audience": "public", "copies": 3}
+
+
+async def test_skip_and_rerun_tasks(page: Page, ui_server: UiServer, problems: BrowserProblems):
+    client, run = ui_server.client, await create_failed_run(ui_server.client)
+    await page.goto(f"runs/{run}/tasks/transform")
+    await open_dialog(page, "Skip")
+    dialog = page.get_by_role("dialog")
+    await dialog.get_by_role("textbox", name="Output").fill('{"rows": 7}')
+    problems.allow("HTTP 409")
+    await dialog.get_by_role("button", name="Skip").click()
+    await expect(dialog.get_by_role("alert")).to_contain_text("marked as succeeded")
+    await dialog.get_by_role("checkbox").check()
+    await confirm(page, "Skip")
+    await expect(page.locator("#output")).to_contain_text('"rows": 7')
+    await wait_for_run(client, run, "succeeded")
+
+    await page.goto(f"runs/{run}/tasks/extract")
+    await open_dialog(page, "Rerun")
+    await page.get_by_label("Rerun only this task").check()
+    await confirm(page, "Rerun")
+    await expect(page.locator("#task-attempts .state")).to_have_text(["Succeeded", "Succeeded"])
+    await expect(page.locator("#task-notices")).to_contain_text("without downstream tasks")
+    await wait_for_run(client, run, "succeeded")
+
+    await page.goto(f"runs/{run}")
+    await open_dialog(page, "Rerun")
+    await page.get_by_label("Start from").select_option(label="The beginning")
+    await confirm(page, "Rerun")
+    await expect_state(page, "Failed")
+    assert (await client.get_task(run, "extract")).attempt == 3
+
+
+async def test_bulk_actions_apply_to_what_the_preview_has_checked(page: Page, ui_server: UiServer):
+    client = ui_server.client
+    spared, *chosen = [await create_gated_run(client) for _ in range(3)]
+    await page.goto("runs?workflow=release")
+    boxes = page.locator("[data-select-row]")
+    await boxes.first.click()
+    await boxes.last.click(modifiers=["Shift"])
+    await expect(page.locator("#selection")).to_contain_text("3 selected")
+    await page.get_by_role("button", name="Cancel…").click()
+    await page.get_by_label(f"Select run {spared}").uncheck()
+    await page.get_by_role("button", name="Cancel 2 selected").click()
+    await page.wait_for_url("**/runs?workflow=release")
+    await expect(page.locator("#runs .state")).to_have_text(["Cancelled", "Cancelled", "Running"])
+
+    await page.get_by_role("link", name="Rerun all matching").click()
+    await page.get_by_role("button", name="Rerun 2 selected").click()
+    for run in chosen:
+        await wait_for_run(client, run, "running")
+    assert not (await client.get_status(spared)).audit_log
+
+
+async def test_new_run_does_not_move_the_row_under_the_pointer(page: Page, ui_server: UiServer):
+    first = await create_gated_run(ui_server.client)
+    await page.goto("runs")
+    await page.locator("#connection[data-state=live]").wait_for()
+    row = page.locator(f"#run-rows-{first}")
+    await row.hover()
+    before = await row.bounding_box()
+    await create_gated_run(ui_server.client)
+    button = page.get_by_role("button", name="1 new run")
+    await expect(button).to_be_visible()
+    assert await row.bounding_box() == before
+    await page.mouse.move(0, 0)
+    await expect(page.locator("#run-rows tr")).to_have_count(2)
+
+
+async def test_keyboard(page: Page, ui_server: UiServer):
+    older, newer = [await create_gated_run(ui_server.client, owner=owner) for owner in ("ada", "grace")]
+
+    async def press(*keys: str) -> None:
+        await page.wait_for_load_state()
+        for key in keys:
+            await page.keyboard.press(key)
+
+    await page.goto("runs")
+    await press("j", "j", "k", "x")
+    await expect(page.get_by_label(f"Select run {newer}")).to_be_checked()
+    await press("j", "Enter")
+    await page.wait_for_url(f"**/runs/{older}")
+    await press("]")
+    await page.wait_for_url("**view=timeline")
+    await press("u")
+    await page.wait_for_url("**/runs?workflow=release")
+    await press("g", "r")
+    await page.wait_for_url("**/runs")
+    await press("/", "Tab", *"grace", "Enter")
+    await page.wait_for_url("**/runs?owner=grace")
+
+    await press("?")
+    await page.get_by_label("Enable shortcuts").uncheck()
+    await page.reload()
+    await press("j", "?")
+    assert await page.evaluate("document.activeElement === document.body")
+    await page.get_by_role("button", name="Shortcuts").click()
+    await expect(page.get_by_label("Enable shortcuts")).not_to_be_checked()
+
+
+async def test_theme_and_time_zone_are_remembered(browser: Browser, ui_server: UiServer, problems: BrowserProblems):
+    run = await create_gated_run(ui_server.client)
+    accepted_at = (await ui_server.client.get_status(run)).accepted_at
+    options = {"timezone_id": "Asia/Tokyo", "permissions": ["clipboard-read", "clipboard-write"]}
+    async with open_page(browser, ui_server.url, problems, theme="dark", **options) as page:
+        await log_in(page, ui_server.client, f"/runs/{run}")
+        submitted = page.locator("#run-facts time").first
+        await expect(submitted).to_have_text(re.compile(rf"{(accepted_at.hour + 9) % 24:02}:\d\d:\d\d GMT\+9$"))
+        await expect(page.locator("main")).not_to_have_css("background-color", "rgb(255, 255, 255)")
+        await page.get_by_role("button", name="Local time (Tokyo)").click()
+        await page.get_by_role("button", name="System theme").click()
+        await page.reload()
+        await expect(submitted).to_contain_text(f"{accepted_at:%H:%M:%S} UTC")
+        await expect(page.locator("main")).to_have_css("background-color", "rgb(255, 255, 255)")
+
+        await page.get_by_role("button", name="Copy the run's ID").click()
+        await wait_until(lambda: page.evaluate("navigator.clipboard.readText()"), lambda text: text == run)

@@ -1,0 +1,239 @@
+"""The HTML of the pages Runs, Run and Task. `tests/browser/test_run_actions.py` tests their buttons."""
+
+from __future__ import annotations
+
+import gzip
+import traceback
+from urllib.parse import urldefrag
+
+import pytest
+from sqlalchemy import event
+
+from tests.support.page_scenarios import (
+    GATED,
+    MARKUP,
+    create_failed_run,
+    create_gated_run,
+    get_link,
+    get_text,
+    list_texts,
+    wait_for_run,
+)
+from tests.support.sample_data.enormous import write_large_run
+from tests.support.waiting import wait_until
+from tests.support.web_ui import UiServer
+from warrener.api.links import build_task_path
+from warrener.db.store import open_store
+from warrener_services.gateway.context import GatewayContext
+
+VIEWS = ("graph", "timeline", "tasks", "outputs", "files", "resources", "children", "details")
+
+
+async def list_runs(server: UiServer, query: str) -> list[str]:
+    page = await server.fetch(f"/runs?{query}")
+    return [str(box["value"]) for box in page.select("#runs [data-select-row]")]
+
+
+async def test_list_of_runs_filters_pages_and_previews(ui_server: UiServer):
+    client, fetch = ui_server.client, ui_server.fetch
+    assert get_text(await fetch("/runs"), ".empty-title") == "No runs yet"
+    failed = await create_failed_run(client, owner="ada", tags=[MARKUP], params={"day": "friday"})
+    gated = await create_gated_run(client, owner="grace")
+
+    page = await fetch("/runs")
+    assert "exit" in get_text(page, f"#run-rows-{failed} .fill")
+    assert get_link(page, f"#run-rows-{failed} .note-task") == build_task_path(failed, "transform")
+    assert get_text(page, f"#run-rows-{failed} .progress") == "1/3, 1 failed"
+    assert "approv" in get_text(page, f"#run-rows-{gated} .fill")
+
+    assert await list_runs(ui_server, "workflow=&since=24h") == [gated, failed]
+    for query in ("state=failed", "owner=ada", "workflow=etl", f"tag={MARKUP}", "param=day=friday", f"before={gated}"):
+        assert await list_runs(ui_server, query) == [failed], query
+    assert await list_runs(ui_server, "until=1h") == []
+    page = await fetch(f"/runs?owner=ada&state=failed&tag={MARKUP}")
+    assert get_text(page, ".page-command code") == f"warrener runs --state failed --tag '{MARKUP}' --owner ada"
+
+    page = await fetch(f"/runs?param={MARKUP}&owner=ada", status=422)
+    assert "NAME=VALUE" in get_text(page, ".notice")
+    assert [page.select(f"input[name={name}]")[0]["value"] for name in ("param", "owner")] == [MARKUP, "ada"]
+    assert not page.select("x-hostile")
+
+    for action, affected, other in (("cancel", gated, failed), ("rerun", failed, gated)):
+        for query in (f"run={failed}&run={gated}", "since=1h"):
+            page = await fetch(f"/runs/{action}?{query}")
+            assert [box["value"] for box in page.select("[data-select-row]")] == [affected]
+        assert other in get_text(await fetch(f"/runs/{action}?run={other}"), "#unaffected")
+    assert get_text(await fetch("/runs/cancel?state=failed"), "h1") == "Nothing to cancel"
+    assert [(await client.get_status(run)).audit_log for run in (failed, gated)] == [[], []]
+
+
+async def test_failed_run_leads_to_its_error_its_tasks_and_its_files(ui_server: UiServer):
+    client, fetch = ui_server.client, ui_server.fetch
+    run = await create_failed_run(client, params={"day": MARKUP}, note=MARKUP)
+
+    page = await fetch(f"/runs/{run}")
+    assert get_text(page, "#run-notices .code") == f"no column {MARKUP}"
+    assert list_texts(page, ".state-counts li") == ["1 succeeded", "1 failed", "1 upstream failed"]
+    assert list_texts(page, ".page-header .actions button") == ["Rerun…"]
+
+    task = await fetch(get_link(page, "#run-notices .button"))
+    assert (get_text(task, "h1"), get_text(task, ".page-title .state")) == ("transform", "Failed")
+    assert "Exit code3" in list_texts(task, "#task-facts div")
+    assert get_text(task, "#command .code").endswith("exit 3")
+    assert MARKUP in get_text(task, "#log-lines")
+    assert [list_texts(task, f"#{side} a") for side in ("upstream", "downstream")] == [["extract"], ["load"]]
+
+    for query, names in (
+        ("", ["transform", "extract", "load"]),
+        ("sort=number&offset=1", ["transform", "load"]),
+        ("state=succeeded", ["extract"]),
+        ("search=OA", ["load"]),
+        ("group=load&state=", ["load"]),
+    ):
+        found = list_texts(await fetch(f"/runs/{run}?view=tasks&{query}"), "[data-row-link]")
+        assert (found[:1], {*found}) == (names[:1], {*names}), query
+    page = await fetch(f"/runs/{run}?view=tasks&state=broken&search=kept", status=422)
+    assert page.select("input[name=search]")[0]["value"] == "kept"
+
+    files = await fetch(f"/runs/{run}?view=files")
+    assert (await ui_server.http.get(get_link(files, "a[download][href$='rows.csv']"))).text == "rows\n"
+    await fetch(f"/runs/{run}?view=files&path=../..", status=422)
+
+    links = set()
+    for path in (*(f"/runs/{run}?view={view}" for view in VIEWS), build_task_path(run, "transform")):
+        page = await fetch(path)
+        assert not page.select("x-hostile, [style], script:not([src])"), path
+        ids = [element["id"] for element in page.select("[id]")]
+        assert len(ids) == len({*ids}), path
+        links |= {urldefrag(str(link["href"])).url for link in page.select("[href]")}
+    for link in links:
+        if link.startswith(("/runs", "/api/", "/static/")):
+            assert (await ui_server.http.get(link)).status_code == 200, link
+
+    await client.skip(run, "transform", succeeded=True, reason="The column is optional.")
+    await wait_for_run(client, run, "succeeded")
+    for path in (f"/runs/{run}", build_task_path(run, "transform")):
+        assert "Skip transform as succeeded" in get_text(await fetch(path), ".notice")
+    assert "The column is optional." in get_text(await fetch(f"/runs/{run}?view=details"), "#audit-log")
+
+
+async def test_waiting_runs_maps_and_child_runs(ui_server: UiServer):
+    client, fetch = ui_server.client, ui_server.fetch
+    workflow = {
+        "workflow": "outer",
+        "workflows": {"release": {"tasks": GATED["tasks"]}},
+        "tasks": {"each": {"for_each": ["a/b", "c?d"], "workflow": "release"}},
+    }
+    run = (await client.submit(workflow)).id
+    page = await wait_until(
+        lambda: client.list_runs(parent=run, wait_reason=True),
+        lambda page: sum(bool(child.wait_reason and child.wait_reason.task) for child in page.runs) == 2,
+    )
+    children = {child.id for child in page.runs}
+    assert {*await list_runs(ui_server, f"parent={run}")} == children
+
+    page = await fetch(f"/runs/{run}?view=children")
+    assert {link["href"] for link in page.select("[data-row-link]")} == {f"/runs/{child}" for child in children}
+    review = await fetch(get_link(page, "#run-notices .notice-title a"))
+    assert get_text(review, ".page-title .state") == "Needs approval"
+    assert list_texts(review, "select[name='answer.audience'] option") == ["Choose…", "internal", "public"]
+
+    items = await fetch(build_task_path(run, "each"))
+    assert len(items.select("#task-rows tr")) == 2
+    item = await fetch(get_link(items, "#task-rows [data-row-link]"))
+    child = await fetch(get_link(item, ".page-header a.button"))
+    assert get_link(child, "#run-facts a.mono") == f"/runs/{run}"
+
+    await client.cancel(run, reason="Wrong branch.")
+    await wait_for_run(client, run, "cancelled")
+    assert "Wrong branch." in get_text(await fetch(f"/runs/{run}"), "#run-notices")
+
+
+async def test_attempts_and_cache_hits(ui_server: UiServer):
+    client, fetch = ui_server.client, ui_server.fetch
+    flaky = {"shell": "echo try {{ attempt }}; test {{ attempt }} = 2", "retry": {"count": 1, "delay": "0s"}}
+    workflow = {"workflow": "flaky", "tasks": {"flaky": flaky, "stable": {"argv": ["true"], "cache": True}}}
+    first = (await client.submit(workflow)).id
+    await wait_for_run(client, first, "succeeded")
+
+    page = await fetch(build_task_path(first, "flaky"))
+    assert list_texts(page, "#task-attempts .state") == ["Failed", "Succeeded"]
+    assert get_text(page, "#log-lines") == "try 2"
+    page = await fetch(get_link(page, "#attempt-1 a"))
+    assert (get_text(page, "#log-lines"), get_text(page, "tr.is-current a")) == ("try 1", "Attempt 1")
+    await fetch(build_task_path(first, "flaky", 3), status=404)
+
+    second = (await client.submit(workflow)).id
+    await wait_for_run(client, second, "succeeded")
+    page = await fetch(build_task_path(second, "stable"))
+    assert (get_text(page, ".page-title .state"), get_link(page, "#task-facts a")) == ("Cached", f"/runs/{first}")
+
+
+async def test_errors_are_pages_and_short_ids_redirect(ui_server: UiServer):
+    run = await create_gated_run(ui_server.client)
+    for path, status, text in (
+        ("/no-such-page", 404, "no page at this address"),
+        ("/runs/0000000000000000", 404, "no run 0000000000000000"),
+        (f"/runs/{run}/tasks/reviw", 404, "review"),
+        (f"/runs/{run}?view={MARKUP}", 422, "graph"),
+        ("/runs/cancel?run=!", 422, "runs[0]"),
+    ):
+        page = await ui_server.fetch(path, status=status)
+        assert text in get_text(page, ".error-page").lower(), path
+        assert not page.select("x-hostile")
+    for path, location in (
+        ("/runs/last?view=tasks", f"/runs/{run}?view=tasks"),
+        (f"/runs/{run[:6]}/tasks/review", build_task_path(run, "review")),
+    ):
+        assert (await ui_server.http.get(path)).headers["location"] == location
+
+
+@pytest.fixture
+def page_queries(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Provide the SQL statements that pages execute, without those of the scheduler and of background tasks."""
+    statements: list[str] = []
+    read = GatewayContext.read
+
+    def record(*args):
+        statements.append(args[2])
+
+    def read_and_record(self, work):
+        if not any("/web/pages/" in frame.f_code.co_filename for frame, _ in traceback.walk_stack(None)):
+            return read(self, work)
+
+        def recorded_work(tx):
+            connection = tx.runs._connection
+            event.listen(connection, "before_cursor_execute", record)
+            try:
+                return work(tx)
+            finally:
+                event.remove(connection, "before_cursor_execute", record)
+
+        return read(self, recorded_work)
+
+    monkeypatch.setattr(GatewayContext, "read", read_and_record)
+    return statements
+
+
+@pytest.mark.parametrize(
+    ("shape", "size"),
+    [("map", 3_000), *(pytest.param(shape, 100_000, marks=pytest.mark.slow) for shape in ("map", "graph"))],
+)
+async def test_pages_do_not_grow_with_the_run(ui_server: UiServer, page_queries: list[str], shape, size):
+    async with open_store(ui_server.settings.store_url) as store:
+        small, large = [await write_large_run(store, count, shape, "failed") for count in (600, size)]
+
+    async def measure(run: str, view: str) -> tuple[int, int]:
+        failure = (await ui_server.client.get_status(run, max_tasks=0)).failure
+        path = build_task_path(run, failure.task) if view == "task" else f"/runs/{run}?view={view}"
+        page_queries.clear()
+        response = await ui_server.http.get(path)
+        assert response.status_code == 200
+        return len(gzip.compress(response.content)), len(page_queries)
+
+    for run in (small, large):
+        await measure(run, "graph")  # This fills the cache of the run's graph.
+    for view in ("graph", "timeline", "tasks", "outputs", "details", "task"):
+        (_, small_queries), (large_bytes, large_queries) = await measure(small, view), await measure(large, view)
+        assert large_bytes <= 25_000, view
+        assert 0 < large_queries <= small_queries + 2, view

@@ -1,0 +1,64 @@
+"""Small workflows that put runs and tasks into the states that the pages of the web UI distinguish."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from bs4 import Tag
+
+from tests.support.waiting import wait_until
+from warrener.client.async_client import AsyncClient
+
+MARKUP = "<x-hostile>"
+
+FAILING: dict[str, Any] = {
+    "workflow": "etl",
+    "params": {"day": "monday"},
+    "tasks": {
+        "extract": {"shell": "echo rows > rows.csv", "outputs": ["rows.csv"]},
+        "transform": {"needs": ["extract"], "shell": f"echo 'no column {MARKUP}' >&2; exit 3"},
+        "load": {"needs": ["transform"], "argv": ["true"]},
+    },
+}
+GATED: dict[str, Any] = {
+    "workflow": "release",
+    "tasks": {
+        "review": {"approve": {"fields": {"audience": {"choices": ["internal", "public"]}, "copies": 1}}},
+    },
+}
+"""A run of this workflow stays unfinished, without using a worker, until its task is approved."""
+
+
+async def wait_for_run(client: AsyncClient, run: str, state: str) -> None:
+    """Wait until a run is in a state, and no rerun of it is pending."""
+    await wait_until(lambda: client.get_status(run), lambda view: view.state == state and not view.resume_pending)
+
+
+async def create_failed_run(client: AsyncClient, **options: Any) -> str:
+    """Run `FAILING` to its end, and return the run's ID."""
+    run = await client.submit(FAILING, **options)
+    await wait_for_run(client, run.id, "failed")
+    return run.id
+
+
+async def create_gated_run(client: AsyncClient, **options: Any) -> str:
+    """Start `GATED`, and return the run's ID once it waits for approval."""
+    run = await client.submit(GATED, **options)
+    await wait_until(lambda: client.list_tasks(run.id, state=["deferred"]), lambda page: page.tasks)
+    return run.id
+
+
+def get_text(page: Tag, selector: str) -> str:
+    """Return the text of the only element that matches a selector, with its white space collapsed."""
+    (element,) = page.select(selector)
+    return " ".join(element.get_text().split())
+
+
+def list_texts(page: Tag, selector: str) -> list[str]:
+    """Return the text of each element that matches a selector, with its white space collapsed."""
+    return [" ".join(element.get_text().split()) for element in page.select(selector)]
+
+
+def get_link(page: Tag, selector: str) -> str:
+    """Return the target of the first link that matches a selector."""
+    return str(page.select(selector)[0]["href"])
