@@ -56,7 +56,11 @@ class _InProcessConnection(BlockingGatewayConnection):
             async with httpx.AsyncClient(
                 transport=httpx.ASGITransport(_get_app()), base_url="http://gateway"
             ) as client:
-                return await client.request(request.method, request.full_path, **request.kwargs)
+                writer = asyncio.create_task(_CurrentGateway.gateway.submission_writer.run())
+                try:
+                    return await client.request(request.method, request.full_path, **request.kwargs)
+                finally:
+                    writer.cancel()
 
         _CurrentGateway.gateway = self._harness.gateway
         _CurrentGateway.gateway.broker = AsyncMock()

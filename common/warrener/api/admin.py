@@ -33,6 +33,17 @@ class SuspensionView(ResponseModel):
     ends_at: UtcDatetime | None = None
 
 
+class WorkerTaskView(ResponseModel):
+    """A task that occupies slots of a worker."""
+
+    run: LongString
+    workflow: LongString
+    task: LongString
+    state: LongString
+    slots: Int64
+    since: UtcDatetime | None = Field(default=None, description="When the task started, or else was dispatched.")
+
+
 class WorkerView(ResponseModel):
     """A worker as of the latest heartbeat that a scheduler has recorded."""
 
@@ -76,6 +87,10 @@ class WorkerView(ResponseModel):
     note: LongString = Field(
         default="", description="Why the worker receives less work than it could take, or none at all."
     )
+    task_queues: ResponseList[LongString] = Field(default=[], description="The task queues that the worker serves.")
+    tasks: ResponseList[WorkerTaskView] | None = Field(
+        default=None, description="The tasks that occupy its slots, oldest first. It is set only on request."
+    )
 
 
 class ConfigValueView(ResponseModel):
@@ -102,10 +117,27 @@ class ConfigFileVersionView(ResponseModel):
     at: UtcDatetime | None = None
 
 
+class TargetView(ResponseModel):
+    """A summary of a target. It leaves out `config`, `init` and the names of accounts, which may be confidential."""
+
+    name: LongString
+    type: LongString | None = None
+    defaults: ResponseDict[Json] = Field(default={}, description="The default resources of a job, as in the file.")
+    max: ResponseDict[Json] = Field(default={}, description="The maximum resources of a job, as in the file.")
+    options: ResponseDict[ResponseList[LongString]] = Field(
+        default={}, description="The allowed values of each option."
+    )
+    applications: ResponseList[LongString] = Field(default=[])
+    account_count: Int64 = Field(default=0, description="The number of owners that have their own accounts.")
+
+
 class TargetsFileView(ConfigFileVersionView):
     """A version of the targets file, with the targets that are paused."""
 
     paused: ResponseDict[LongString] = Field(default={}, description="For each paused target, who paused it and why.")
+    targets: ResponseList[TargetView] = Field(
+        default=[], description="The targets that the file defines, or for which it defines an application."
+    )
 
 
 class ApplyConfigFileRequest(AttributedRequest):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pydantic import Field
 
 from warrener.api.base import RequestModel, ResponseDict, ResponseList, ResponseModel
+from warrener.api.tasks import ReferenceView
 from warrener.core.field_types import Int64, LongString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.messages.base import NameText
@@ -23,6 +24,16 @@ class DeadLetterView(ResponseModel):
     size_bytes: Int64
     at: UtcDatetime
     project: LongString = DEFAULT_PROJECT
+    replay_problem: LongString = Field(default="", description="Why it cannot be replayed. It is empty if it can.")
+
+
+class DeadLetterReasonView(ResponseModel):
+    """The number of dead letters with one reason, and the times of the first and the last one."""
+
+    reason: LongString
+    count: Int64
+    first_at: UtcDatetime
+    last_at: UtcDatetime
 
 
 class DeadLetterDetailView(DeadLetterView):
@@ -56,6 +67,9 @@ class AlertView(ResponseModel):
     acked_at: UtcDatetime | None = None
     acked_by: LongString = ""
     note: LongString = ""
+    reference: ReferenceView | None = Field(
+        default=None, description="The run, task, worker, workflow or dataset that the alert is about, if any."
+    )
 
 
 class NotificationView(ResponseModel):

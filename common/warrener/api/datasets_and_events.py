@@ -114,6 +114,17 @@ class DatasetView(ResponseModel):
     newest_at: UtcDatetime | None = None
     fresh_s: Seconds | None = None
     is_stale: bool = False
+    latest: DatasetVersionView | None = Field(
+        default=None, description="The newest version, with the run and the task that made it. It is set only in lists."
+    )
+
+
+class WaitingTaskView(ResponseModel):
+    """A task that is waiting for a dataset."""
+
+    run: LongString
+    task: LongString
+    since: UtcDatetime
 
 
 class DatasetDetailView(DatasetView):
@@ -126,6 +137,9 @@ class DatasetDetailView(DatasetView):
     produced_by: ResponseList[ShortString]
     starts: ResponseList[ShortString]
     awaited_by: ResponseList[ShortString]
+    waiting: ResponseList[WaitingTaskView] = Field(
+        default=[], description="Some of the tasks that are waiting for a version of the dataset or partition."
+    )
     lineage: ResponseList[DatasetVersionView] = Field(default=[])
     truncated: bool = Field(default=False, description="Whether the lineage was truncated.")
 

@@ -96,6 +96,7 @@ class ScheduleView(ResponseModel):
     owner: LongString
     state: LongString = Field(description="active, paused, ended, unscheduled, removed, or damaged.")
     schedule: Json = Field(default=None, description="The schedule, as written in the workflow.")
+    description: LongString = Field(default="", description="The schedule in words, such as `At 02:30 every day`.")
     zone: LongString = "UTC"
     next: list[UpcomingOccurrenceView] = Field(default=[], max_length=MAX_PAGE_SIZE)
     waiting: Int64 = Field(default=0, description="The number of due occurrences that are waiting to start.")

@@ -436,7 +436,7 @@ tasks = Table(
     _build_partial_index("tasks_late", HAS_DEADLINE, "deadline_at"),
     _build_partial_index("tasks_in_flight", IS_IN_FLIGHT, "shard"),
     # The remaining indexes serve monitoring. A task of a small run that succeeds without a delay writes to none.
-    _build_partial_index("tasks_unsuccessful", IS_UNSUCCESSFUL, "run", "state"),
+    _build_partial_index("tasks_unsuccessful", IS_UNSUCCESSFUL, "run", "state", "cause"),
     _build_partial_index("tasks_failed", IS_FAILED, "finished_at"),
     _build_partial_index("tasks_delayed", IS_DELAYED, "run", "due_at"),
     _build_partial_index("tasks_named", IS_INDEXED_BY_NAME, "run", "name"),
@@ -602,6 +602,7 @@ alerts = Table(
     Column("note", Text),
     UniqueConstraint("message_id", name="alerts_message"),
     _build_partial_index("alerts_unprocessed", text("processed_at IS NULL"), "id"),
+    _build_partial_index("alerts_open", text("resolved_at IS NULL AND acked_at IS NULL"), "id"),
     Index("alerts_incident", "incident", "id"),
 )
 

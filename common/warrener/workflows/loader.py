@@ -24,6 +24,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from io import StringIO
 from itertools import islice
@@ -47,6 +48,7 @@ from warrener.fs.safe_io import read_text_limited
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.sources import find_source_paths
 from warrener.workflows.spec.directory import MAX_SOURCE_PATHS
+from warrener.workflows.spec.params import STRING_PARAM_TYPES, ParamSpec
 from warrener.workflows.spec.workflow import get_size_error
 from warrener.workflows.templates import TEMPLATE_OPEN
 
@@ -574,3 +576,36 @@ def load_config_file(path: Path, validate: Callable[[Json, Callable[[Any], str]]
     value, lines = parse_yaml(read_source_file(path, name), name)
     validate(value, build_locator(name, lines))
     return dict(value or {})
+
+
+def parse_param_text(param: ParamSpec | None, text: str, name: str) -> Json:
+    """Parse the text that a user has typed as a parameter's value. A string is kept as it is, and other types are YAML.
+
+    Args:
+        param: The declaration of the parameter, or `None` if there is none.
+        text: The text.
+        name: The name of the value in error messages.
+
+    Raises:
+        InvalidWorkflowError: If the text is not valid YAML.
+    """
+    if param is not None and param.type in STRING_PARAM_TYPES:
+        return text
+    try:
+        return parse_yaml(text, "value", is_params=True)[0]
+    except InvalidWorkflowError as error:
+        reason = "; ".join(problem.partition(": ")[2] for problem in error.problems)
+        raise InvalidWorkflowError([f"{name}: invalid YAML value: {reason}"]) from error
+
+
+def format_param_text(param: ParamSpec, value: Json) -> str:
+    """Return the text from which `parse_param_text` gets a valid value of a parameter back."""
+    if param.type in STRING_PARAM_TYPES:
+        return str(value)
+    if isinstance(value, str):
+        with suppress(InvalidWorkflowError):
+            if value and parse_param_text(param, value, "value") == value:
+                return value
+    # JSON is YAML, except that YAML needs more characters escaped.
+    text = json.dumps(value, ensure_ascii=False)
+    return "".join(character if character.isprintable() else f"\\U{ord(character):08x}" for character in text)

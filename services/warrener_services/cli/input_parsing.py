@@ -18,9 +18,9 @@ from warrener.core.field_types import to_utc
 from warrener.core.json_utils import Json
 from warrener.fs.safe_io import read_text_limited
 from warrener.scheduling.retries import parse_duration
-from warrener.workflows.loader import load_workflow, parse_yaml
+from warrener.workflows.loader import load_workflow, parse_param_text, parse_yaml
 from warrener.workflows.sources import find_missing_inputs
-from warrener.workflows.spec.params import STRING_PARAM_TYPES, ParamSpec
+from warrener.workflows.spec.params import ParamSpec
 from warrener_services.cli.options import open_client
 
 if TYPE_CHECKING:
@@ -158,7 +158,10 @@ def read_params(declared: Mapping[str, ParamSpec], pairs: Sequence[str], file: P
         if name in typed:
             raise InvalidRequestError(f"-p {pair!r}: {name} is set more than once")
         typed.add(name)
-        params[name] = _parse_param_value(declared.get(name), name, text)
+        try:
+            params[name] = parse_param_text(declared.get(name), text, f"-p {name}={text!r}")
+        except InvalidWorkflowError as error:
+            raise InvalidRequestError(error.problems[0]) from error
     return params
 
 
@@ -205,14 +208,3 @@ def _parse_json_or_yaml(text: str, file: str) -> Json:
         return json.loads(text)
     except (ValueError, RecursionError):
         return parse_yaml(text, file)[0]
-
-
-def _parse_param_value(param: ParamSpec | None, name: str, text: str) -> Json:
-    """Parse a value according to the parameter's type. Strings are kept as they are, and other types are YAML."""
-    if param is not None and param.type in STRING_PARAM_TYPES:
-        return text
-    try:
-        return parse_yaml(text, f"-p {name}", is_params=True)[0]
-    except InvalidWorkflowError as error:
-        reason = "; ".join(problem.partition(": ")[2] for problem in error.problems)
-        raise InvalidRequestError(f"-p {name}={text!r}: invalid YAML value: {reason}") from error

@@ -68,6 +68,7 @@ from warrener_services.gateway.routes import (
     suspensions,
     task_logs,
     tasks,
+    workflows,
 )
 from warrener_services.gateway.routes.alerts import ListAlertsRequest
 from warrener_services.gateway.routes.dependencies import GATEWAY_SCOPE_KEY, get_caller
@@ -203,6 +204,7 @@ def _build_app(plugin_routers: Sequence[APIRouter]) -> FastAPI:
         limits,
         config,
         admin_files,
+        workflows,
         schedules,
         code_packages,
         email_addresses,

@@ -57,6 +57,7 @@ from warrener.workflows.planning.run_admission import build_definition_row
 from warrener.workflows.sources import find_uses_without_directory
 from warrener.workflows.spec.notify import get_notify_spec, hide_webhook_paths
 from warrener.workflows.spec.schedule import (
+    describe_schedule,
     has_same_times,
     iter_schedule_warnings,
     load_schedule,
@@ -214,6 +215,7 @@ def build_schedule_view(row: ScheduleRow, now: datetime, count: int = 1) -> Sche
     fields = {
         "state": "paused" if row.paused_at else "active" if pending or row.waiting else "ended",
         "schedule": json.loads(deployed.rule or "")["schedule"], "zone": schedule.zone.key, "next": upcoming,
+        "description": describe_schedule(deployed.rule or ""),
         "waiting": row.waiting, "paused_at": row.paused_at, "pause_reason": row.pause_reason,
         "overdue_since": pending if is_overdue and not is_held_back else None,
         "held_back_since": pending if is_held_back else None,
@@ -222,9 +224,8 @@ def build_schedule_view(row: ScheduleRow, now: datetime, count: int = 1) -> Sche
 
 
 def load_schedule_details(tx: Transaction, row: ScheduleRow) -> dict[str, Any]:
-    """Load a deployed workflow's definition, recent versions, backfills and active runs, for its detail view."""
+    """Load a deployed workflow's recent versions, backfills and active runs, for its detail view."""
     return {
-        "definition": load_deployed_definition(tx, row.deployed),
         "versions": build_views(tx.schedules.list_versions(row.name, _MAX_RECENT_ITEMS), WorkflowVersionView.from_row),
         "backfills": build_views(
             tx.schedules.list_backfills(row.name, _MAX_RECENT_ITEMS),

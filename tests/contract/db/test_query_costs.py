@@ -72,7 +72,9 @@ async def insert_history(store: Store, ages_s: range) -> None:
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=rows, annotations=tags))))
 
 
-async def test_work_of_run_search_does_not_grow_with_history(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_work_of_queries_across_runs_does_not_grow_with_history(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(runs, "MAX_SEARCHED_RUNS", 30)
     await insert_history(store, range(300))
     orders: list[dict[str, Any]] = [
@@ -91,6 +93,14 @@ async def test_work_of_run_search_does_not_grow_with_history(store: Store, monke
     ]
     filters = [RunFilter(limit=5, **order, **condition) for order, condition in product(orders, conditions)]
     queries: Queries = {str(item): lambda tx, item=item: tx.runs.search(item) for item in filters}
+    queries = {
+        **queries,
+        "workflows": lambda tx: tx.monitoring.list_workflow_names(10),
+        "recent": lambda tx: tx.monitoring.list_recent_runs("w", 10),
+        "unfinished": lambda tx: (tx.monitoring.count_unfinished_by_workflow(10), tx.runs.count_unfinished_by_state()),
+        "by owner": lambda tx: tx.runs.count_unfinished_by_owner(),
+        "hourly": lambda tx: tx.monitoring.count_finished_runs(NOW - timedelta(seconds=50), NOW, 1_000),
+    }
     assert not await find_growing(store, queries, lambda: insert_history(store, range(300, 3_000)))
 
 
@@ -115,6 +125,8 @@ async def test_work_for_one_run_does_not_grow_with_its_succeeded_and_waiting_tas
         "failed": lambda tx: tx.tasks.list_failed(run.id, 5),
         "sample": lambda tx: tx.tasks.list_active_sample(run, 5),
         "table": lambda tx: tx.tasks.list_sorted(run.id, TaskFilter(limit=5), "state", 1, NOW),
+        "attempts": lambda tx: tx.monitoring.list_failed_attempts(NOW, 5),
+        "queues": lambda tx: (tx.monitoring.count_ready(), tx.monitoring.count_in_flight()),
         "name": lambda tx: tx.tasks.get_numbers_by_name(run.id, ["t9000", "absent[1]"]),
     }
     assert not await find_growing(store, queries, lambda: add_tasks(range(SMALL_RUN_TASKS, 5_000)))

@@ -26,8 +26,16 @@ from warrener.api.admin import (
     WorkerPoolView,
     WorkerView,
 )
-from warrener.api.alerts import AlertDetailView, AlertView, DeadLetterDetailView, DeadLetterView, EmailAddressView
+from warrener.api.alerts import (
+    AlertDetailView,
+    AlertView,
+    DeadLetterDetailView,
+    DeadLetterReasonView,
+    DeadLetterView,
+    EmailAddressView,
+)
 from warrener.api.login import LoginUrlView
+from warrener.api.overview import HostFailureList, OverviewView, QueueView
 from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.requests import as_list, build_path, build_run_request, build_submission
 from warrener.core.json_utils import Json
@@ -112,9 +120,29 @@ class AdminApi(CodePackageApi):
         """List the members of the gossip pool that the gateway knows about."""
         return await self._get(list[GossipMemberView], "/members")
 
-    async def list_workers(self) -> list[WorkerView]:
-        """List the workers that have sent a heartbeat within the last hour."""
-        return await self._get(list[WorkerView], "/workers")
+    async def get_overview(self, *, since: datetime | None = None) -> OverviewView:
+        """Return the numbers of runs, the failures since a time (by default 24 hours ago), and the services' health."""
+        return await self._get(OverviewView, "/overview", since=since and since.isoformat())
+
+    async def list_queues(self) -> list[QueueView]:
+        """List the task queues with their backlogs, starting with the one whose oldest task has waited longest."""
+        return await self._get(list[QueueView], "/queues")
+
+    async def list_host_failures(self, *, since: datetime | None = None) -> HostFailureList:
+        """List the attempts that have failed since a time (by default 24 hours ago), grouped by host."""
+        return await self._get(HostFailureList, "/host-failures", since=since and since.isoformat())
+
+    async def list_workers(self, *, tasks: bool = False) -> list[WorkerView]:
+        """List the workers that have sent a heartbeat within the last hour, optionally with their `tasks`."""
+        return await self._get(list[WorkerView], "/workers", tasks=tasks or None)
+
+    async def get_worker(self, name: str) -> WorkerView:
+        """Return a worker with the tasks that occupy its slots.
+
+        Raises:
+            NotFoundError: If the worker has not sent a heartbeat within the last hour.
+        """
+        return await self._get(WorkerView, build_path("workers", name))
 
     async def drain(
         self,
@@ -289,9 +317,21 @@ class AdminApi(CodePackageApi):
         """List the worker pools that autoscalers manage."""
         return await self._get(list[WorkerPoolView], "/pools")
 
-    async def list_dead_letters(self, *, limit: int = 100) -> list[DeadLetterView]:
-        """List up to `limit` dead letters, which are messages that could not be processed."""
-        return await self._get(list[DeadLetterView], "/dead-letters", limit=limit)
+    async def list_dead_letters(
+        self, *, limit: int = 100, reason: str | None = None, before: int | None = None
+    ) -> list[DeadLetterView]:
+        """List dead letters, which are messages that could not be processed, newest first.
+
+        Args:
+            limit: The maximum number of dead letters.
+            reason: List only those with this reason.
+            before: List only those with an ID lower than this.
+        """
+        return await self._get(list[DeadLetterView], "/dead-letters", limit=limit, reason=reason, before=before)
+
+    async def list_dead_letter_reasons(self, *, limit: int = 100) -> list[DeadLetterReasonView]:
+        """Count the dead letters for each of the `limit` most frequent reasons."""
+        return await self._get(list[DeadLetterReasonView], "/dead-letters/reasons", limit=limit)
 
     async def get_dead_letter(self, dead_letter_id: int) -> DeadLetterDetailView:
         """Return a dead letter with its headers and body."""

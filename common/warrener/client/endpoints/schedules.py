@@ -16,6 +16,7 @@ from warrener.api.schedules import (
     ScheduleOccurrencePage,
     ScheduleView,
 )
+from warrener.api.workflows import WorkflowDetailView, WorkflowPage
 from warrener.client.endpoints.base import warn_of_undeliverable
 from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.requests import as_dict, build_path, load_definition
@@ -128,6 +129,62 @@ class ScheduleApi(CodePackageApi):
         """
         body = {"by": self._owner, "params": as_dict("params", params), "key": key or token_hex(10)}
         return await self._post(SubmittedRun, build_path("schedules", workflow, "trigger"), body, project=project)
+
+    async def list_workflows(
+        self, *, project: str | None = None, search: str = "", after: str = "", limit: int = 50
+    ) -> WorkflowPage:
+        """Return a page of the workflows that are deployed or have runs, with their schedules and latest runs.
+
+        Args:
+            project: The project of the deployments, if it is not the default project.
+            search: List only the workflows whose name contains this text, in any case.
+            after: The `next` value of the previous page.
+            limit: The maximum number of workflows.
+        """
+        return await self._get(WorkflowPage, "/workflows", project=project, search=search, after=after, limit=limit)
+
+    async def get_workflow(
+        self, workflow: str, *, project: str | None = None, source_run: str | None = None
+    ) -> WorkflowDetailView:
+        """Return a workflow with the definition and the parameters that `start_run` would use.
+
+        Raises:
+            NotFoundError: If the workflow is not deployed and has no runs.
+        """
+        return await self._get(
+            WorkflowDetailView, build_path("workflows", workflow), project=project, source_run=source_run
+        )
+
+    async def start_run(
+        self,
+        workflow: str,
+        params: Mapping[str, Json] | None = None,
+        *,
+        project: str | None = None,
+        source_run: str | None = None,
+        key: str | None = None,
+    ) -> SubmittedRun:
+        """Start a run of a workflow that is deployed or has been run before, without its file.
+
+        Args:
+            workflow: The name of the workflow.
+            params: The values of the workflow's parameters. They are not copied from the source run.
+            project: The workflow's project, if it is not the default project.
+            source_run: An earlier run whose definition, owner and project to use. The default is the deployed
+                definition, as for `trigger`, or else that of the latest run.
+            key: An idempotency key. The same key always returns the same run.
+
+        Raises:
+            NotFoundError: If the workflow is not deployed and has no runs. This method can also raise the same errors
+                as `submit`.
+        """
+        body = {
+            "by": self._owner,
+            "params": as_dict("params", params),
+            "source_run": source_run,
+            "key": key or token_hex(10),
+        }
+        return await self._post(SubmittedRun, build_path("workflows", workflow, "runs"), body, project=project)
 
     async def list_occurrences(
         self, workflow: str, *, project: str | None = None, before: datetime | None = None, limit: int = 50

@@ -64,6 +64,14 @@ class AlertQueries(BaseQueries):
         rows = self._connection.execute(query.order_by(alerts.c.id.desc()).limit(criteria.limit))
         return [_to_alert_row(row) for row in rows]
 
+    def count_open(self) -> Sequence[tuple[str, str | None, int]]:
+        """Return the kind, the severity and the number of the alerts that are neither resolved nor acknowledged."""
+        query = select(alerts.c.kind, alerts.c.severity, func.count()).where(
+            alerts.c.resolved == false(), alerts.c.resolved_at.is_(None), alerts.c.acked_at.is_(None)
+        )
+        rows = self._connection.execute(query.group_by(alerts.c.kind, alerts.c.severity))
+        return [(kind, severity, number) for kind, severity, number in rows]
+
     def load(self, ids: Collection[int]) -> Sequence[AlertRow]:
         """Return the alerts with these IDs, oldest first."""
         if not ids:

@@ -10,7 +10,7 @@ from sqlalchemy import bindparam, func, select
 from warrener.broker.base import Message
 from warrener.core.ids import TaskRef
 from warrener.db.queries.base import BaseQueries, build_text_parameter, select_fields
-from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
+from warrener.db.rows.logs_and_messages import DeadLetterReasonCount, DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.tables import dead_letters, inbox, logs, outbox, stale_reports
 from warrener.messages.reports import MAX_LOG_CHUNK_CHARS
 
@@ -76,8 +76,24 @@ class LogAndDeadLetterQueries(BaseQueries):
         )
         return self._fetch_all(StaleReportRow, query)
 
-    def list_dead_letters(self, limit: int) -> Sequence[DeadLetterRow]:
-        return self._fetch_all(DeadLetterRow, select(dead_letters).order_by(dead_letters.c.id.desc()).limit(limit))
+    def list_dead_letters(
+        self, limit: int, reason: str | None = None, before: int | None = None
+    ) -> Sequence[DeadLetterRow]:
+        """Return the newest dead letters, optionally only those with a reason and with an ID below `before`."""
+        query = select(dead_letters).order_by(dead_letters.c.id.desc()).limit(limit)
+        query = query if reason is None else query.where(dead_letters.c.reason == reason)
+        return self._fetch_all(DeadLetterRow, query if before is None else query.where(dead_letters.c.id < before))
+
+    def count_dead_letters(self) -> int:
+        return self._count(select(dead_letters.c.id))
+
+    def count_dead_letters_by_reason(self, limit: int) -> Sequence[DeadLetterReasonCount]:
+        """Return the most frequent reasons of the dead letters."""
+        reason, at = dead_letters.c["reason", "at"]
+        query = select(reason, func.count(), func.min(at), func.max(at)).group_by(reason)
+        return self._fetch_all(
+            DeadLetterReasonCount, query.order_by(func.count().desc(), func.max(at).desc()).limit(limit)
+        )
 
     def get_dead_letter(self, dead_letter_id: int) -> DeadLetterRow | None:
         return self._fetch_first(DeadLetterRow, select(dead_letters).where(dead_letters.c.id == dead_letter_id))

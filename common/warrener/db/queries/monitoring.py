@@ -14,7 +14,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from heapq import merge
 from itertools import islice
 from typing import Any
@@ -23,8 +23,10 @@ from sqlalchemy import (
     BigInteger,
     ColumnElement,
     Select,
+    Text,
     TextClause,
     and_,
+    bindparam,
     case,
     exists,
     func,
@@ -34,15 +36,29 @@ from sqlalchemy import (
     type_coerce,
 )
 
-from warrener.core.ids import RunId, get_creation_key
+from warrener.core.errors import FailureCause
+from warrener.core.ids import RunId, TaskRef, get_creation_key
 from warrener.core.run_states import COUNTS_AS_FAILED, FINAL_RUN_STATES, RunState
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskFlag, TaskState
-from warrener.db.queries.base import BaseQueries, SqlRowListParameter, build_in_condition
+from warrener.db.queries.base import (
+    LIMIT_PARAMETER,
+    BaseQueries,
+    SqlRowListParameter,
+    build_in_condition,
+    build_shard_condition,
+    build_task_refs_parameter,
+    build_text_parameter,
+    select_fields,
+    to_shard_tuple,
+)
 from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_REPLACED, VISIBLE_STATE
 from warrener.db.queries.tasks import HAS_FAILED, STARTED_AT
 from warrener.db.rows.monitoring import (
+    FailedAttempt,
     FinishedTaskTimes,
+    ReadyTaskCount,
+    RecentRun,
     RunCandidate,
     RunEndPosition,
     RunFailure,
@@ -51,13 +67,17 @@ from warrener.db.rows.monitoring import (
 )
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import WorkflowDeploymentRow
+from warrener.db.scheduling_keys import decode_scheduling_key
 from warrener.db.tables import (
     IS_CANCELLED,
     IS_FAILED,
     IS_IN_FLIGHT,
+    IS_READY,
     IS_UNSUCCESSFUL,
     alerts,
+    attempts,
     build_creation_key,
+    build_filter_key,
     maps,
     occurrences,
     runs,
@@ -66,6 +86,7 @@ from warrener.db.tables import (
     to_microseconds,
 )
 from warrener.scheduling.alerts import AlertKind, build_incident_key
+from warrener.scheduling.scheduling_key import SchedulingKey
 
 MAX_EXAMINED_RUNS = 5_000
 """The maximum number of finished runs, and of unfinished runs, whose tasks one query examines."""
@@ -76,10 +97,24 @@ _MIN_SHARD_SHARE = 8
 _INDEXED_RUN_STATES = {RunState.FAILED: IS_FAILED, RunState.CANCELLED: IS_CANCELLED}
 MAX_COUNTED_TASKS = 300
 """The default for the number of tasks up to which the progress of a run is counted task by task."""
-_MAX_FAILED_MAPS = 100
+_MESSAGE_END_CHARS = 600
 _IS_MAP = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n).correlate(tasks)
 _IS_RUNNING = VISIBLE_STATE == TaskState.RUNNING
 _HAS_STARTED_CHILD = and_(runs.c.parent == tasks.c.run, runs.c.parent_n == tasks.c.n, ~IS_CACHE_HIT)
+_REPEATED_RUN_FIELDS = ("workflow", "logical_time", "project", "params", "finished_at")
+_SELECT_LATER_SUCCESS = (
+    select(runs.c.id)
+    .where(*(runs.c[name] == bindparam(name) for name in _REPEATED_RUN_FIELDS[:-1]))
+    .where(runs.c.parent.is_(None), runs.c.state == RunState.SUCCEEDED, runs.c.finished_at > bindparam("finished_at"))
+    .order_by(runs.c.accepted_at.desc())
+    .limit(1)
+)
+_SELECT_RECENT_RUNS = (
+    select_fields(runs, RecentRun)
+    .where(build_filter_key(runs.c.workflow) == bindparam("workflow"))
+    .order_by(build_filter_key(build_creation_key(runs.c.id)).desc())
+    .limit(LIMIT_PARAMETER)
+)
 
 
 class MonitoringQueries(BaseQueries):
@@ -142,15 +177,15 @@ class MonitoringQueries(BaseQueries):
         self, since: datetime | None, until: datetime | None, before: RunEndPosition | None, size: int
     ) -> Select[Any]:
         """Return a query for the finished runs of all shards in the next time slice, which has about `size` runs."""
-        all_shards = self._list_shards()
-        share = max(_MIN_SHARD_SHARE, size // max(1, len(all_shards)))
+        share = max(_MIN_SHARD_SHARE, size // max(1, len(self._shards)))
         last_of_share = build_select_finished(since, until, before).with_only_columns(runs.c.finished_at)
         last_of_share = last_of_share.where(runs.c.shard == shards.c.shard).offset(share).limit(1)
         slice_start = self._connection.scalar(select(func.max(last_of_share.scalar_subquery())).select_from(shards))
-        return build_select_finished(slice_start or since, until, before).where(runs.c.shard.in_(all_shards))
+        return build_select_finished(slice_start or since, until, before).where(runs.c.shard.in_(self._shards))
 
-    def _list_shards(self) -> Sequence[int]:
-        return self._connection.scalars(select(shards.c.shard)).all()
+    @cached_property
+    def _shards(self) -> tuple[int, ...]:
+        return to_shard_tuple(self._connection.scalars(select(shards.c.shard)).all())
 
     def _list_candidates(self, query: Select[Any], *, is_unfinished: bool = False) -> list[RunCandidate]:
         rows = self._connection.execute(query)
@@ -243,42 +278,117 @@ class MonitoringQueries(BaseQueries):
 
     def find_failure(self, run: RunId) -> RunFailure | None:
         """Return the earliest failure that counts against a run, looking inside its maps and its child runs."""
-        failed = select(*tasks.c["n", "name", "kind", "state", "cause", "finished_at"])
-        failed = failed.where(tasks.c.run == run, HAS_FAILED).order_by(tasks.c.finished_at, tasks.c.n)
-        top_level = failed.where(tasks.c.parent.is_(None), tasks.c.excused.is_not(True))
-        found = self._connection.execute(top_level.limit(_MAX_FAILED_MAPS)).all()
-        if not found:
-            incident = build_incident_key(AlertKind.TASK_FAILED, run)  # The run may not have been planned.
-            query = select(alerts.c.text).where(alerts.c.incident == incident).order_by(alerts.c.id.desc())
-            reason = self._connection.scalar(query.limit(1))
-            return None if reason is None else RunFailure(run, "", "", "rejected", reason)
-        # A map fails because of its items. The failed items of the other maps were tolerated.
-        items = failed.where(tasks.c.parent.in_([row.n for row in found]), ~IS_REPLACED)
-        item, task = self._connection.execute(items.limit(1)).first(), found[0]
-        if item is not None and item.finished_at and task.finished_at and item.finished_at <= task.finished_at:
-            task = item
-        if task.kind == TaskKind.WORKFLOW:
-            children = select(runs.c.id, runs.c.state).where(runs.c.parent == run, runs.c.parent_n == task.n)
-            child = self._connection.execute(children.order_by(build_creation_key(runs.c.id).desc()).limit(1)).first()
-            if child is not None and child.state == RunState.FAILED and (inner := self.find_failure(child.id)):
-                return replace(inner, label=f"{task.name}/{inner.label}".removesuffix("/"))
-        message = self._connection.scalar(select(tasks.c.message).where(tasks.c.run == run, tasks.c.n == task.n))
-        return RunFailure(run, str(task.name), str(task.name), str(task.cause or task.state), str(message or ""))
+        return self.find_failures([run]).get(run)
+
+    def find_failures(self, ids: Collection[RunId]) -> dict[RunId, RunFailure]:
+        """Do what `find_failure` does for several runs, with a few queries for each depth of child runs."""
+        if not ids:
+            return {}
+        query, bound = _build_select_first_failures(self._dialect)
+        numbers = self._connection.execute(query, bound.bind_values(ids)).all()
+        refs = [TaskRef(run, n) for run, *candidates in numbers for n in candidates if n is not None]
+        query, bound = _build_select_failed_tasks(self._dialect)
+        rows = {(row.run, row.n): row for row in self._connection.execute(query, bound.bind(refs))}
+        first = []
+        for run, top_level, item_number in numbers:
+            if (task := rows.get((run, top_level))) is not None:
+                item = rows.get((run, item_number))
+                is_item_first = item and item.finished_at and task.finished_at and item.finished_at <= task.finished_at
+                first.append(item if item and is_item_first else task)
+        inner_failures = self.find_failures([task.failed_child for task in first if task.failed_child])
+        found = self._find_rejections({*ids} - {task.run for task in first})
+        for task in first:
+            name = str(task.name)
+            if (inner := inner_failures.get(task.failed_child)) is not None:
+                found[task.run] = replace(inner, label=f"{name}/{inner.label}".removesuffix("/"))
+            else:
+                found[task.run] = RunFailure(
+                    task.run, name, name, str(task.cause or task.state), str(task.message or "")
+                )
+        return found
+
+    def _find_rejections(self, ids: Collection[RunId]) -> dict[RunId, RunFailure]:
+        """Return why each of these runs could not be planned, for those that could not."""
+        if not ids:
+            return {}
+        by_incident = {build_incident_key(AlertKind.TASK_FAILED, run): run for run in ids}
+        query = select(alerts.c.incident, alerts.c.text).where(self._is_in(alerts.c.incident, by_incident))
+        reasons = self._fetch_dict(query.order_by(alerts.c.id))
+        return {
+            by_incident[key]: RunFailure(by_incident[key], "", "", "rejected", text) for key, text in reasons.items()
+        }
 
     def find_later_success(self, run: RunRow) -> RunId | None:
         """Return a top-level run that succeeded after `run` ended, with the same logical time and parameters."""
         if run.logical_time is None or run.finished_at is None:
             return None
-        query = select(runs.c.id).where(
-            runs.c.workflow == run.workflow,
-            runs.c.logical_time == run.logical_time,
-            runs.c.project == run.project,
-            runs.c.params == run.params,
-            runs.c.parent.is_(None),
-            runs.c.state == RunState.SUCCEEDED,
-            runs.c.finished_at > run.finished_at,
+        return self._connection.scalar(
+            _SELECT_LATER_SUCCESS, {name: getattr(run, name) for name in _REPEATED_RUN_FIELDS}
         )
-        return self._connection.scalar(query.order_by(runs.c.accepted_at.desc()).limit(1))
+
+    def count_finished_runs(self, since: datetime, until: datetime, limit: int) -> dict[RunState, int] | None:
+        """Count the runs that ended in a time range by state, or return `None` if there are more than `limit`."""
+        bound = {"since": since, "until": until, "limit": limit + 1}
+        total, failed, cancelled = self._connection.execute(_build_count_finished(self._shards), bound).one()
+        counts = {
+            RunState.SUCCEEDED: total - failed - cancelled,
+            RunState.FAILED: failed,
+            RunState.CANCELLED: cancelled,
+        }
+        return counts if total <= limit else None
+
+    def count_unfinished_by_workflow(self, limit: int) -> Counter[str]:
+        """Count the unfinished runs of each workflow, among the `limit` newest unfinished runs."""
+        query = build_select_unfinished(None).with_only_columns(runs.c.workflow).limit(limit)
+        return Counter(self._connection.scalars(query))
+
+    def list_workflow_names(self, limit: int) -> Sequence[str]:
+        """Return the names of the workflows that have runs. It needs one index lookup per workflow, not per run."""
+        found = select(func.min(runs.c.workflow).label("name")).cte("found", recursive=True)
+        following = select(func.min(runs.c.workflow)).where(runs.c.workflow > found.c.name).scalar_subquery()
+        found = found.union_all(select(following).where(found.c.name.is_not(None)))
+        return self._connection.scalars(select(found.c.name).where(found.c.name.is_not(None)).limit(limit)).all()
+
+    def list_recent_runs(self, workflow: str, limit: int) -> Sequence[RecentRun]:
+        """Return the newest runs of a workflow."""
+        return self._fetch_all(RecentRun, _SELECT_RECENT_RUNS, {"workflow": workflow, "limit": limit})
+
+    def count_ready(self) -> Sequence[ReadyTaskCount]:
+        """Count the ready tasks by shard and scheduling key. This reads only the index `tasks_ready`."""
+        group = tasks.c.shard, tasks.c.scheduling_key
+        rows = self._connection.execute(
+            select(*group, func.count(), func.min(tasks.c.ready_at)).where(IS_READY).group_by(*group)
+        )
+        return [ReadyTaskCount(shard, decode_scheduling_key(key), *rest) for shard, key, *rest in rows]
+
+    def count_in_flight(self) -> Sequence[tuple[SchedulingKey, str, int]]:
+        """Return the numbers of the tasks in flight by scheduling key and state. A pair can occur several times."""
+        group = tasks.c.scheduling_key, tasks.c.state
+        rows = self._connection.execute(
+            select(*group, func.count()).where(IS_IN_FLIGHT).group_by(tasks.c.shard, *group)
+        )
+        return [(decode_scheduling_key(key), state, number) for key, state, number in rows]
+
+    def list_failed_attempts(self, since: datetime, limit: int) -> Sequence[FailedAttempt]:
+        """Return the latest attempts that failed or were lost on a worker, whether or not they were retried."""
+        is_same_task = tasks.c.run == attempts.c.run, tasks.c.n == attempts.c.n
+        names = (select(tasks.c[name]).where(*is_same_task).scalar_subquery() for name in ("workflow", "name"))
+        earlier = select(
+            attempts.c.run, *names, *attempts.c["worker", "ended_at", "cause"], _shorten(attempts.c.message)
+        )
+        earlier = earlier.where(
+            attempts.c.ended_at >= since,
+            attempts.c.worker.is_not(None),
+            attempts.c.cause != FailureCause.CANCELLED,
+            (attempts.c.cause != FailureCause.LOST) | attempts.c.started_at.is_not(None),
+        )
+        final = select(*tasks.c["run", "workflow", "name", "worker", "finished_at", "cause"], _shorten(tasks.c.message))
+        final = final.where(IS_FAILED, tasks.c.finished_at >= since, tasks.c.worker.is_not(None))
+        found = [
+            *self._fetch_all(FailedAttempt, earlier.order_by(attempts.c.ended_at.desc()).limit(limit)),
+            *self._fetch_all(FailedAttempt, final.order_by(tasks.c.finished_at.desc()).limit(limit)),
+        ]
+        return sorted(found, key=lambda attempt: attempt.at, reverse=True)[:limit]
 
     def list_manual_successes(self, deployed: WorkflowDeploymentRow) -> list[tuple[RunId, datetime | None, str]]:
         """Return the ID, logical time and JSON parameters of a workflow's successful runs that users started.
@@ -419,6 +529,51 @@ def _build_select_progress(dialect: str) -> tuple[Select[Any], SqlRowListParamet
     in_runs, bound = build_in_condition(tasks, dialect, ("run",))
     query = select(tasks.c.run, succeeded, func.count(), failed, running).where(in_runs, is_counted)
     return query.group_by(tasks.c.run), bound
+
+
+@lru_cache
+def _build_select_first_failures(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+    """Return a query for each bound run, with the numbers of its first failed task and its first failed map item."""
+    bound, parent = build_text_parameter(dialect), tasks.alias("map_task")
+    # The sums keep the database from reading the tasks of the run, or of all runs, in this order until one matches.
+    order = type_coerce(tasks.c.finished_at, BigInteger) + 0, tasks.c.n + 0
+    failed = select(tasks.c.n).where(tasks.c.run == bound.table.c.text, HAS_FAILED).order_by(*order).limit(1)
+    top_level = failed.where(tasks.c.parent.is_(None), tasks.c.excused.is_not(True))
+    # A map fails because of its items. The failed items of the other maps were tolerated.
+    has_map_failed = parent.c.state.in_(sorted(COUNTS_AS_FAILED)) & parent.c.excused.is_not(True)
+    of_map = select(has_map_failed).where(parent.c.run == tasks.c.run, parent.c.n == tasks.c.parent).correlate(tasks)
+    item = failed.where(of_map.scalar_subquery(), ~IS_REPLACED)
+    return select(bound.table.c.text, top_level.scalar_subquery(), item.scalar_subquery()), bound
+
+
+@lru_cache
+def _build_select_failed_tasks(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+    """Return a query for the bound tasks. `failed_child` is the latest child run of a task, if that run has failed."""
+    bound = build_task_refs_parameter(dialect)
+    child = select(case((runs.c.state == RunState.FAILED, runs.c.id)))
+    child = child.where(runs.c.parent == tasks.c.run, runs.c.parent_n == tasks.c.n)
+    child = child.order_by(build_filter_key(build_creation_key(runs.c.id)).desc()).limit(1)
+    failed_child = case((tasks.c.kind == TaskKind.WORKFLOW, child.scalar_subquery())).label("failed_child")
+    query = select(*tasks.c["run", "n", "name", "state", "cause", "finished_at", "message"], failed_child)
+    return query.join(bound.table, and_(tasks.c.run == bound.table.c.run, tasks.c.n == bound.table.c.n)), bound
+
+
+@lru_cache
+def _build_count_finished(all_shards: tuple[int, ...]) -> Select[Any]:
+    """Return a query for the numbers of all, failed and cancelled runs that ended from `:since` to `:until`."""
+    ended = select(runs.c.finished_at).where(
+        runs.c.finished_at >= bindparam("since"), runs.c.finished_at < bindparam("until")
+    )
+    conditions = build_shard_condition(runs.c.shard, all_shards), IS_FAILED, IS_CANCELLED
+    parts = (ended.where(condition).limit(LIMIT_PARAMETER).subquery() for condition in conditions)
+    return select(*(select(func.count()).select_from(part).scalar_subquery() for part in parts))
+
+
+def _shorten(message: ColumnElement[str]) -> ColumnElement[str]:
+    """Return the beginning and the end of a long message, which are all that `summarize_error` needs."""
+    length, size = func.length(message), _MESSAGE_END_CHARS
+    ends = func.substr(message, 1, size, type_=Text).concat("\n").concat(func.substr(message, length - size))
+    return case((length > 2 * size, ends), else_=message)
 
 
 def _to_s(microseconds: int | None) -> float | None:

@@ -262,6 +262,11 @@ class RunQueries(BaseQueries):
             conditions = [query.where(column.in_(sorted(ids))).exists() for column, query in queries]
         return bool(self._connection.scalar(select(or_(*conditions))))
 
+    def count_unfinished_by_state(self) -> dict[str, int]:
+        """Return the number of unfinished runs in each state."""
+        query = select(runs.c.state, func.count()).where(runs.c.finished_at.is_(None))
+        return self._fetch_dict(query.group_by(runs.c.state))
+
     def count_unfinished_by_owner(self) -> dict[str, int]:
         """Count each owner's unfinished runs, except child runs and restarts that are waiting for the quota."""
         query = select(runs.c.owner, func.count()).where(runs.c.finished_at.is_(None), runs.c.parent.is_(None))

@@ -52,3 +52,13 @@ class DeadLetterRow:
     headers: Mapping[str, str]
     at: datetime
     project: str = DEFAULT_PROJECT
+
+
+@dataclass(frozen=True, slots=True)
+class DeadLetterReasonCount:
+    """The number of dead letters with one reason, and the times of the first and the last one."""
+
+    reason: str
+    count: int
+    first_at: datetime
+    last_at: datetime

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
 from warrener.scheduling.alerts import MAX_LINE_LENGTH, to_single_line
+from warrener.scheduling.scheduling_key import SchedulingKey
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
@@ -85,13 +86,51 @@ class RunFailure:
 
     @property
     def error(self) -> str:
-        """The error in one line. An exit code says little, so the command's last line of stderr is added to it."""
-        first, _, printed = self.message.strip().partition("\n")
-        summary = to_single_line(first, MAX_LINE_LENGTH) or self.cause
-        last = to_single_line(printed.rpartition("\n")[2].rpartition("\r")[2], MAX_LINE_LENGTH)
-        if self.cause != FailureCause.EXIT or not last:
-            return summary
-        return f"{last} ({summary.removeprefix('the command ended with ')})"
+        """The error in one line."""
+        return summarize_error(self.cause, self.message)
+
+
+def summarize_error(cause: str, message: str) -> str:
+    """Return an error in one line. An exit code says little, so the command's last line of stderr is added to it."""
+    first, _, printed = message.strip().partition("\n")
+    summary = to_single_line(first, MAX_LINE_LENGTH) or cause
+    last = to_single_line(printed.rpartition("\n")[2].rpartition("\r")[2], MAX_LINE_LENGTH)
+    if cause != FailureCause.EXIT or not last:
+        return summary
+    return f"{last} ({summary.removeprefix('the command ended with ')})"
+
+
+class FailedAttempt(NamedTuple):
+    """An attempt of any run that failed or was lost on a worker. The middle of a long `message` is left out."""
+
+    run: RunId
+    workflow: str
+    task: str
+    worker: str
+    at: datetime
+    cause: str | None
+    message: str | None
+
+
+class RecentRun(NamedTuple):
+    """The few columns of a run that the history of its workflow needs."""
+
+    id: RunId
+    state: str
+    accepted_at: datetime
+    finished_at: datetime | None
+    digest: str
+    project: str
+    parent: RunId | None
+
+
+class ReadyTaskCount(NamedTuple):
+    """The number of the ready tasks with one scheduling key in one shard, and when the oldest became ready."""
+
+    shard: int
+    key: SchedulingKey
+    number: int
+    oldest_ready_at: datetime | None
 
 
 class TimedTask(NamedTuple):

@@ -182,6 +182,11 @@ def parse_cron(text: str) -> CronExpression:
     return CronExpression(minutes, len(times.hours) == len(_HOUR.values), *_parse_days(*fields[2:]), warnings)
 
 
+def describe_cron(text: str) -> str:
+    """Return a valid cron expression in words, such as `At 02:30 every day`."""
+    return CronSim(_ALIASES.get(text.strip().lower(), text), _ANY_TIME).explain()
+
+
 @lru_cache(maxsize=256)
 def _parse_days(of_month: str, months: str, of_week: str) -> tuple[DaySet, DaySet]:
     """Return the days that match either day field, and the days that match both."""

@@ -11,10 +11,11 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from datetime import UTC, date, datetime, timedelta
+from functools import lru_cache
 from itertools import islice
 from typing import Annotated, Any, Literal, get_args
 
@@ -37,13 +38,14 @@ from warrener.core.validation_messages import (
 )
 from warrener.core.yaml_shorthands import OneOrMany
 from warrener.messages.base import NameText
-from warrener.scheduling.retries import Duration, PositiveDuration
+from warrener.scheduling.retries import Duration, PositiveDuration, format_duration
 from warrener.scheduling.timetables.cron import (
     EVERY_DAY,
     CronExpression,
     DayFields,
     DaySet,
     SearchDirection,
+    describe_cron,
     parse_cron,
 )
 from warrener.scheduling.timetables.schedule import (
@@ -228,6 +230,7 @@ def _parse_date_range(text: str, names: Collection[str]) -> DaySet:
 
 
 _MAX_RULE_LENGTH = 32 * 1024
+_MAX_DESCRIBED_ENTRIES = 3
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _SHIFT_DIRECTIONS = {"next": SearchDirection.LATER, "previous": SearchDirection.EARLIER}
 _DEPENDENT_FIELDS = {"anchor": "every", "days": "cron", "dst": "cron", "shift": "except"}
@@ -242,6 +245,27 @@ def get_schedule_label(rule: str | None) -> str | None:
     """Return the `label` of a schedule that `serialize_schedule` converted to JSON, or None if it has none."""
     label: str | None = _decode_rule(rule or "").get("schedule", {}).get("label")
     return label
+
+
+@lru_cache(maxsize=256)
+def describe_schedule(rule: str) -> str:
+    """Return in words when a valid schedule fires, given its stored JSON text. The time zone is not mentioned."""
+    fields = ScheduleWithCalendarsSpec.model_validate(_decode_rule(rule)).schedule
+
+    def format_first(entries: Sequence[str]) -> str:
+        more = len(entries) - _MAX_DESCRIBED_ENTRIES
+        return ", ".join(entries[:_MAX_DESCRIBED_ENTRIES]) + (f" and {more:,} more" if more > 0 else "")
+
+    parts = [describe_cron(line) for line in fields.cron]
+    parts += [f"Every {format_duration(fields.every.total_seconds())}"] if fields.every else []
+    parts += [f"At {format_first(fields.at)}"] if fields.at else []
+    text = "; ".join(parts[:1] + [part[0].lower() + part[1:] for part in parts[1:]])
+    text += ", only on days that match both the day and the weekday" if fields.days == "both" else ""
+    if fields.excluded:
+        text += f", except {format_first(fields.excluded)}"
+        text += "" if fields.shift == "skip" else f" (moved to the {fields.shift} day that is not excluded)"
+    text += f", from {fields.start}" if fields.start else ""
+    return text + (f", until {fields.until}" if fields.until else "")
 
 
 def try_load_schedule(rule: str | None) -> Schedule | None:

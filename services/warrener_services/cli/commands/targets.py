@@ -37,11 +37,7 @@ from warrener_services.cli.options import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from warrener.config.settings import Settings
-    from warrener.core.json_utils import Json
-    from warrener.workflows.targets_config import TargetsConfig
 
 _EPILOG = """
 [bold]Examples[/bold]
@@ -72,31 +68,28 @@ def list_targets(*, as_json: JsonOption = False) -> None:
 
     Example: warrener admin targets list
     """
-    from warrener.workflows.targets_config import parse_targets_config
-
     with open_client() as client:
         found = client.get_targets()
-    targets_config = parse_targets_config(found.file, is_applied=True)
     if as_json:
         print_json(found)
         return
-    if not targets_config:
+    if not found.targets:
         print_line(
             "No targets are defined, so jobs may use any target name. Define them with `warrener admin targets apply`."
         )
     else:
         rows = [
             (
-                name,
-                _format_maximums(found.file, name),
-                _format_options(targets_config, name),
-                _format_applications(targets_config, name),
+                target.name,
+                ", ".join(f"{resource} {maximum}" for resource, maximum in target.max.items()),
+                "; ".join(f"{option} {', '.join(values)}" for option, values in target.options.items()),
+                ", ".join(target.applications),
             )
-            for name in _list_target_names(targets_config)
+            for target in found.targets
         ]
         print_table(("TARGET", "MAX", "OPTIONS", "APPLICATIONS"), rows)
         print_stderr(f"version {found.version}, by {found.by} {format_age(found.at)}")
-    for name in (name for name, target in targets_config.targets.items() if target.accounts):
+    for name in (target.name for target in found.targets if target.account_count):
         print_line(f"{name} has an account for each owner; `warrener admin targets show {name}` lists them")
     for name, reason in found.paused.items():
         print_line(f"{name} is paused {reason}")
@@ -131,11 +124,10 @@ def show(name: TargetArgument, *, as_json: JsonOption = False) -> None:
     import yaml
 
     from warrener.core.validation_messages import format_name, suggest_name
-    from warrener.workflows.targets_config import parse_targets_config
 
     with open_client() as client:
-        file = client.get_targets().file
-    names = _list_target_names(parse_targets_config(file, is_applied=True))
+        found = client.get_targets()
+    file, names = found.file, [target.name for target in found.targets]
     if name not in names:
         raise NotFoundError(f"there is no target {format_name(name)!r}{suggest_name(name, names)}")
     applications = {
@@ -250,26 +242,3 @@ def _load_target_settings(name: str | None) -> Settings:
             "host of that target's worker, with its WARRENER_TARGET, WARRENER_TARGET_URL and WARRENER_BATCH_SYSTEM"
         )
     return settings
-
-
-def _list_target_names(targets_config: TargetsConfig) -> list[str]:
-    """Return the names of the targets, including `here` if an application is defined for it."""
-    return list(
-        dict.fromkeys(
-            [*targets_config.targets, *(name for places in targets_config.applications.values() for name in places)]
-        )
-    )
-
-
-def _format_maximums(file: Mapping[str, Json], name: str) -> str:
-    largest = file.get("targets", {}).get(name, {}).get("max", {})
-    return ", ".join(f"{resource} {maximum}" for resource, maximum in largest.items())
-
-
-def _format_options(targets_config: TargetsConfig, name: str) -> str:
-    target = targets_config.get_target(name)
-    return "; ".join(f"{option} {', '.join(values)}" for option, values in (target.options if target else {}).items())
-
-
-def _format_applications(targets_config: TargetsConfig, name: str) -> str:
-    return ", ".join(application for application, places in targets_config.applications.items() if name in places)

@@ -5,16 +5,25 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 from datetime import datetime
+from typing import Any
 
 from warrener.api.base import MAX_PAGE_SIZE
-from warrener.api.datasets_and_events import DatasetDetailView, DatasetVersionView, DatasetView, LineageDirection
+from warrener.api.datasets_and_events import (
+    DatasetDetailView,
+    DatasetVersionView,
+    DatasetView,
+    LineageDirection,
+    WaitingTaskView,
+)
 from warrener.core.errors import NotFoundError
+from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import suggest_name
+from warrener.db.base import Transaction
 from warrener.db.queries.events import EventQueries
-from warrener.db.rows.events import DatasetRow, DatasetVersionRow
+from warrener.db.rows.events import ANY_KEY, DatasetRow, DatasetVersionRow
 from warrener.events.datasets import get_version_path
-from warrener.events.topics import get_display_name, split_data_path
+from warrener.events.topics import format_topic, get_display_name, split_data_path
 from warrener.scheduling.dataset_partitions import matches_partition
 
 MAX_LINEAGE_VERSIONS = 500
@@ -30,6 +39,26 @@ def build_dataset_view(row: DatasetRow, now: datetime) -> DatasetView:
     """Build the API view of a data set."""
     is_stale = row.fresh_s is not None and (row.due_at is None or row.due_at <= now)
     return DatasetView.from_row(row, dataset=get_display_name(row.topic), is_stale=is_stale)
+
+
+def list_dataset_views(rows: EventQueries, project: str, after: str, limit: int, now: datetime) -> list[DatasetView]:
+    """List a project's data sets whose names follow `after`, each with its newest version."""
+    views = []
+    for row in rows.datasets.find(limit, after=format_topic("data", project, after), project=project):
+        latest = next(map(build_version_view, rows.versions.find(1, backwards=True, topic=row.topic)), None)
+        views.append(build_dataset_view(row, now).model_copy(update={"latest": latest}))
+    return views
+
+
+def list_waiting_tasks(tx: Transaction, topic: str, partition: str) -> list[WaitingTaskView]:
+    """Return some of the tasks that are waiting for a data set, or for one partition of it, oldest first."""
+    keys: list[dict[str, Any]] = [{"key": key} for key in (partition, ANY_KEY)] if partition else [{}]
+    names = {row.wait for key in keys for row in tx.events.interests.find(_MAX_LISTED_RUNS, topic=topic, **key)}
+    waits = {TaskRef(wait.run, wait.n): wait for wait in tx.events.waits.get(names).values() if wait.is_open}
+    views = [
+        WaitingTaskView(run=ref.run, task=row.name, since=waits[ref].at) for ref, row in tx.tasks.load(waits).items()
+    ]
+    return sorted(views, key=lambda view: (view.since, view.run, view.task))
 
 
 def get_version(rows: EventQueries, project: str, path: str, version: int | None) -> DatasetVersionRow:

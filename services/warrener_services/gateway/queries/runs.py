@@ -1,4 +1,4 @@
-"""Look up runs and tasks by ID or name, and build the views of runs, tasks, results and dead letters."""
+"""Look up runs and tasks by ID or name, and build the views of runs, tasks and results."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from typing import Any, NamedTuple, TypeVar
 import structlog
 from pydantic import ValidationError
 
-from warrener.api.alerts import DeadLetterDetailView, DeadLetterView
 from warrener.api.runs import (
     ArchivedRunView,
     AuditEntryView,
@@ -34,7 +33,6 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import LEASED_STATES, DeferredWaitType, TaskFlag, TaskState
 from warrener.core.validation_messages import format_name, suggest_name
 from warrener.db.base import Transaction
-from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.db.rows.monitoring import RunEndPosition
 from warrener.db.rows.run_commands import REOPENING_ACTIONS, TICKET_FIELD, RunAuditEntry
 from warrener.db.rows.runs import RunFilter, RunRow
@@ -57,7 +55,6 @@ V = TypeVar("V")
 log = structlog.get_logger(__name__)
 
 _MAX_LISTED_CANDIDATES = 10
-_MAX_BODY_PREVIEW_BYTES = 64 * 1024
 _MAX_INLINE_OUTPUT_CHARS = 4 * 1024 * 1024
 """The maximum total length of a map's item outputs for them to be included in the map's detail view."""
 _MAX_RUN_OUTPUT_CHARS = 32 * 1024 * 1024
@@ -67,7 +64,6 @@ _MAX_SUGGESTION_CANDIDATES = 1_000
 _MAX_COUNTED_TASKS = 10_000
 """The number of tasks up to which the progress of a single run is counted task by task."""
 _RUN_ID_PREFIX = re.compile(r"[0-9a-hjkmnp-tv-z]{1,16}")
-_SECRET_HEADERS = frozenset({"signature"})
 
 
 def find_run(tx: Transaction, name: str) -> RunRow:
@@ -180,20 +176,27 @@ def build_failure_view(tx: Transaction, run: RunRow) -> RunFailureView | None:
     return None if failure is None else RunFailureView.from_row(failure)
 
 
-def _build_listed_run_view(tx: Transaction, run: RunRow) -> RunView:
-    view, root = build_run_view(run, failure=build_failure_view(tx, run)), run
-    if run.state != RunState.FAILED:
-        return view
-    # A child run is superseded together with its top-level run.
-    while root.parent is not None and (parent := tx.runs.load([root.parent]).get(root.parent)):
-        root = parent
-    return view.model_copy(update={"superseded_by": tx.monitoring.find_later_success(root)})
+def build_listed_run_views(tx: Transaction, rows: Sequence[RunRow]) -> list[RunView]:
+    """Build the views of runs for a list, in which each failed run has its `failure` and its `superseded_by`."""
+    failures = tx.monitoring.find_failures([run.id for run in rows if run.state == RunState.FAILED])
+
+    def build(run: RunRow) -> RunView:
+        failure = RunFailureView.from_row(failures[run.id]) if run.id in failures else None
+        view, root = build_run_view(run, failure=failure), run
+        if run.state != RunState.FAILED:
+            return view
+        # A child run is superseded together with its top-level run.
+        while root.parent is not None and (parent := tx.runs.load([root.parent]).get(root.parent)):
+            root = parent
+        return view.model_copy(update={"superseded_by": tx.monitoring.find_later_success(root)})
+
+    return build_views(rows, build)
 
 
 def build_run_page(tx: Transaction, criteria: RunFilter, *, with_progress: bool = False) -> RunPage:
     """Build a page of runs, with the first failure of each failed run."""
     rows, cursor = tx.runs.search(criteria)
-    views = build_views(rows, lambda run: _build_listed_run_view(tx, run))
+    views = build_listed_run_views(tx, rows)
     if with_progress:
         progress = {
             str(run): RunProgressView.from_row(counts) for run, counts in tx.monitoring.count_progress(rows).items()
@@ -460,18 +463,6 @@ def list_item_outputs(tx: Transaction, row: TaskRow) -> list[object]:
         _parse_stored_json(output) if state is TaskState.SUCCEEDED else None
         for _, state, output in tx.maps.list_item_results(map_row)
     ]
-
-
-def build_dead_letter_view(message: DeadLetterRow) -> DeadLetterView:
-    """Build the summary view of a dead letter."""
-    return DeadLetterView.from_row(message, size_bytes=len(message.body))
-
-
-def build_dead_letter_detail(message: DeadLetterRow) -> DeadLetterDetailView:
-    """Build the detail view of a dead letter, hiding signatures with which a reader could impersonate the sender."""
-    headers = {name: "(not shown)" if name in _SECRET_HEADERS else value for name, value in message.headers.items()}
-    body = message.body[:_MAX_BODY_PREVIEW_BYTES].decode(errors="replace")
-    return DeadLetterDetailView(**build_dead_letter_view(message).model_dump(), headers=headers, body=body)
 
 
 _RESULT_BATCH_SIZE = 64

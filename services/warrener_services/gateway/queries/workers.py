@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 from datetime import datetime
 
-from warrener.api.admin import SuspensionView, WorkerView
+from warrener.api.admin import SuspensionView, WorkerTaskView, WorkerView
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Transaction
+from warrener.db.rows.shards import ShardLeaseRow
 from warrener.db.rows.suspensions import ActiveSuspensions, SuspensionRow, list_worker_suspension_keys
 from warrener.db.rows.workers import WORKER_TABLE_SHARD, WorkerRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, get_worker_resources
 from warrener.scheduling.fleet.quarantine import QUARANTINE_THRESHOLD, HostQuarantine, get_allowed_slots
+from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.placement.costs import PlacementNode, get_host_cost_ms
 from warrener.workflows.worker_matching import get_worker_attributes
 from warrener_services.gateway.explanation_formatting import format_time
@@ -31,8 +34,23 @@ def build_worker_views(tx: Transaction, workers: Sequence[WorkerRow], now: datet
 
 def _is_table_maintained(tx: Transaction, now: datetime) -> bool:
     """Return whether the scheduler that records worker heartbeats in the database is alive."""
-    shard = tx.shards.list_all()[WORKER_TABLE_SHARD]
+    return has_live_leader(tx.shards.list_all()[WORKER_TABLE_SHARD], now)
+
+
+def has_live_leader(shard: ShardLeaseRow, now: datetime) -> bool:
+    """Return whether a scheduler leads a shard, and has renewed its lease recently."""
     return shard.leader is not None and (shard.at is None or now - shard.at < HEARTBEAT_OVERDUE_AFTER)
+
+
+def add_worker_tasks(tx: Transaction, workers: Sequence[WorkerView]) -> list[WorkerView]:
+    """Return the views of workers with the tasks that occupy their slots."""
+    by_worker = defaultdict[str | None, list[WorkerTaskView]](list)
+    rows = tx.tasks.list_by_workers([worker.name for worker in workers])
+    for row in sorted(rows, key=lambda row: (row.started_at or row.dispatched_at or NEVER, row.ref)):
+        by_worker[row.worker].append(
+            WorkerTaskView.from_row(row, task=row.name, since=row.started_at or row.dispatched_at)
+        )
+    return [worker.model_copy(update={"tasks": by_worker[worker.name]}) for worker in workers]
 
 
 def _build_view(worker: WorkerRow, now: datetime) -> WorkerView:

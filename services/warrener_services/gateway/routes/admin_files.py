@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
 from typing import Any
@@ -17,11 +18,12 @@ from warrener.api.admin import (
     SchedulingPolicyView,
     SuspensionView,
     TargetsFileView,
+    TargetView,
 )
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import DryRunView, SubmitRequest
 from warrener.core.errors import ConflictError, InvalidWorkflowError
-from warrener.core.json_utils import dump_json
+from warrener.core.json_utils import Json, dump_json
 from warrener.db.base import Transaction
 from warrener.db.queries.configuration import ConfigFileQueries
 from warrener.db.rows.alerts import AlertFilter
@@ -55,7 +57,28 @@ async def get_targets(gateway: GatewayDep) -> TargetsFileView:
     now = gateway.clock.now()
     row, suspensions = await gateway.read(lambda tx: (tx.targets.get_latest(), tx.suspensions.load(now).list_all()))
     paused = {item.name: item.format_origin() for item in suspensions if item.scope == "target"}
-    return TargetsFileView(**_get_file_view_fields(row), paused=paused)
+    fields = _get_file_view_fields(row)
+    return TargetsFileView(**fields, paused=paused, targets=_build_target_views(fields.get("file", {})))
+
+
+def _build_target_views(file: Mapping[str, Json]) -> list[TargetView]:
+    """Summarize the targets of an applied file, including `here` if an application is defined for it."""
+    config = targets_config.parse_targets_config(file, is_applied=True)
+    views = []
+    for name in dict.fromkeys([*config.targets, *(name for places in config.applications.values() for name in places)]):
+        target, given = config.targets.get(name), file.get("targets", {}).get(name) or {}
+        views.append(
+            TargetView(
+                name=name,
+                type=target and target.type,
+                defaults=given.get("defaults", {}),
+                max=given.get("max", {}),
+                options={option: [*values] for option, values in target.options.items()} if target else {},
+                applications=[application for application, places in config.applications.items() if name in places],
+                account_count=len(target.accounts) if target else 0,
+            )
+        )
+    return views
 
 
 @router.put("/targets", tags=["targets"], summary="Replace the targets file")
@@ -68,7 +91,7 @@ async def apply_targets(request: ApplyConfigFileRequest, gateway: GatewayDep) ->
     targets_config.parse_targets_config(request.file)
     found = await gateway.write(lambda tx: _add_file_version(tx.targets, "targets", request, gateway.clock.now()))
     gateway.invalidate_admin_files()
-    return TargetsFileView(**_get_file_view_fields(found))
+    return TargetsFileView(**_get_file_view_fields(found), targets=_build_target_views(request.file))
 
 
 @router.get("/scheduling-policy", tags=["scheduling policy"], summary="Get the scheduling policy")

@@ -10,9 +10,10 @@ from pydantic import Field
 
 from warrener.api.alerts import AckAlertRequest, AlertDetailView, AlertView, NotificationView
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel
+from warrener.api.tasks import ReferenceView
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.field_types import SanitizeForStorage
-from warrener.core.ids import new_token
+from warrener.core.ids import is_run_id, new_token
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
@@ -21,6 +22,8 @@ from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
 router = APIRouter(prefix="/alerts", tags=["alerts"])
+
+_TASK_ALERT_KINDS = (AlertKind.TASK_FAILED, AlertKind.START_TIMEOUT, AlertKind.DEADLINE_MISSED, AlertKind.TASK_POISON)
 
 AlertIdParam = Annotated[int, Path(ge=1, le=2**62, description="The alert's ID.")]
 
@@ -125,7 +128,23 @@ def build_alert_view(row: AlertRow) -> AlertView:
         acked_at=row.acked_at,
         acked_by=row.acked_by or "",
         note=row.note or "",
+        reference=_find_reference(row.alert),
     )
+
+
+def _find_reference(alert: Alert) -> ReferenceView | None:
+    """Return what an alert is about, if its subject names a run, a task, a worker, a workflow or a dataset."""
+    first, _, rest = alert.subject.partition("/")
+    if alert.kind == AlertKind.WORKER_LOST:
+        return ReferenceView(type="worker", name=alert.subject)
+    if alert.kind == AlertKind.SCHEDULE_LAGGING:
+        return ReferenceView(type="workflow", name=rest)
+    if alert.kind in (AlertKind.DATA_STALE, AlertKind.DATA_CHECK):
+        return ReferenceView(type="dataset", name=rest)
+    if alert.kind in _TASK_ALERT_KINDS and is_run_id(first) and rest:
+        return ReferenceView(type="task", name=rest, run=first)
+    # The subject of a test alert is a random token, which looks like a run ID.
+    return ReferenceView(type="run", name=first) if is_run_id(first) and alert.kind != AlertKind.TEST else None
 
 
 def _build_alert_detail(row: AlertRow, notifications: Sequence[NotificationRow]) -> AlertDetailView:

@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from importlib.metadata import version
+from typing import Annotated
 
-from fastapi import APIRouter, Response
+from fastapi import APIRouter, Path, Query, Response
 
 from warrener.api.admin import GatewayHealthView, GossipMemberView, WorkerPoolView, WorkerView
-from warrener.core.errors import UnavailableError
+from warrener.core.errors import NotFoundError, UnavailableError
 from warrener.core.json_utils import Json
+from warrener.core.validation_messages import format_name
+from warrener.db.base import Transaction
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.workflows.spec.json_schema import build_json_schema
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.queries.workers import build_worker_views
+from warrener_services.gateway.queries.workers import add_worker_tasks, build_worker_views
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
 router = APIRouter(tags=["installation"])
@@ -24,15 +27,38 @@ _PROBE_TIMEOUT_S = 3.0
 
 
 @router.get("/workers", summary="List workers")
-async def list_workers(gateway: GatewayDep) -> Sequence[WorkerView]:
+async def list_workers(
+    gateway: GatewayDep,
+    *,
+    tasks: Annotated[bool, Query(description="Whether to list the tasks that occupy each worker's slots.")] = False,
+) -> Sequence[WorkerView]:
     """List the workers that have sent heartbeats.
 
     A worker is `silent` if no scheduler has recorded a heartbeat from it for 35 seconds, and `gone` if it has shut down
     cleanly. Such workers remain listed for an hour. A worker's `note` describes any problem.
     """
+    return await _read_workers(gateway, with_tasks=tasks)
+
+
+@router.get("/workers/{name}", summary="Get a worker and its tasks")
+async def get_worker(name: Annotated[str, Path(description="The worker's name.")], gateway: GatewayDep) -> WorkerView:
+    """Return a worker that has sent a heartbeat within the last hour, with the tasks that occupy its slots."""
+    for worker in await _read_workers(gateway, name, with_tasks=True):
+        return worker
+    raise NotFoundError(
+        f"no worker '{format_name(name)}' has sent a heartbeat within the last hour; "
+        "`warrener workers` lists the workers"
+    )
+
+
+async def _read_workers(gateway: GatewayContext, name: str | None = None, *, with_tasks: bool) -> list[WorkerView]:
     now = gateway.clock.now()
-    workers = await gateway.read(lambda tx: build_worker_views(tx, tx.workers.list_recent(now), now))
-    return [gateway.members.add_gossip_status(worker) for worker in workers]
+
+    def read(tx: Transaction) -> list[WorkerView]:
+        views = build_worker_views(tx, [row for row in tx.workers.list_recent(now) if name in (None, row.name)], now)
+        return add_worker_tasks(tx, views) if with_tasks else views
+
+    return [gateway.members.add_gossip_status(worker) for worker in await gateway.read(read)]
 
 
 @router.get("/members", summary="List the members of the gossip pool")
@@ -54,9 +80,7 @@ async def get_health(gateway: GatewayDep, response: Response) -> GatewayHealthVi
     The status is 200 if the database is available, and 503 otherwise. While the broker is unavailable, runs are still
     accepted and start later.
     """
-    store, error = await asyncio.gather(
-        gateway.store_health(lambda: _check_store(gateway)), gateway.broker_health(lambda: _check_broker(gateway))
-    )
+    store, error = await asyncio.gather(gateway.store_health(lambda: _check_store(gateway)), get_broker_error(gateway))
     response.status_code = 200 if store else 503
     return GatewayHealthView(store=store, broker=not error, broker_error=error, version=version("warrener"))
 
@@ -74,6 +98,11 @@ async def _check_store(gateway: GatewayContext) -> bool:
     except (UnavailableError, TimeoutError):
         return False
     return not gateway.submission_writer.has_recent_failure
+
+
+async def get_broker_error(gateway: GatewayContext) -> str:
+    """Return the broker's error as of the last second, or an empty string if it is healthy."""
+    return await gateway.broker_health(lambda: _check_broker(gateway))
 
 
 async def _check_broker(gateway: GatewayContext) -> str:

@@ -24,15 +24,16 @@ from warrener.db.base import Transaction
 from warrener.db.rows.events import DatasetVersionRow
 from warrener.events import datasets as versions
 from warrener.events.journal import EventJournal
-from warrener.events.topics import format_topic, split_data_path
+from warrener.events.topics import split_data_path
 from warrener.scheduling.dataset_partitions import DatasetVersionState
 from warrener.workflows.spec.data_fields import MAX_CHECKS
 from warrener_services.gateway.queries.datasets import (
     build_dataset_detail,
-    build_dataset_view,
     build_version_view,
     get_lineage,
     get_version,
+    list_dataset_views,
+    list_waiting_tasks,
 )
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 
@@ -83,13 +84,13 @@ async def check_dataset(request: DatasetChecksRequest, project: ProjectDep, gate
 
 @router.get("/datasets", summary="List data sets")
 async def list_datasets(
-    project: ProjectDep, gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = ""
+    project: ProjectDep,
+    gateway: GatewayDep,
+    after: Annotated[str, SanitizeForStorage] = "",
+    limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = MAX_PAGE_SIZE,
 ) -> list[DatasetView]:
     """List one page of a project's data sets, ordered by name and starting after the name `after`."""
-    rows = await gateway.read(
-        lambda tx: tx.events.datasets.find(MAX_PAGE_SIZE, after=format_topic("data", project, after), project=project)
-    )
-    return [build_dataset_view(row, gateway.clock.now()) for row in rows]
+    return await gateway.read(lambda tx: list_dataset_views(tx.events, project, after, limit, gateway.clock.now()))
 
 
 @router.get("/dataset", summary="Get a data set or partition")
@@ -116,6 +117,8 @@ async def get_dataset(
         found = found if version is None else [get_version(rows, project, path, version)]
         related, truncated = get_lineage(rows, found[0], lineage) if lineage and found else ([], False)
         view = build_dataset_detail(rows, project, path, found, gateway.clock.now())
-        return view.model_copy(update={"lineage": related, "truncated": truncated})
+        return view.model_copy(
+            update={"lineage": related, "truncated": truncated, "waiting": list_waiting_tasks(tx, name, partition)}
+        )
 
     return await gateway.read(read)

@@ -11,20 +11,23 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path, Query
 
-from warrener.api.alerts import DeadLetterDetailView, DeadLetterView
+from warrener.api.alerts import DeadLetterDetailView, DeadLetterReasonView, DeadLetterView
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.broker.base import Message
 from warrener.broker.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE, REPORTS_EXCHANGE
 from warrener.core.errors import ConflictError, NotFoundError
+from warrener.core.field_types import SanitizeForStorage
 from warrener.core.ids import new_token
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.queries.runs import build_dead_letter_detail, build_dead_letter_view, build_views
+from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
+_MAX_BODY_PREVIEW_BYTES = 64 * 1024
+_SECRET_HEADERS = frozenset({"signature"})
 _SUBMISSION_KINDS = frozenset({"submit", "cancel"})
 _SHARD_KINDS = frozenset({"claims", "reports", "logs"})
 _CONTROL_ROUTING_KEYS = {"heartbeat": "heartbeat", "members": "member", "wake": "wake"}
@@ -53,6 +56,22 @@ def _get_replay_route(dead_letter: DeadLetterRow) -> tuple[str, str]:
     raise ConflictError(f"message {dead_letter.id} cannot be replayed: schedulers do not handle messages of its kind")
 
 
+def build_dead_letter_view(message: DeadLetterRow) -> DeadLetterView:
+    """Build the summary view of a dead letter."""
+    try:
+        build_replay_message(message, message.message_id)
+    except ConflictError as error:
+        return DeadLetterView.from_row(message, size_bytes=len(message.body), replay_problem=str(error))
+    return DeadLetterView.from_row(message, size_bytes=len(message.body))
+
+
+def build_dead_letter_detail(message: DeadLetterRow) -> DeadLetterDetailView:
+    """Build the detail view of a dead letter, hiding signatures with which a reader could impersonate the sender."""
+    headers = {name: "(not shown)" if name in _SECRET_HEADERS else value for name, value in message.headers.items()}
+    body = message.body[:_MAX_BODY_PREVIEW_BYTES].decode(errors="replace")
+    return DeadLetterDetailView(**build_dead_letter_view(message).model_dump(), headers=headers, body=body)
+
+
 router = APIRouter(prefix="/dead-letters", tags=["dead letters"])
 
 DeadLetterIdParam = Annotated[int, Path(ge=1, le=2**62, description="The dead letter's ID.")]
@@ -60,10 +79,25 @@ DeadLetterIdParam = Annotated[int, Path(ge=1, le=2**62, description="The dead le
 
 @router.get("", summary="List dead letters, newest first")
 async def list_dead_letters(
-    gateway: GatewayDep, limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = 100
+    gateway: GatewayDep,
+    limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = 100,
+    reason: Annotated[
+        Annotated[str, SanitizeForStorage] | None, Query(description="Only dead letters with this reason.")
+    ] = None,
+    before: Annotated[int | None, Query(ge=1, le=2**62, description="Only dead letters with a lower ID.")] = None,
 ) -> list[DeadLetterView]:
     """List dead letters, newest first. A dead letter is a message that could not be processed."""
-    return build_views(await gateway.read(lambda tx: tx.diagnostics.list_dead_letters(limit)), build_dead_letter_view)
+    rows = await gateway.read(lambda tx: tx.diagnostics.list_dead_letters(limit, reason, before))
+    return build_views(rows, build_dead_letter_view)
+
+
+@router.get("/reasons", summary="Count dead letters by reason")
+async def list_dead_letter_reasons(
+    gateway: GatewayDep, limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = 100
+) -> list[DeadLetterReasonView]:
+    """List the reasons of the dead letters, most frequent first."""
+    rows = await gateway.read(lambda tx: tx.diagnostics.count_dead_letters_by_reason(limit))
+    return build_views(rows, DeadLetterReasonView.from_row)
 
 
 @router.get("/{dead_letter_id}", summary="Get a dead letter")

@@ -1,20 +1,31 @@
-"""Routes for the tasks of all runs, and for their statistics."""
+"""Routes that look across all runs: the overview, task queues, failures by host, tasks and their statistics."""
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Annotated
 
 from fastapi import APIRouter, Query
 from pydantic import Field
 
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel
+from warrener.api.overview import HostFailureList, OverviewView, QueueView
 from warrener.api.tasks import StatsView, TimedTaskList
 from warrener.core.field_types import SanitizeForStorage, UtcDatetime
 from warrener.core.task_states import TaskState
+from warrener_services.gateway.explain.queues import list_queue_views
 from warrener_services.gateway.queries.monitoring import build_stats, build_timed_task_list
+from warrener_services.gateway.queries.overview import build_host_failures, build_overview
+from warrener_services.gateway.routes.cluster_status import get_broker_error
 from warrener_services.gateway.routes.dependencies import GatewayDep
 
-router = APIRouter(tags=["tasks"])
+router = APIRouter()
+
+
+_DEFAULT_PERIOD = timedelta(hours=24)
+_SinceParam = Annotated[
+    UtcDatetime | None, Query(description="The time from which failures are included. The default is 24 hours ago.")
+]
 
 
 class ListAllTasksRequest(RequestModel):
@@ -32,14 +43,38 @@ class StatsRequest(RequestModel):
     since: UtcDatetime | None = Field(default=None, description="Only tasks that ended at or after this time.")
 
 
-@router.get("/tasks", summary="List the tasks of all runs, longest first")
+@router.get("/tasks", tags=["tasks"], summary="List the tasks of all runs, longest first")
 async def list_all_tasks(request: Annotated[ListAllTasksRequest, Query()], gateway: GatewayDep) -> TimedTaskList:
     """List the tasks that have been running or waiting longest or, for final states, that ran longest."""
     now = gateway.clock.now()
     return await gateway.read(lambda tx: build_timed_task_list(tx, request.state, request.workflow, now, request.limit))
 
 
-@router.get("/stats", summary="Get statistics of tasks")
+@router.get("/stats", tags=["tasks"], summary="Get statistics of tasks")
 async def get_stats(request: Annotated[StatsRequest, Query()], gateway: GatewayDep) -> StatsView:
     """Return the counts, run times and queue times of each task in the latest runs."""
     return await gateway.read(lambda tx: build_stats(tx, request.workflow, request.since))
+
+
+@router.get("/overview", tags=["installation"], summary="Get an overview of the installation")
+async def get_overview(gateway: GatewayDep, since: _SinceParam = None) -> OverviewView:
+    """Return the numbers of unfinished and finished runs, the recent failures, and the health of the services."""
+    now, broker_error = gateway.clock.now(), await get_broker_error(gateway)
+    return await gateway.read(lambda tx: build_overview(tx, since or now - _DEFAULT_PERIOD, now, broker_error))
+
+
+@router.get("/queues", tags=["installation"], summary="List task queues")
+async def list_queues(gateway: GatewayDep) -> list[QueueView]:
+    """List the task queues that have tasks or workers, starting with the one whose oldest task has waited longest."""
+    create_explainer = await gateway.get_explainer_factory()
+    return await gateway.read(lambda tx: list_queue_views(create_explainer(tx)))
+
+
+@router.get("/host-failures", tags=["installation"], summary="List recent failed attempts by host")
+async def list_host_failures(gateway: GatewayDep, since: _SinceParam = None) -> HostFailureList:
+    """List the hosts on which attempts have recently failed or been lost, including attempts that were retried.
+
+    An attempt records only its worker. The host is the one on which that worker has run within the last hour.
+    """
+    now = gateway.clock.now()
+    return await gateway.read(lambda tx: build_host_failures(tx, since or now - _DEFAULT_PERIOD, now))

@@ -76,7 +76,10 @@ async def get_schedule(name: ScheduleNameDep, gateway: GatewayDep, count: _PageS
     """Return a deployed workflow with its next `count` scheduled occurrences."""
     row = await gateway.read(lambda tx: deployments.get_deployment(tx, name))
     view = await asyncio.to_thread(build_schedule_view, row, gateway.clock.now(), count)
-    return ScheduleDetailView(**dict(view), **await gateway.read(lambda tx: load_schedule_details(tx, row)))
+    definition = await gateway.read(lambda tx: deployments.load_deployed_definition(tx, row.deployed))
+    return ScheduleDetailView(
+        **dict(view), definition=definition, **await gateway.read(lambda tx: load_schedule_details(tx, row))
+    )
 
 
 @router.get("/schedules/{workflow}/occurrences", summary="List the history of a schedule")

@@ -1,0 +1,105 @@
+"""REST models that summarize the whole installation: its runs, failures, task queues and services."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from pydantic import Field
+
+from warrener.api.base import ResponseDict, ResponseList, ResponseModel
+from warrener.api.runs import RunFailureView
+from warrener.api.tasks import WaitReasonView
+from warrener.core.field_types import Int64, LongString, UtcDatetime
+
+
+class FailureGroupView(ResponseModel):
+    """The failed runs of one workflow in which the same task failed with the same error, apart from numbers in it."""
+
+    workflow: LongString
+    count: Int64
+    superseded: Int64 = Field(
+        description="How many of them have since been repeated successfully with the same logical time and parameters."
+    )
+    runs: ResponseList[LongString] = Field(description="The IDs of the runs, latest first.")
+    last_at: UtcDatetime
+    failure: RunFailureView | None = Field(description="The failure of the latest run, if it is known.")
+
+
+class HourlyRunsView(ResponseModel):
+    """The numbers of runs, including child runs, that ended within one hour."""
+
+    hour: UtcDatetime = Field(description="The start of the hour.")
+    succeeded: Int64
+    failed: Int64
+    cancelled: Int64
+
+
+class ServiceHealthView(ResponseModel):
+    """The health of one part of the installation, as the gateway sees it."""
+
+    name: Literal["database", "broker", "schedulers", "workers", "alerting"]
+    is_healthy: bool
+    detail: LongString = Field(default="", description="The problem and what to do about it, or a short status.")
+
+
+class OverviewView(ResponseModel):
+    """What is running, what has failed recently, and what needs attention."""
+
+    unfinished: ResponseDict[Int64] = Field(description="The number of unfinished runs in each state.")
+    failures: ResponseList[FailureGroupView] = Field(description="The recently failed top-level runs, latest first.")
+    has_more_failures: bool = Field(description="Whether there were too many failed runs to examine all of them.")
+    hourly: ResponseList[HourlyRunsView] = Field(
+        description="The last 24 hours, oldest first. Earlier hours are left out if there are too many runs to count."
+    )
+    open_alerts: ResponseDict[Int64] = Field(description="The number of open alerts of each severity.")
+    dead_letters: Int64
+    services: ResponseList[ServiceHealthView]
+
+
+class QueueView(ResponseModel):
+    """A task queue, with its backlog and its workers. A worker that serves several queues counts for each of them."""
+
+    name: LongString
+    target: LongString | None = Field(default=None, description="The target whose jobs it holds, if any.")
+    ready: Int64 = Field(description="The number of tasks that are waiting for a slot or for a limit.")
+    oldest_ready_at: UtcDatetime | None = None
+    in_flight: Int64 = Field(description="The number of tasks that have been sent to workers.")
+    workers: ResponseList[LongString] = Field(description="The workers that are up.")
+    slots: Int64 = Field(description="The slots of those workers.")
+    free: Int64
+    wait_reason: WaitReasonView | None = Field(
+        default=None, description="Why a task at the head of the queue has not started. Only the first queues have it."
+    )
+
+
+class FailedAttemptView(ResponseModel):
+    """An attempt that failed or was lost on a worker. Its task may have succeeded since."""
+
+    run: LongString
+    workflow: LongString
+    task: LongString
+    worker: LongString
+    at: UtcDatetime
+    cause: LongString
+    error: LongString = Field(description="The error in one line, without control characters.")
+
+
+class HostFailuresView(ResponseModel):
+    """The recent failed attempts on one host, or on one worker whose host is no longer known."""
+
+    host: LongString | None
+    workers: ResponseList[LongString] = Field(description="The workers on which the attempts failed.")
+    count: Int64
+    task_count: Int64 = Field(
+        description="The number of different tasks among them. One task that fails repeatedly says little about a host."
+    )
+    causes: ResponseDict[Int64] = Field(description="The number of attempts with each cause.")
+    quarantined_until: UtcDatetime | None = None
+    latest: ResponseList[FailedAttemptView]
+
+
+class HostFailureList(ResponseModel):
+    """Recent failed attempts by host, starting with the host on which the most tasks failed."""
+
+    hosts: ResponseList[HostFailuresView]
+    is_complete: bool = Field(description="False if only the latest failed attempts could be examined.")

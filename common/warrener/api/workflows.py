@@ -1,0 +1,109 @@
+"""REST models for workflows, whether they are deployed or have only been run."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from pydantic import Field
+
+from warrener.api.base import AttributedRequest, ResponseList, ResponseModel
+from warrener.api.schedules import ScheduleDetailView, ScheduleView
+from warrener.core.field_types import Int64, LongString, UtcDatetime
+from warrener.core.json_utils import Json
+from warrener.messages.base import KeyText
+
+
+class RecentRunView(ResponseModel):
+    """A run in the history of its workflow."""
+
+    id: LongString
+    state: LongString
+    accepted_at: UtcDatetime
+    finished_at: UtcDatetime | None = None
+
+
+class WorkflowView(ResponseModel):
+    """A workflow that is deployed or has runs."""
+
+    name: LongString
+    deployment: ScheduleView | None = Field(default=None, description="Its deployed version and its schedule, if any.")
+    recent_runs: ResponseList[RecentRunView] = Field(description="Its latest runs, newest first.")
+    unfinished: Int64 = Field(description="The number of its runs among the 10,000 newest unfinished runs.")
+    is_sub_workflow: bool = Field(description="Whether it is not deployed, and its latest runs are all child runs.")
+
+
+class WorkflowPage(ResponseModel):
+    """A page of workflows, sorted by name."""
+
+    workflows: ResponseList[WorkflowView]
+    next: LongString | None = Field(default=None, description="Pass this value as `after` to get the next page.")
+
+
+class ParamView(ResponseModel):
+    """A parameter of a workflow. All values are given as text, in the form that `param_texts` and `-p` accept."""
+
+    name: LongString
+    type: LongString | None = Field(default=None, description="The declared type, or null for any value.")
+    description: LongString = ""
+    required: bool = Field(description="Whether a new run must be given a value.")
+    default: LongString | None = Field(default=None, description="What a new run gets without a value, if anything.")
+    is_scheduled: bool = Field(
+        default=False, description="Whether the default comes from the schedule, in which case it may be a template."
+    )
+    value: LongString | None = Field(default=None, description="The value that `source_run` was given, if any.")
+    choices: ResponseList[LongString] | None = None
+    min: Json = None
+    max: Json = None
+    pattern: LongString | None = None
+
+
+class RunDefinitionView(ResponseModel):
+    """One of the definitions with which a workflow has recently been run."""
+
+    digest: LongString
+    run_count: Int64
+    first_at: UtcDatetime
+    last_at: UtcDatetime
+    last_run: LongString
+
+
+class WorkflowDetailView(ResponseModel):
+    """A workflow, with the definition and the parameters with which a new run would start."""
+
+    name: LongString
+    description: LongString = ""
+    deployment: ScheduleDetailView | None = Field(
+        default=None,
+        description="Its versions, schedule and backfills, if it is or was deployed. The `definition` is left out.",
+    )
+    source_run: LongString | None = Field(
+        default=None, description="The run whose definition is described. It is null for the deployed definition."
+    )
+    can_start: bool = Field(description="Whether there is a definition from which a run can be started.")
+    definition: Json = Field(
+        default=None, description="The definition without the paths of webhooks, unless it is very large."
+    )
+    params: ResponseList[ParamView] = Field(default=[])
+    run_definitions: ResponseList[RunDefinitionView] = Field(
+        default=[], description="The definitions of its latest 100 runs, most recently used first."
+    )
+
+
+class StartRunRequest(AttributedRequest):
+    """A request to start a run of a workflow that is deployed or has been run before."""
+
+    source_run: Annotated[str, Field(max_length=16)] | None = Field(
+        default=None,
+        description="An earlier run whose definition, owner and project to use. "
+        "The default is the deployed definition, or else that of the latest run.",
+    )
+    params: dict[str, Json] = Field(default={}, description="Values of the workflow's parameters.")
+    param_texts: dict[str, Annotated[str, Field(max_length=100_000)]] = Field(
+        default={},
+        max_length=1_000,
+        description="Further values as text, which is parsed as for `-p NAME=VALUE`: "
+        "a string is taken as it is, and any other type is YAML.",
+    )
+    key: KeyText | None = Field(
+        default=None, description="An idempotency key. The same key always returns the same run."
+    )

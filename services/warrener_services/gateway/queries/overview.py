@@ -1,0 +1,158 @@
+"""Build the views that summarize the installation: its overview, and its failures by host."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from datetime import datetime, timedelta
+
+from warrener.api.overview import (
+    FailedAttemptView,
+    FailureGroupView,
+    HostFailureList,
+    HostFailuresView,
+    HourlyRunsView,
+    OverviewView,
+    ServiceHealthView,
+)
+from warrener.api.runs import RunView
+from warrener.core.run_states import RunState
+from warrener.db.base import Transaction
+from warrener.db.rows.monitoring import FailedAttempt, summarize_error
+from warrener.db.rows.runs import RunFilter
+from warrener.scheduling.alerts import get_alert_kind_info
+from warrener_services.gateway.explanation_formatting import format_list
+from warrener_services.gateway.queries.runs import build_listed_run_views, build_views
+from warrener_services.gateway.queries.workers import build_worker_views, has_live_leader
+
+MAX_EXAMINED_FAILURES = 300
+"""The maximum number of failed runs that the overview groups."""
+MAX_COUNTED_RUNS = 200_000
+"""The maximum number of finished runs that the overview counts by hour."""
+MAX_EXAMINED_ATTEMPTS = 2_000
+"""The maximum number of failed attempts that are grouped by host."""
+_HOUR = timedelta(hours=1)
+_ALERTING_OVERDUE_AFTER = timedelta(minutes=1)
+_LISTED_ATTEMPTS_PER_HOST = 10
+_ITEM_KEY = re.compile(r"\[[^\]]*\]")
+_VARIABLE_PART = re.compile(r"\[[^\]]*\]|\b[^\W\d]*\d\w*")
+"""Item keys, numbers and IDs, in which the errors of runs that failed for the same reason differ."""
+
+
+def build_overview(tx: Transaction, since: datetime, now: datetime, broker_error: str) -> OverviewView:
+    """Build the overview of the installation, with the runs that have failed at or after `since`."""
+    failed, cursor = tx.runs.search(RunFilter([RunState.FAILED], since=since, limit=MAX_EXAMINED_FAILURES))
+    open_alerts = Counter[str]()
+    for kind, severity, number in tx.alerts.count_open():
+        open_alerts[severity or get_alert_kind_info(kind).severity] += number
+    return OverviewView(
+        unfinished=tx.runs.count_unfinished_by_state(),
+        failures=_group_failures(build_listed_run_views(tx, [run for run in failed if run.parent is None])),
+        has_more_failures=cursor is not None,
+        hourly=[*_iter_hourly_runs(tx, now)][::-1],
+        open_alerts=open_alerts,
+        dead_letters=tx.diagnostics.count_dead_letters(),
+        services=[
+            ServiceHealthView(name="database", is_healthy=True),
+            ServiceHealthView(name="broker", is_healthy=not broker_error, detail=broker_error),
+            _check_schedulers(tx, now),
+            _check_workers(tx, now),
+            _check_alerting(tx, now),
+        ],
+    )
+
+
+def _group_failures(runs: Sequence[RunView]) -> list[FailureGroupView]:
+    """Group failed runs, which are given latest first, by workflow, task and error."""
+    groups = defaultdict[tuple[str, ...], list[RunView]](list)
+    for run in runs:
+        label, error = (run.failure.label, run.failure.error) if run.failure else ("", "")
+        groups[run.workflow, _ITEM_KEY.sub("", label), _VARIABLE_PART.sub("#", error)].append(run)
+    return [
+        FailureGroupView(
+            workflow=group[0].workflow,
+            count=len(group),
+            superseded=sum(run.superseded_by is not None for run in group),
+            runs=[run.id for run in group],
+            last_at=group[0].finished_at or group[0].accepted_at,
+            failure=group[0].failure,
+        )
+        for group in groups.values()
+    ]
+
+
+def _iter_hourly_runs(tx: Transaction, now: datetime) -> Iterator[HourlyRunsView]:
+    """Yield the counts of the last 24 hours, latest first, until `MAX_COUNTED_RUNS` runs have been counted."""
+    current, remaining = now.replace(minute=0, second=0, microsecond=0), MAX_COUNTED_RUNS
+    for hour in (current - n * _HOUR for n in range(24)):
+        if (counts := tx.monitoring.count_finished_runs(hour, hour + _HOUR, remaining)) is None:
+            return
+        remaining -= sum(counts.values())
+        yield HourlyRunsView.model_validate({"hour": hour, **counts})
+
+
+def _check_schedulers(tx: Transaction, now: datetime) -> ServiceHealthView:
+    shards = tx.shards.list_all()
+    leaders = [shard.leader for shard in shards if has_live_leader(shard, now)]
+    if not leaders:
+        detail = (
+            "No scheduler is running, so no run advances. Start one with `warrener up` or `warrener serve scheduler`."
+        )
+    elif len(leaders) < len(shards):
+        detail = (
+            f"{len(shards) - len(leaders)} of {len(shards)} shards have no scheduler; if this persists, "
+            "run `warrener admin doctor`."
+        )
+    else:
+        detail = f"{len({*leaders})} running"
+    return ServiceHealthView(name="schedulers", is_healthy=len(leaders) == len(shards), detail=detail)
+
+
+def _check_workers(tx: Transaction, now: datetime) -> ServiceHealthView:
+    workers = [worker for worker in build_worker_views(tx, tx.workers.list_recent(now), now) if worker.state != "gone"]
+    problems = [f"{worker.name} is {worker.state}" for worker in workers if worker.state in ("silent", "quarantined")]
+    counts = ", ".join(f"{number} {state}" for state, number in Counter(item.state for item in workers).most_common())
+    # Having no workers is not a problem in itself, because an autoscaler starts them on demand.
+    detail = f"{format_list(problems)}." if problems else counts or "none running"
+    return ServiceHealthView(name="workers", is_healthy=not problems, detail=detail)
+
+
+def _check_alerting(tx: Transaction, now: datetime) -> ServiceHealthView:
+    if any(now - row.at > _ALERTING_OVERDUE_AFTER for row in tx.alerts.list_unprocessed(1)):
+        detail = (
+            "Alerts are not being processed, so no notifications are sent. "
+            "Start `warrener serve gossip` or `warrener up`."
+        )
+        return ServiceHealthView(name="alerting", is_healthy=False, detail=detail)
+    return ServiceHealthView(name="alerting", is_healthy=True)
+
+
+def build_host_failures(tx: Transaction, since: datetime, now: datetime) -> HostFailureList:
+    """Group the attempts that have failed at or after `since` by the host on which their worker runs now."""
+    attempts = tx.monitoring.list_failed_attempts(since, MAX_EXAMINED_ATTEMPTS + 1)
+    hosts: dict[str, str] = {worker.name: worker.host for worker in tx.workers.list_recent(now)}
+    quarantines = {item.host: item.until for item in tx.workers.list_quarantines() if item.is_quarantined(now)}
+    groups = defaultdict[tuple[bool, str], list[FailedAttempt]](list)
+    for attempt in attempts[:MAX_EXAMINED_ATTEMPTS]:
+        groups[attempt.worker in hosts, hosts.get(attempt.worker, attempt.worker)].append(attempt)
+
+    def build(group: Sequence[FailedAttempt]) -> HostFailuresView:
+        host = hosts.get(group[0].worker)
+        return HostFailuresView(
+            host=host,
+            workers=sorted({attempt.worker for attempt in group}),
+            count=len(group),
+            task_count=len({(attempt.run, attempt.task) for attempt in group}),
+            causes=dict(Counter(attempt.cause or "error" for attempt in group).most_common()),
+            quarantined_until=quarantines.get(host or ""),
+            latest=build_views(group[:_LISTED_ATTEMPTS_PER_HOST], _build_attempt_view),
+        )
+
+    views = sorted(build_views(groups.values(), build), key=lambda view: (-view.task_count, -view.count))
+    return HostFailureList(hosts=views, is_complete=len(attempts) <= MAX_EXAMINED_ATTEMPTS)
+
+
+def _build_attempt_view(attempt: FailedAttempt) -> FailedAttemptView:
+    cause = attempt.cause or "error"
+    return FailedAttemptView.from_row(attempt, cause=cause, error=summarize_error(cause, str(attempt.message or "")))

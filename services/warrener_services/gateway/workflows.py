@@ -1,0 +1,256 @@
+"""List and describe workflows, whether they are deployed or have only been run, and start runs of them.
+
+A workflow that was never deployed is known only from its runs, and a new run of it copies the definition of one of
+them. Runs are found by their workflow's name in all projects, as in a list of runs. Deployments belong to a project.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import NamedTuple
+
+from cachetools import LRUCache
+
+from warrener.api.runs import SubmittedRun
+from warrener.api.schedules import ScheduleDetailView, TriggerRunRequest
+from warrener.api.workflows import (
+    ParamView,
+    RecentRunView,
+    RunDefinitionView,
+    StartRunRequest,
+    WorkflowDetailView,
+    WorkflowPage,
+    WorkflowView,
+)
+from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
+from warrener.core.json_utils import Json, parse_json_object
+from warrener.core.validation_messages import format_name, format_path, suggest_name
+from warrener.db.base import Transaction
+from warrener.db.rows.monitoring import RecentRun
+from warrener.db.rows.runs import RunRow
+from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
+from warrener.workflows.loader import format_param_text, parse_param_text
+from warrener.workflows.spec.notify import hide_webhook_paths
+from warrener.workflows.spec.params import ParamSpec, apply_env_values, parse_params
+from warrener.workflows.spec.schedule import try_load_schedule
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.deployments import build_schedule_view, load_schedule_details, trigger_run
+from warrener_services.gateway.queries.runs import build_views, find_run
+from warrener_services.gateway.submission_admission import accept_submission
+
+MAX_WORKFLOWS = 10_000
+"""The maximum number of workflows with runs, and of deployed workflows, that can be listed."""
+_MAX_COUNTED_UNFINISHED = 10_000
+_LISTED_RUNS, _EXAMINED_RUNS = 20, 100
+"""How many of a workflow's latest runs are listed with it, and how many are examined for its definitions."""
+_UPCOMING_OCCURRENCES = 5
+_MAX_SHOWN_DEFINITION_CHARS = 256 * 1024
+
+
+class _DefinitionSummary(NamedTuple):
+    """The parts of a stored definition that describe its workflow. `shown` is `None` if the definition is large."""
+
+    description: str
+    params: Mapping[str, ParamSpec]
+    shown: Json
+
+
+_summaries: LRUCache[str, _DefinitionSummary] = LRUCache(32)
+"""The summaries by digest. A definition can have many megabytes, and its digest determines its content."""
+
+
+class _WorkflowSource(NamedTuple):
+    """What is known about a workflow. A new run copies the definition of `run`, or else the deployed one."""
+
+    schedule: ScheduleRow | None
+    run: RunRow | None
+    recent: Sequence[RecentRun]
+
+    @property
+    def digest(self) -> str | None:
+        if self.run is not None:
+            return self.run.digest
+        return None if self.schedule is None else self.schedule.deployed.digest
+
+
+async def list_workflows(gateway: GatewayContext, project: str, search: str, after: str, limit: int) -> WorkflowPage:
+    """List the workflows whose names contain `search` and follow `after`."""
+
+    def read(tx: Transaction) -> tuple[list[WorkflowView], dict[str, ScheduleRow], str | None]:
+        deployed = {row.deployed.workflow: row for row in tx.schedules.list_by_project(project, "", MAX_WORKFLOWS)}
+        known = {*deployed, *map(str, tx.monitoring.list_workflow_names(MAX_WORKFLOWS))}
+        names = sorted(name for name in known if name > after and search.lower() in name.lower())
+        unfinished = tx.monitoring.count_unfinished_by_workflow(_MAX_COUNTED_UNFINISHED)
+
+        def build(name: str) -> WorkflowView:
+            recent = tx.monitoring.list_recent_runs(name, _LISTED_RUNS)
+            return WorkflowView(
+                name=name,
+                recent_runs=build_views(recent, RecentRunView.from_row),
+                unfinished=unfinished[name],
+                is_sub_workflow=name not in deployed and all(run.parent for run in recent),
+            )
+
+        return build_views(names[:limit], build), deployed, names[limit - 1] if len(names) > limit else None
+
+    (views, deployed, cursor), now = await gateway.read(read), gateway.clock.now()
+
+    def add_deployment(view: WorkflowView) -> WorkflowView:
+        row = deployed.get(view.name)
+        return view.model_copy(update={"deployment": row and build_schedule_view(row, now)})
+
+    # Parsing a schedule can take a while, so it must not hold up the database or the event loop.
+    return WorkflowPage(workflows=await asyncio.to_thread(build_views, views, add_deployment), next=cursor)
+
+
+async def describe_workflow(
+    gateway: GatewayContext, project: str, name: str, source_run: str | None
+) -> WorkflowDetailView:
+    """Describe a workflow, with the definition that `start_run` would use.
+
+    Raises:
+        NotFoundError: If the workflow or the source run does not exist.
+        ConflictError: If the source run is a child run, or belongs to another workflow.
+    """
+    source = await gateway.read(lambda tx: _find_source(tx, project, name, source_run))
+    summary = None if source.digest is None else await _get_summary(gateway, source.digest)
+    deployment = (
+        None if source.schedule is None else await _describe_deployment(gateway, source.schedule, gateway.clock.now())
+    )
+    return WorkflowDetailView(
+        name=name,
+        description=summary.description if summary else "",
+        deployment=deployment,
+        source_run=source.run and source.run.id,
+        can_start=summary is not None,
+        definition=summary and summary.shown,
+        params=_build_param_views(summary.params, source) if summary else [],
+        run_definitions=_list_run_definitions(source.recent),
+    )
+
+
+async def start_run(gateway: GatewayContext, project: str, name: str, request: StartRunRequest) -> SubmittedRun:
+    """Start a run of a workflow with its deployed definition, or with that of an earlier run.
+
+    Raises:
+        NotFoundError: If the workflow or the source run does not exist.
+        ConflictError: If there is no definition from which a run can be started.
+        InvalidWorkflowError: If the run is invalid. Each problem of a parameter starts with `params.NAME`.
+    """
+    source = await gateway.read(lambda tx: _find_source(tx, project, name, request.source_run))
+    if (digest := source.digest) is None:
+        raise ConflictError(
+            f"{name} is not deployed, and has no recent run of its own to repeat; submit or deploy its file"
+        )
+    params = await asyncio.to_thread(_parse_params, request, (await _get_summary(gateway, digest)).params)
+    if source.run is None:
+        trigger = TriggerRunRequest(by=request.by, key=request.key, params=params)
+        return await trigger_run(gateway, build_schedule_name(project, name), trigger)
+    fields = json.dumps({"owner": source.run.owner, "key": request.key, "params": params})
+    definition = await gateway.read(lambda tx: _get_definition(tx, digest))
+    body = f'{{"workflow":{definition},{fields.removeprefix("{")}'  # This avoids parsing a large definition twice.
+    return (await accept_submission(gateway, source.run.project, body.encode())).runs[0]
+
+
+def _find_source(tx: Transaction, project: str, name: str, source_run: str | None) -> _WorkflowSource:
+    schedule_name = build_schedule_name(project, name)
+    schedule = tx.schedules.load([schedule_name]).get(schedule_name)
+    recent = tx.monitoring.list_recent_runs(name, _EXAMINED_RUNS)
+    if schedule is None and not recent:
+        hint = suggest_name(name, tx.monitoring.list_workflow_names(_EXAMINED_RUNS))
+        raise NotFoundError(f"no workflow '{format_name(name)}' is deployed in the project {project} or has runs{hint}")
+    if source_run is not None:
+        run = find_run(tx, source_run)
+        if run.workflow != name:
+            raise ConflictError(f"source_run: run {run.id} belongs to the workflow {run.workflow}, not to {name}")
+        if run.parent is not None:
+            raise ConflictError(f"source_run: run {run.id} is a child run; use its parent run {run.parent} instead")
+        return _WorkflowSource(schedule, run, recent)
+    if schedule is not None and schedule.deployed.digest is not None:
+        return _WorkflowSource(schedule, None, recent)
+    latest = [run.id for run in recent if run.parent is None and run.project == project][:1]
+    return _WorkflowSource(schedule, next(iter(tx.runs.load(latest).values()), None), recent)
+
+
+def _get_definition(tx: Transaction, digest: str) -> str:
+    if (text := tx.runs.get_definition(digest)) is None:
+        raise NotFoundError(f"the definition {digest[:12]} is no longer stored; submit or deploy the workflow's file")
+    return text
+
+
+async def _get_summary(gateway: GatewayContext, digest: str) -> _DefinitionSummary:
+    if (summary := _summaries.get(digest)) is None:
+        text = await gateway.read(lambda tx: _get_definition(tx, digest))
+        summary = _summaries[digest] = await asyncio.to_thread(_summarize_definition, text)
+    return summary
+
+
+def _summarize_definition(text: str) -> _DefinitionSummary:
+    """Read the top-level fields of a definition that was validated when it was stored. Its tasks are not parsed."""
+    fields = parse_json_object(text)
+    declared = parse_params(fields.get("params") or {}, [])
+    params = apply_env_values(declared, fields.get("values") or {}, fields.get("values_for"), [])
+    shown = hide_webhook_paths(fields) if len(text) <= _MAX_SHOWN_DEFINITION_CHARS else None
+    return _DefinitionSummary(fields.get("description") or "", params, shown)
+
+
+async def _describe_deployment(gateway: GatewayContext, row: ScheduleRow, now: datetime) -> ScheduleDetailView:
+    view = await asyncio.to_thread(build_schedule_view, row, now, _UPCOMING_OCCURRENCES)
+    return ScheduleDetailView(**dict(view), **await gateway.read(lambda tx: load_schedule_details(tx, row)))
+
+
+def _build_param_views(params: Mapping[str, ParamSpec], source: _WorkflowSource) -> list[ParamView]:
+    given = {} if source.run is None else parse_json_object(source.run.params)
+    schedule = try_load_schedule(source.schedule.deployed.rule) if source.schedule and source.run is None else None
+    scheduled = {} if schedule is None else schedule.params
+
+    def build(name: str) -> ParamView:
+        param = params[name]
+        default, value = scheduled.get(name, param.default), given.get(name)
+        return ParamView.from_row(
+            param,
+            name=name,
+            required=param.required and name not in scheduled,
+            default=None if default is None else format_param_text(param, default),
+            is_scheduled=name in scheduled,
+            value=None if value is None else format_param_text(param, value),
+            choices=param.choices and [format_param_text(param, choice) for choice in param.choices],
+        )
+
+    return build_views(params, build)
+
+
+def _list_run_definitions(recent: Sequence[RecentRun]) -> list[RunDefinitionView]:
+    by_digest = defaultdict[str, list[RecentRun]](list)
+    for run in recent:
+        by_digest[run.digest].append(run)
+    return [
+        RunDefinitionView(
+            digest=digest,
+            run_count=len(runs),
+            first_at=runs[-1].accepted_at,
+            last_at=runs[0].accepted_at,
+            last_run=runs[0].id,
+        )
+        for digest, runs in by_digest.items()
+    ]
+
+
+def _parse_params(request: StartRunRequest, declared: Mapping[str, ParamSpec]) -> dict[str, Json]:
+    """Return the request's `params` together with its parsed `param_texts`."""
+    params, problems = dict(request.params), list[str]()
+    for name, text in request.param_texts.items():
+        label = format_path(("params", name))
+        if name in request.params:
+            problems.append(f"{label}: is given in both `params` and `param_texts`; remove one")
+        try:
+            params[name] = parse_param_text(declared.get(name), text, label)
+        except InvalidWorkflowError as error:
+            problems += error.problems
+    if problems:
+        raise InvalidWorkflowError(problems)
+    return params
