@@ -59,13 +59,13 @@ def start_failing_run(notify: Any, **more_tasks: Any) -> tuple[SchedulerHarness,
     return harness, run
 
 
-async def deliver(harness: SchedulerHarness, settings: Settings) -> Sequence[NotificationRow]:
+async def deliver(harness: SchedulerHarness, settings: Settings, ui_url: str = "") -> Sequence[NotificationRow]:
     """Start an alert processor, let it try to send everything, and return the notifications that are still pending."""
     store, broker = harness.store, MemoryBroker()
     processor = AlertProcessor(
         load_alert_router(settings), NotificationChannels(SmtpSender(settings), WebhookSender(settings, {})),
         store=store, broker=broker, clock=DatabaseSyncedClock(SystemClock(), store.now), rng=Random(), process_id="p",
-        host="here", shards=harness.config.shards, trusts_recipients=settings.is_single_user,
+        host="here", shards=harness.config.shards, trusts_recipients=settings.is_single_user, ui_url=ui_url,
     )  # fmt: skip
     async with run_in_background(processor.run()):
         await processor.flush()
@@ -85,7 +85,9 @@ async def test_failure_is_sent_to_address_and_secret_webhook_and_retried(tmp_pat
     assert "503" in pending.outcome
     assert "canary" not in f"{logs} {pending} {pending.webhook}"
     assert mail.recipients == [ADA]
-    assert all(part in mail.mails[0].get_body("plain").get_content() for part in (run, "load", "ValueError"))
+    text = mail.mails[0].get_body("plain").get_content()
+    assert all(part in text for part in ("load", "ValueError", f"warrener ui {run}"))
+    assert "://" not in text
     first, second = (json.loads(body) for _, body in web.posts)
     assert first["id"] == second["id"]
     (alert,) = second["alerts"]
@@ -93,6 +95,36 @@ async def test_failure_is_sent_to_address_and_secret_webhook_and_retried(tmp_pat
     assert alert["error"] == "ValueError: `x` <!channel> @all password=***"
     assert all(part in second["text"] for part in (run, "`load`", "ValueError"))
     assert not any(part in second["text"] for part in ("<!", "@all", "`x`", "hunter2", "\x1b"))
+
+
+async def test_alerts_and_notifications_name_workflow_and_parameters_and_link_to_task(
+    tmp_path: Path, web: WebServer
+) -> None:
+    params = {"day": "<b>@all", "db_password": "open sesame", "source": "https://files.example.org/a?sig=hunter2"}
+    declared = {name: {"type": "string"} for name in params}
+    harness, worker = SchedulerHarness(), FakeWorker("w1")
+    harness.add_workers(worker)
+    run = submit_run(harness, {"load": call()}, {"params": params}, notify=[ADA, web.url("/canary")], params=declared)
+    dispatch = harness.last_dispatch("load")
+    harness.deliver(worker.report(dispatch, AttemptOutcome.FAILED, cause=FailureCause.ERROR, message=ERROR))
+    async with run_mail_server() as mail:
+        settings = make_settings(tmp_path, mail_servers=(f"plain://127.0.0.1:{mail.port}",), mail_to=(EVE,))
+        assert await deliver(harness, settings, "https://example.org/warrener") == []
+    url = f"https://example.org/warrener/runs/{run}/tasks/load"
+    assert sorted(str(message["Subject"]) for message in mail.mails) == [
+        f"[warrener] Run failed: w {run}",
+        f"[warrener] Task failed: {run}/load of w",
+    ]
+    for message in mail.mails:
+        text, html = (message.get_body(kind).get_content() for kind in ("plain", "html"))
+        lines = [" ".join(line.split()) for line in text.splitlines()]
+        summary = "day=<b>@all, db_password=***, source=https://files.example.org/a?***"
+        assert {"Workflow w", f"Parameters {summary}", "Failed task load", f"Page {url}"} <= set(lines)
+        assert ("ValueError" in text, f'<a href="{url}">' in html, "<b>" in html) == (True, True, False)
+    ((_, body),) = web.posts
+    payload = json.loads(body)
+    assert (payload["alerts"][0]["url"], payload["alerts"][0]["params"]["db_password"]) == (url, "***")
+    assert (url in payload["text"], "day=" in payload["text"], "@all" in payload["text"]) == (True, True, False)
 
 
 async def test_shared_server_notifies_only_confirmed_addresses_and_allowed_hosts(

@@ -17,11 +17,13 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
+from itertools import islice
 from types import MappingProxyType
 
 from warrener.core import redaction
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.ids import DEFAULT_PROJECT
+from warrener.core.json_utils import Json, dump_json_unicode
 
 MAX_LINE_LENGTH = 500
 """The maximum number of characters in each single-line field of an alert."""
@@ -30,6 +32,9 @@ MAX_EXCERPT_BYTES = 4096
 """The maximum size of the task output that an alert includes."""
 
 MAX_SUBJECT_LENGTH = 200
+
+MAX_SUMMARIZED_PARAMS, MAX_PARAM_LENGTH = 10, 100
+"""The number of parameters in a summary, and the number of characters of each value."""
 
 
 class Severity(StrEnum):
@@ -264,6 +269,8 @@ _SECRET_MARKERS = (
     "ghr_", "glpat-", "xox", "eyj",
 )  # fmt: skip
 """Any text that `_SECRET_PATTERN` matches contains one of these. Most texts have none, and skip the slower search."""
+_URL_QUERY_PATTERN = re.compile(r'(://[^\s?"]{1,500}+\?)[^\s"]++')
+"""Matches the query of a URL, which may be a signature that grants access."""
 _REDACTION = "***"
 
 
@@ -286,6 +293,26 @@ def _redact_match(found: re.Match[str]) -> str:
     if found["url"]:
         return f"{prefix}:{_REDACTION}@"
     return f"{prefix or ''}{_REDACTION}"
+
+
+def summarize_params(params: Mapping[str, Json]) -> dict[str, str]:
+    """Return the first parameters of a run as short lines of text, without anything that looks like a secret.
+
+    If there are more than `MAX_SUMMARIZED_PARAMS`, a last entry with the name `…` says how many are left out.
+    """
+    summary = {name: _summarize_param(name, value) for name, value in islice(params.items(), MAX_SUMMARIZED_PARAMS)}
+    if (omitted := len(params) - len(summary)) > 0:
+        summary["…"] = f"{omitted:,} more"
+    return summary
+
+
+def _summarize_param(name: str, value: Json) -> str:
+    if redact_secrets(probe := f"{name}=value") != probe:
+        return _REDACTION
+    text = value if isinstance(value, str) else dump_json_unicode(value)
+    # The text is shortened to its final length only after redaction, which needs to see where a secret ends.
+    text = redact_secrets(to_single_line(text, 10 * MAX_PARAM_LENGTH))
+    return to_single_line(_URL_QUERY_PATTERN.sub(rf"\1{_REDACTION}", text), MAX_PARAM_LENGTH)
 
 
 def _take_tail(text: str) -> str:

@@ -16,12 +16,15 @@ from warrener.scheduling.alerts import (
     ALERT_KIND_INFO,
     MAX_EXCERPT_BYTES,
     MAX_LINE_LENGTH,
+    MAX_PARAM_LENGTH,
     MAX_SUBJECT_LENGTH,
+    MAX_SUMMARIZED_PARAMS,
     Alert,
     AlertKind,
     Severity,
     get_alert_kind_info,
     redact_secrets,
+    summarize_params,
     to_single_line,
 )
 
@@ -153,3 +156,18 @@ def test_same_subject_and_kind_form_one_incident() -> None:
     resolved = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", resolved=True)
 
     assert raised.incident == resolved.incident != Alert(AlertKind.MEMBER_LEFT, "host-1", "").incident
+
+
+@given(st.integers(0, 1_200), st.integers(0, 30), st.sampled_from(range(4)))
+def test_parameter_summary_is_bounded_and_has_no_secret_wherever_it_is_cut(padding: int, count: int, kind: int) -> None:
+    secret, text = "Q" * 40, "a" * padding
+    params = [
+        {"api_key": f"{text} {secret}"},
+        {"database": f"{text} postgresql://ada:{secret}@host/name"},
+        {"options": {"note": text, "password": f"two {secret}"}},
+        {"source": f"{text} https://example.org/a?sig={secret}"},
+    ][kind] | {f"p{n}": f"line\n{text}" for n in range(count)}
+    summary = summarize_params(params)
+    assert len(summary) == min(len(params), MAX_SUMMARIZED_PARAMS + 1)
+    assert all(len(value) <= MAX_PARAM_LENGTH and value.isprintable() for value in summary.values())
+    assert "Q" not in "".join(summary.values())

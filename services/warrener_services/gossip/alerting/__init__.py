@@ -4,7 +4,7 @@
 * `health_alerts` raises alerts for members that fail, leave or flap, and for outages of the broker, database or Serf.
 * `delay_alerts` raises alerts for missed and endangered deadlines, stuck runs and large backlogs.
 * `routing` decides who is notified of which alerts, and applies quiet hours.
-* `run_reports` finds the recipients in a workflow's `notify`, and what to tell them about a run.
+* `run_reports` describes the run that an alert concerns, and finds the recipients in its workflow's `notify`.
 * `grouping` deduplicates alerts and groups them into notifications.
 * `rendering` formats a notification as an email or a webhook payload.
 * `sender` claims notifications and retries them until they are delivered.

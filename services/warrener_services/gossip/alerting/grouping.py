@@ -35,7 +35,10 @@ _MAX_SPAN_WINDOWS = 12
 
 @dataclass(frozen=True, slots=True)
 class RunReport:
-    """What the recipients in a workflow's `notify` are told about a run. All text is sanitized."""
+    """What a notification says about the run that an alert concerns. All text is sanitized.
+
+    `url` is the address of the task's or the run's page. It is empty if the web UI has no lasting address.
+    """
 
     run: str
     workflow: str
@@ -43,6 +46,8 @@ class RunReport:
     failed_task: str = ""
     error: str = ""
     excerpt: str = ""
+    params: dict[str, str] = field(default_factory=dict)
+    url: str = ""
 
 
 @dataclass(frozen=True, slots=True)

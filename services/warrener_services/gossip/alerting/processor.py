@@ -93,6 +93,7 @@ class AlertProcessor(HealthListener):
         get_thresholds: Callable[[], DelayAlertThresholds] = DelayAlertThresholds,
         lease_s: float = 120.0,
         trusts_recipients: bool = False,
+        ui_url: str = "",
     ) -> None:
         """Create a processor.
 
@@ -110,9 +111,11 @@ class AlertProcessor(HealthListener):
             lease_s: How long a claimed notification may show no progress before another processor takes it over. This
                 must be longer than sending can take.
             trusts_recipients: Whether the email addresses in workflows need no confirmation.
+            ui_url: The base URL of the web UI, to which notifications link. If it is empty, they have no links.
         """
         self._routes, self._broker, self._clock, self._rng, self._shards = routes, broker, clock, rng, shards
         self._store, self._trusts_recipients = RetryingStore(store, self), trusts_recipients
+        self._ui_url = ui_url
         self._has_started = asyncio.Event()
         self._sender = NotificationSender(
             store=self._store, clock=clock, process_id=process_id, routes=routes, channels=channels, lease_s=lease_s
@@ -296,7 +299,7 @@ class AlertProcessor(HealthListener):
         rows, now = tx.alerts.list_unprocessed(_BATCH_SIZE, only), self._clock.now()
         done, changes = classify_alerts(rows, tx.alerts.get_latest({row.incident for row in rows}))
         tx.alerts.save_processed(done, now)
-        changes, recipients = add_run_reports(tx, changes, is_trusted=self._trusts_recipients)
+        changes, recipients = add_run_reports(tx, changes, is_trusted=self._trusts_recipients, ui_url=self._ui_url)
         get_destinations = self._routes.include_recipients(recipients)
         groups = {
             (destination.address, get_group_key(change.row.alert, destination))
@@ -343,9 +346,11 @@ class AlertProcessor(HealthListener):
 
 @asynccontextmanager
 async def run_alert_processor(
-    settings: Settings, *, broker: Broker, process_id: str, rng: Random
+    settings: Settings, *, broker: Broker, process_id: str, rng: Random, ui_url: str = ""
 ) -> AsyncIterator[HealthListener | None]:
     """Run an alert processor for the duration of the context, and yield it, or `None` if there is no database.
+
+    Notifications link to the web UI at `ui_url`, unless that is empty.
 
     Raises:
         InvalidSettingsError: If the alert settings are invalid.
@@ -372,6 +377,7 @@ async def run_alert_processor(
             shards=settings.shards,
             get_thresholds=lambda: _build_delay_thresholds(get_effective_settings(settings)),
             trusts_recipients=settings.is_single_user,
+            ui_url=ui_url,
         )
         async with asyncio.TaskGroup() as tasks:
             running = tasks.create_task(processor.run())

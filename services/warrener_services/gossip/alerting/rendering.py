@@ -43,7 +43,9 @@ To confirm, run this command within one day:
 
 Otherwise, ignore this email.
 """
-_REPORT_FIELDS = ("run", "workflow", "logical_time", "failed_task", "error")
+_REPORT_FIELDS = ("run", "workflow", "logical_time", "params", "failed_task", "error", "url")
+_COMMAND_DETAILS = ("Investigate", "Acknowledge", "Open the page")
+_LINK_DETAIL = "Page"
 _CHAT_ESCAPES = str.maketrans({"<": "\u2039", "@": "\uff20", "`": "'"})
 """Replaces the characters with which a task could mention a whole channel, or leave a code span, by similar ones."""
 _EMAIL_POLICY = SMTP.clone(max_line_length=76)
@@ -64,7 +66,7 @@ class NotificationWithAlerts:
         return self.alert_rows[0] if len(self.alert_rows) == 1 and changes <= 2 else None  # noqa: PLR2004 - raised, resolved
 
     def get_report(self, row: AlertRow) -> RunReport:
-        """Return the report on an alert's run, which is empty unless the run's workflow has asked for the alert."""
+        """Return the report on an alert's run, which is empty if the alert is not about a run."""
         return self.content.reports.get(row.id) or RunReport("", "", None)
 
     @property
@@ -100,7 +102,10 @@ def format_headline(notification: NotificationWithAlerts) -> str:
     labels = get_alert_kind_info(row.alert.kind)
     state = f" ({labels.resolved})" if _is_resolved(row) else ""
     site = f", site {row.alert.site}" if row.alert.site else ""
-    return f"{labels.singular[0].upper()}{labels.singular[1:]}: {row.alert.subject}{state}{site}"
+    # The subject of a notice to a run's owner already names the workflow.
+    workflow = "" if row.alert.kind in OWNER_ALERT_KINDS else notification.get_report(row).workflow
+    subject = f"{row.alert.subject} of {workflow}" if workflow else row.alert.subject
+    return f"{labels.singular[0].upper()}{labels.singular[1:]}: {subject}{state}{site}"
 
 
 def _format_counts(content: IncidentDigest) -> Iterator[str]:
@@ -125,6 +130,8 @@ def _format_time(at: datetime) -> str:
 def _list_details(notification: NotificationWithAlerts, row: AlertRow) -> list[tuple[str, str]]:
     alert, report = row.alert, notification.get_report(row)
     details = [
+        ("Workflow", report.workflow),
+        ("Parameters", _format_params(report)),
         ("Failed task", report.failed_task),
         ("Error", report.error),
         ("Logical time", report.logical_time or ""),
@@ -137,6 +144,8 @@ def _list_details(notification: NotificationWithAlerts, row: AlertRow) -> list[t
         ("Owner", alert.owner),
         ("Raised again", f"{row.repeats} times" if row.repeats else ""),
         ("Probable cause", "" if row.resolved_at else alert.cause),
+        (_LINK_DETAIL, report.url),
+        ("Open the page", f"warrener ui {report.run}" if report.run and not report.url else ""),
         ("Investigate", alert.suggested_command),
         ("Acknowledged", f"by {row.acked_by}: {row.note}" if row.acked_at else ""),
         (
@@ -145,6 +154,10 @@ def _list_details(notification: NotificationWithAlerts, row: AlertRow) -> list[t
         ),
     ]
     return [(name, value) for name, value in details if value]
+
+
+def _format_params(report: RunReport) -> str:
+    return ", ".join(f"{name}={value}" if name != "…" else f"and {value}" for name, value in report.params.items())
 
 
 def _format_state(row: AlertRow) -> str:
@@ -244,7 +257,9 @@ def _render_alert_html(notification: NotificationWithAlerts, row: AlertRow) -> s
 
 
 def _render_detail_value(name: str, value: str) -> str:
-    return _CODE_TEMPLATE.format(code=escape(value)) if name in ("Investigate", "Acknowledge") else escape(value)
+    if name == _LINK_DETAIL:
+        return f'<a href="{escape(value)}">{escape(value)}</a>'
+    return _CODE_TEMPLATE.format(code=escape(value)) if name in _COMMAND_DETAILS else escape(value)
 
 
 # Emails and webhook payloads
@@ -294,6 +309,9 @@ def render_chat_text(notification: NotificationWithAlerts) -> str:
             lines.append(
                 f"{f'Task {quote(report.failed_task)}' if report.failed_task else 'Error'}: {quote(report.error)}"
             )
+        if report.params:
+            lines.append(f"Parameters: {quote(_format_params(report))}")
+        lines.append(report.url)  # The name of the task in it is percent-encoded.
     return "\n".join(filter(None, [*lines, _format_omitted(notification)]))
 
 
