@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from typing import Annotated, Self, TypeVar
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
+from warrener.api.tables import RowList
 from warrener.core.field_types import MAX_RESPONSE_ITEMS, LongString, SanitizeForStorage
 
 API_PREFIX = "/api/v1"
@@ -20,6 +21,8 @@ MAX_PAGE_SIZE = 1000
 T = TypeVar("T")
 ResponseList = Annotated[list[T], Field(max_length=MAX_RESPONSE_ITEMS)]
 """A list in a response."""
+ResponseTable = Annotated[list[T], Field(max_length=MAX_RESPONSE_ITEMS), AfterValidator(lambda rows: RowList(rows))]  # noqa: PLW0108 - pydantic needs a signature
+"""A list in a response that a notebook displays as a table."""
 ResponseDict = Annotated[dict[LongString, T], Field(max_length=MAX_RESPONSE_ITEMS)]
 """A mapping from names to values in a response."""
 ReasonText = Annotated[str, Field(max_length=500, description="The reason for the request."), SanitizeForStorage]

@@ -13,13 +13,17 @@ from warrener.api.base import (
     ResponseDict,
     ResponseList,
     ResponseModel,
+    ResponseTable,
 )
+from warrener.api.tables import format_counts, render_fields, render_rows
 from warrener.api.tasks import TaskView, WaitReasonView
+from warrener.core.durations import format_elapsed
 from warrener.core.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.messages.base import MAX_PARALLEL, MAX_TAGS, KeyText, NameText, NoteText, ProjectText, TagText
+from warrener.scheduling.alerts import summarize_params
 
 TaskNameText = Annotated[str, Field(min_length=1, max_length=300), SanitizeForStorage]
 
@@ -326,6 +330,23 @@ class RunView(ResponseModel):
         """Whether the run has ended and is not about to be reopened."""
         return self.state in FINAL_RUN_STATES and self.paused_at is None and not self.resume_pending
 
+    def _get_cells(self) -> dict[str, object]:
+        failure = self.failure
+        return {
+            "Run": self.id,
+            "Workflow": self.workflow,
+            "State": "paused" if self.paused_at and self.state not in FINAL_RUN_STATES else self.state,
+            "Owner": self.owner,
+            "Logical time": self.logical_time,
+            "Submitted": self.accepted_at,
+            "Duration": format_elapsed(self.accepted_at, self.finished_at),
+            "Failed task": failure and failure.label,
+            "Error": failure and failure.error,
+        }
+
+    def _repr_html_(self) -> str:
+        return render_fields(self._get_cells())
+
 
 class BulkCommandResult(ResponseModel):
     """The result of a bulk command for one run. The command applies to the run unless `problem` is set."""
@@ -351,7 +372,7 @@ class RunDetailView(RunView):
     has_children: bool = Field(default=False, description="Whether it has child runs. List them with `parent`.")
     counts: ResponseDict[Int64] = Field(default={}, description="The number of tasks in each state.")
     cached: Int64 = Field(default=0, description="The number of tasks and map items that got a cached result.")
-    tasks: ResponseList[TaskView] = Field(default=[])
+    tasks: ResponseTable[TaskView] = Field(default=[])
     omitted: Int64 = Field(
         default=0, description="The number of tasks that were omitted because of the requested limit."
     )
@@ -359,6 +380,11 @@ class RunDetailView(RunView):
         default=[], description="The run's audit log of user commands, oldest first."
     )
     etag: LongString = ""
+
+    def _repr_html_(self) -> str:
+        params = {f"params.{name}": value for name, value in summarize_params(self.params).items()}
+        fields = render_fields({**self._get_cells(), "Tasks": format_counts(self.counts), **params, "Note": self.note})
+        return fields + (render_rows(self.tasks, omitted=self.omitted) if self.tasks else "")
 
 
 class ArchivedRunView(ResponseModel):
@@ -408,10 +434,13 @@ class RunPage(ResponseModel):
     A search scans only a few thousand runs per page, so even a short or empty page can have a `next`.
     """
 
-    runs: ResponseList[RunView]
+    runs: ResponseTable[RunView]
     next: LongString | None = None
     searched_until: UtcDatetime | None = Field(
         default=None,
         description="If the search stopped before it had filled the page, the time that it had reached. "
         "Older runs may match too.",
     )
+
+    def _repr_html_(self) -> str:
+        return render_rows(self.runs, has_more=self.next is not None)

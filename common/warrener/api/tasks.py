@@ -6,7 +6,9 @@ from typing import Literal
 
 from pydantic import Field
 
-from warrener.api.base import ResponseDict, ResponseList, ResponseModel
+from warrener.api.base import ResponseDict, ResponseList, ResponseModel, ResponseTable
+from warrener.api.tables import format_counts, render_fields, render_rows
+from warrener.core.durations import format_duration, format_elapsed
 from warrener.core.field_types import Int64, LongString, Seconds, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
@@ -84,11 +86,29 @@ class TaskView(ResponseModel):
         default=None, description="The beginning of the task's output. It is set only in a list with `with_output`."
     )
 
+    def _get_cells(self) -> dict[str, object]:
+        started_at = self.items.started_at if self.items else self.started_at
+        return {
+            "Task": self.name,
+            "State": "cached" if self.cache_hit else self.state.replace("_", " "),
+            "Items": self.items
+            and f"{self.items.size:,} in total; {format_counts(self.items.counts) or 'none started'}",
+            "Attempt": self.attempt or None,
+            "Started": started_at,
+            "Duration": format_elapsed(started_at, self.finished_at),
+            "Worker": self.worker,
+            "Child run": self.child_run,
+            "Message": self.message,
+        }
+
+    def _repr_html_(self) -> str:
+        return render_fields(self._get_cells())
+
 
 class TaskPage(ResponseModel):
     """A page of a run's tasks."""
 
-    tasks: ResponseList[TaskView]
+    tasks: ResponseTable[TaskView]
     next: Int64 | None = Field(
         default=None,
         description="Pass this value as `after` to get the next page, or as `offset` if the request had `sort`. "
@@ -99,6 +119,9 @@ class TaskPage(ResponseModel):
         description="Set only on the first page without `sort`. "
         "Pass it as `since` later to get the tasks that have changed.",
     )
+
+    def _repr_html_(self) -> str:
+        return render_rows(self.tasks, has_more=self.next is not None)
 
 
 class AttemptView(ResponseModel):
@@ -160,6 +183,10 @@ class TaskDetailView(TaskView):
         ),
     )
     stale_reports: ResponseList[StaleReportView] = Field(default=[])
+
+    def _repr_html_(self) -> str:
+        details = {"Exit code": self.exit_code, "Needs": ", ".join(self.needs), "Output": self.output}
+        return render_fields({"Run": self.run, **self._get_cells(), **details})
 
 
 class LogChunkView(ResponseModel):
@@ -330,13 +357,27 @@ class TimedTaskView(ResponseModel):
     finished_at: UtcDatetime | None = None
     duration_s: Seconds | None = Field(default=None, description="The time from `since` to `finished_at`, or to now.")
 
+    def _get_cells(self) -> dict[str, object]:
+        return {
+            "Run": self.run,
+            "Workflow": self.workflow,
+            "Task": self.name,
+            "State": self.state.replace("_", " "),
+            "Since": self.since,
+            "Duration": None if self.duration_s is None else format_duration(self.duration_s),
+            "Worker": self.worker,
+        }
+
 
 class TimedTaskList(ResponseModel):
     """Tasks of all runs, longest first."""
 
-    tasks: ResponseList[TimedTaskView]
+    tasks: ResponseTable[TimedTaskView]
     has_more: bool = Field(default=False, description="Whether further tasks match, beyond the requested limit.")
     is_complete: bool = Field(default=True, description="False if there were too many runs to examine all of them.")
+
+    def _repr_html_(self) -> str:
+        return render_rows(self.tasks, has_more=self.has_more)
 
 
 class DurationStatsView(ResponseModel):

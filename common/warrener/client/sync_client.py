@@ -37,7 +37,7 @@ from warrener.client.endpoints.schedules import ScheduleApi
 from warrener.client.gateway_address import GatewayAddress, resolve_gateway_address
 from warrener.client.requests import DEFAULT_IN_FLIGHT
 from warrener.client.responses import OVERLOAD_TIMEOUT_S
-from warrener.core.errors import ClientClosedError
+from warrener.core.errors import ClientClosedError, WarrenerError
 from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:  # These modules are imported on first use, because most CLI commands do not need them.
@@ -99,6 +99,16 @@ class Run(_BlockingWrapper[AsyncRun]):
 
     def __repr__(self) -> str:
         return f"Run({self.id!r}, key={self.key!r})"
+
+    def _get_cells(self) -> Mapping[str, object]:
+        return self._wrapped._get_cells()  # noqa: SLF001
+
+    def _repr_html_(self) -> str:
+        """Show the run's current state in a notebook, or only the handle if the state cannot be read."""
+        try:
+            return _get_result(self._wrapped._render_status())  # noqa: SLF001
+        except WarrenerError:
+            return self._wrapped._repr_html_()
 
     status = blocking(AsyncRun.status)
     wait = blocking(AsyncRun.wait)

@@ -24,6 +24,7 @@ from warrener.api.runs import (
     SubmitResponse,
     SubmittedRun,
 )
+from warrener.api.tables import MAX_ROWS, RowList, TableRow, render_fields
 from warrener.api.tasks import (
     DependencyPage,
     DependencyView,
@@ -68,7 +69,7 @@ if TYPE_CHECKING:
     from warrener.client.requests import WorkflowSource
     from warrener.client.workflow_files import LoadedWorkflow
 
-RunHandle = TypeVar("RunHandle")
+RunHandle = TypeVar("RunHandle", bound=TableRow)
 """The handle for a run: `Run` for `Client`, and `AsyncRun` for `AsyncClient`."""
 
 
@@ -162,7 +163,7 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         workflow = workflow if traced is None else traced.definition.definition
         response = await self._send(SubmitResponse, build_submission(workflow, owner=owner or self._owner, runs=runs))
         warn_of_undeliverable(response.runs[0].note.splitlines())
-        return [self._create_handle(run, traced) for run in response.runs]
+        return RowList(self._create_handle(run, traced) for run in response.runs)
 
     async def dry_run(
         self,
@@ -699,6 +700,15 @@ class AsyncRun:
 
     def __repr__(self) -> str:
         return f"AsyncRun({self.id!r}, key={self.key!r})"
+
+    def _get_cells(self) -> Mapping[str, object]:
+        return {"Run": self.id, "Key": self.key, "New": "yes" if self.new else "no", "Note": self.note}
+
+    def _repr_html_(self) -> str:
+        return render_fields(self._get_cells())  # Reading the state would need an `await`.
+
+    async def _render_status(self) -> str:
+        return (await self._client.get_status(self.id, max_tasks=MAX_ROWS))._repr_html_()
 
     async def status(self) -> RunDetailView:
         """Return the current state of the run and its tasks."""
