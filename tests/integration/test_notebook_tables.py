@@ -78,5 +78,5 @@ def test_tables_of_tasks_are_bounded_and_contain_only_text(text: str, count: int
 
 def test_list_of_tasks_is_still_an_ordinary_list() -> None:
     page = TaskPage.model_validate({"tasks": [TASK]})
-    assert page.tasks == [page.tasks[0]] == pickle.loads(pickle.dumps(page.tasks))  # noqa: S301
+    assert page.tasks == [page.tasks[0]] == pickle.loads(pickle.dumps(page.tasks))
     assert TaskPage.model_validate_json(page.model_dump_json()) == page

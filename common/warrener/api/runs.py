@@ -379,11 +379,17 @@ class RunDetailView(RunView):
     audit_log: ResponseList[AuditEntryView] = Field(
         default=[], description="The run's audit log of user commands, oldest first."
     )
+    interruption: LongString = Field(
+        default="",
+        description="If the run was interrupted, for example by Ctrl-C, a text that says so and how to resume it.",
+    )
     etag: LongString = ""
 
     def _repr_html_(self) -> str:
         params = {f"params.{name}": value for name, value in summarize_params(self.params).items()}
-        fields = render_fields({**self._get_cells(), "Tasks": format_counts(self.counts), **params, "Note": self.note})
+        fields = render_fields(
+            {**self._get_cells(), "Tasks": format_counts(self.counts), **params, "Note": self.interruption or self.note}
+        )
         return fields + (render_rows(self.tasks, omitted=self.omitted) if self.tasks else "")
 
 

@@ -13,6 +13,7 @@
     resuming.py                 decides whether to resume a run, and stops abandoned runs
     run_progress.py             follows a run, with its tasks' output and their reasons for waiting
     run_summary.py              what a finished run did, and what failed first
+    ui_links.py                 the links to the web UI that commands print
     python_files.py             imports a Python file and finds its workflows
     python_runs.py              `my_workflow.run()`
     tracing/                    turns a decorated workflow function into a definition

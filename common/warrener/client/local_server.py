@@ -11,6 +11,14 @@ embedded server stops when its last connection has closed. The messages on that 
     server  {"warnings": [TEXT, ...]}             the stopping server could not deliver some notifications
     client  {"stop": true}                        make way for a full server (only for a read-only server)
 
+`warrener ui` is a *watcher*, which is a client that keeps only a read-only server alive. It starts a read-only server
+whenever another server has stopped. It also holds on to the socket on which the servers listen for browsers, and passes
+it from one server to the next, so that a browser's connections wait in between instead of being refused:
+
+    client  {"watch": true, "can_replace": BOOL}  the client is a watcher; the socket is attached if it has one
+    server  {"watched": true}                     the reply once the server is ready, with the socket that it uses
+    server  {"action": true}                      a browser's action has arrived, which needs a full server
+
 A server that is stopping sends nothing, so a new client waits until the connection closes, and then starts the next
 server. `warrener.client.state_directory` describes the locks.
 
@@ -29,11 +37,11 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, NoReturn
 
 from warrener.client import state_directory as states
 from warrener.client.state_directory import ControlConnection, ServerMode, ServerRecord
-from warrener.config.config_file import Configuration
+from warrener.config.config_file import Configuration, get_user_config_path
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
 
 SHARED_SETTINGS = ("slots", "batch_system", "batch_options", "target_url")
@@ -42,6 +50,9 @@ _SERVER_MODULE = "warrener_services.cli.launch.embedded"
 _MAX_STARTS, _START_WINDOW_S = 5, 60.0
 _MAX_LOG_BYTES = 10 * 1024 * 1024
 _LOG_TAIL_BYTES = 1500
+_WATCHER_LOG = "ui.log"
+_ACTION_TIMEOUT_S = 10.0
+"""How long a watcher keeps a new full server alive for the browser to repeat its request."""
 
 
 class ServerStartError(WarrenerError):
@@ -100,6 +111,8 @@ class LocalServerSession:
         self._connection: ControlConnection | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self._gateway: str | None = None
+        self._greeting: Mapping[str, Any] = {}
+        self._unsuitable: ServerRecord | None = None
         self._detached_runs: set[tuple[str, ...]] = set()
         self._start_times_s: list[float] = []
         self._lock, self._pid = threading.RLock(), os.getpid()
@@ -150,12 +163,12 @@ class LocalServerSession:
             if self._connection is not None:
                 return True
             if self.state_dir is not None:  # Only the same state has the runs that the client knows.
-                return self._connect_to(self.state_dir, may_start=self.is_embedded)
+                return self._connect_to(self.state_dir, may_start=self._may_restart(self.state_dir))
             state, may_start = self._choose_state()
-            if state is not None and self._connect_to(state, may_start=False):
+            if state is not None and self._connect_to(state, may_start=False, may_replace=may_start):
                 return True
             if not self._configuration.get("state"):
-                for shared in (*_list_enclosing_up(state), states.get_default_state_dir()):
+                for shared in _list_shared_states(state):
                     with suppress(InvalidSettingsError):  # The directory may be read-only, or used by another host.
                         if self._connect_to(shared, may_start=False):
                             return True
@@ -163,13 +176,16 @@ class LocalServerSession:
                 return False
             return self._connect_to(state, may_start=True)
 
+    def _may_restart(self, state: Path) -> bool:
+        return self.is_embedded and (self._creates_state or states.is_project_state(state))
+
     def _choose_state(self) -> tuple[Path | None, bool]:
         """Return the state directory to use, and whether an embedded server may be started on it."""
         if self._configuration.get("state"):
             state = find_state_dir(self._configuration)
             assert state is not None
             # Other commands must not take the directory of a `warrener up` or a fleet that happens to be stopped.
-            is_project = state.name == states.STATE_DIR_NAME or os.path.lexists(state / states.SERVER_LOG)
+            is_project = states.is_project_state(state)
             return state, self._creates_state or is_project or (self._has_workflow and _is_unused(state))
         if not self._creates_state:
             # The next command, such as `status` or `up`, has no workflow file, and looks in the current directory.
@@ -210,7 +226,15 @@ class LocalServerSession:
             self._disconnect()
 
     def _is_sufficient(self, record: ServerRecord) -> bool:
-        return self._read_only or record.mode != "read-only"
+        return record.mode != "read-only" or (self._read_only and record != self._unsuitable)
+
+    def _is_suitable(self, greeting: Mapping[str, Any]) -> bool:
+        """Return whether to use a read-only server that another command has started, instead of replacing it."""
+        # One that only `warrener ui` keeps alive has the settings of long ago, which must not decide a dry run.
+        return self.is_automatic or greeting["has_clients"] or not greeting["has_watchers"]
+
+    def _get_log_path(self, state: Path) -> Path:
+        return state / states.SERVER_LOG
 
     def _disconnect(self) -> None:
         connection, process = self._connection, self._process
@@ -220,7 +244,7 @@ class LocalServerSession:
         if process is not None and process.poll() is None:
             threading.Thread(target=process.wait, name="embedded server reaper", daemon=True).start()
 
-    def _connect_to(self, state: Path, *, may_start: bool) -> bool:
+    def _connect_to(self, state: Path, *, may_start: bool, may_replace: bool = False) -> bool:
         if may_start:
             states.create_state_dir(state, is_named_by_project=self._configuration.is_untrusted("state"))
         elif not os.access(state / states.SERVER_LOCK, os.W_OK):
@@ -228,6 +252,8 @@ class LocalServerSession:
         with states.hold_start_lock(state):
             found = states.connect_to_server(state)
             if found is not None and not self._is_sufficient(found[0]):
+                if not (may_start or may_replace):
+                    return False
                 states.stop_server(*found)
                 found, may_start = states.connect_to_server(state), True
             if found is None and may_start:
@@ -240,12 +266,12 @@ class LocalServerSession:
         now_s = time.monotonic()
         self._start_times_s = [*(at_s for at_s in self._start_times_s if at_s > now_s - _START_WINDOW_S), now_s]
         if len(self._start_times_s) > _MAX_STARTS:
-            raise ServerStartError(f"the embedded server keeps stopping{_format_log_tail(state)}")
+            raise ServerStartError(f"the embedded server keeps stopping{_format_log_tail(self._get_log_path(state))}")
         project = state.parent if state.name == states.STATE_DIR_NAME else (self._directory or Path()).absolute()
         environment = os.environ | self._configuration.variables
         claim = states.claim_server(state, mode)
         try:
-            with states.explain_os_errors(state), _open_log(state) as log:
+            with states.explain_os_errors(state), _open_log(self._get_log_path(state)) as log:
                 connection = states.connect_to_control_socket(claim.record)
                 descriptors = (claim.lock_fd, claim.listener.fileno())
                 # With -P, a file of the project, such as `queue.py`, cannot replace a module that the server imports.
@@ -289,6 +315,11 @@ class LocalServerSession:
                 f"{self.record.description} on {self.state_dir} does not respond; if it was suspended, resume it"
             ) from None
         if message is not None and "gateway" in message:
+            if self.record.mode == "read-only" and self._process is None and not self._is_suitable(message):
+                self._unsuitable = self.record
+                self._disconnect()
+                return None
+            self._greeting = message
             self._gateway, self.settings = str(message["gateway"]), message["settings"]
             for runs in self._detached_runs:
                 self._connection.send(keep=runs)
@@ -300,10 +331,152 @@ class LocalServerSession:
         if message is not None:
             raise (InvalidSettingsError if message["is_invalid"] else ServerStartError)(message["error"])
         if exit_code:
-            raise ServerStartError(
-                f"the embedded server ended with exit code {exit_code} while starting{_format_log_tail(self.state_dir)}"
-            )
+            tail = _format_log_tail(self._get_log_path(self.state_dir))
+            raise ServerStartError(f"the embedded server ended with exit code {exit_code} while starting{tail}")
         return None
+
+
+class ServerWatcher(LocalServerSession):
+    """The session of `warrener ui`, which keeps the web UI available while the servers of a project come and go.
+
+    It never creates a state directory, and it starts a full server only for an action in a browser.
+    """
+
+    def __init__(self, configuration: Configuration) -> None:
+        super().__init__(configuration)
+        self._ui_socket: socket.socket | None = None
+        self._has_moved = self._has_failed_to_replace = False
+
+    @property
+    def follows_other_watcher(self) -> bool:
+        """Whether another `warrener ui` was already watching the server, and so keeps the UI available."""
+        return bool(self._greeting.get("has_watchers"))
+
+    def create_session(self, *, read_only: bool = True) -> LocalServerSession:
+        """Return an ordinary session for the state directory that is being watched."""
+        session = LocalServerSession(self._configuration, read_only=read_only)
+        session.state_dir, session.record = self.state_dir, self.record
+        return session
+
+    def serve(self, on_moved: Callable[[], None]) -> NoReturn:
+        """Keep a server running until `KeyboardInterrupt`. `get_gateway` must have found the first one.
+
+        Args:
+            on_moved: Is called when a new server listens for browsers on another port than the previous one.
+
+        Raises:
+            WarrenerError: If the state directory was removed, or a read-only server cannot be started.
+        """
+        assert self.record is not None
+        while True:
+            if not self._wait_for_action():
+                self._reconnect()
+            elif self.record.mode == "read-only":
+                self._replace_with_full_server()
+            if self._has_moved:
+                self._has_moved = False
+                on_moved()
+
+    def close(self, *, wait: bool = True) -> None:
+        self._replace_ui_socket(None)
+        super().close(wait=wait)
+
+    def _wait_for_action(self, timeout_s: float | None = None) -> bool:
+        """Return true once a browser's action has arrived, and false if the server is gone or the time is up."""
+        assert self._connection is not None and self.state_dir is not None  # noqa: PT018
+        self._connection.socket.settimeout(timeout_s or states.TOUCH_INTERVAL_S)
+        while True:
+            try:
+                return "action" in (self._connection.wait_for_message() or {})
+            except TimeoutError:
+                # The server does not notice that its state directory was deleted.
+                if timeout_s is not None or states.read_record(self.state_dir) != self.record:
+                    return False
+
+    def _reconnect(self) -> None:
+        if self._process is None or not self._process.poll():  # Only crashes count against the limit on starts.
+            self._start_times_s.clear()
+        self._disconnect()
+        while True:
+            previous = self.record
+            try:
+                gateway = self.get_gateway()
+            except (InvalidSettingsError, ServerStartError):
+                if self.record is None or self.record == previous or self.record.mode == "read-only":
+                    raise
+                continue  # Another command's server has failed to start, and that command reports it.
+            if gateway is None:
+                raise WarrenerError(f"{self.state_dir} was removed, so there is nothing left to show")
+            return
+
+    def _replace_with_full_server(self) -> None:
+        """Start a full server, and keep it alive until the browser has repeated its request there."""
+        session = self.create_session(read_only=False)
+        try:
+            session.connect()
+            self._disconnect()
+            if self.get_gateway():
+                self._wait_for_action(_ACTION_TIMEOUT_S)
+            else:
+                self._reconnect()
+        except WarrenerError as error:
+            self._has_failed_to_replace = True  # Otherwise, the repeated request would cause the next try.
+            print(f"warning: cannot start a server for the browser's action: {error}", file=sys.stderr)  # noqa: T201
+            self._reconnect()
+        finally:
+            session.close(wait=False)
+
+    def _choose_state(self) -> tuple[Path | None, bool]:
+        state = find_state_dir(self._configuration) or states.get_default_state_dir()
+        return state, self._may_restart(state)
+
+    def _may_restart(self, state: Path) -> bool:
+        return os.path.lexists(state / states.SERVER_LOCK)
+
+    def _is_suitable(self, greeting: Mapping[str, Any]) -> bool:
+        return bool(greeting["admits_browsers"])
+
+    def _get_log_path(self, state: Path) -> Path:
+        # The usual log would turn the directory of a stopped `warrener up` into a project's.
+        return state / (states.SERVER_LOG if states.is_project_state(state) else _WATCHER_LOG)
+
+    def _connect_to(self, state: Path, *, may_start: bool, may_replace: bool = False) -> bool:
+        if not super()._connect_to(state, may_start=may_start, may_replace=may_replace):
+            return False
+        assert self._connection is not None
+        can_replace = states.is_project_state(state) and not self._has_failed_to_replace
+        self._connection.send(self._ui_socket, watch=True, can_replace=can_replace)
+        return True
+
+    def _start(self, state: Path, mode: ServerMode) -> tuple[ServerRecord, ControlConnection]:
+        for value in self._configuration.untrusted:
+            if value.setting in ("public_url", "trust_network") and value.text not in ("", "false"):
+                raise InvalidSettingsError(
+                    f"{value.location}: this file sets {value.setting}, which could let others into the web UI. If you "
+                    f"trust it, move this line into a profile in {get_user_config_path()}"
+                )
+        return super()._start(state, mode)
+
+    def _wait_until_ready(self) -> str | None:
+        gateway = super()._wait_until_ready()
+        if gateway is not None and self._connection is not None and self._connection.wait_for_message():
+            self._replace_ui_socket(self._connection.take_attached())
+            self._has_failed_to_replace &= self.record is not None and self.record.mode == "read-only"
+        return gateway
+
+    def _replace_ui_socket(self, new: socket.socket | None) -> None:
+        old, self._ui_socket = self._ui_socket, new
+        if old is not None:
+            self._has_moved |= new is not None and new.getsockname() != old.getsockname()
+            old.close()
+
+
+def _list_shared_states(state: Path | None) -> list[Path]:
+    """Return the state directories outside a project whose servers its commands may use."""
+    default = states.get_default_state_dir()
+    record = states.read_record(default)
+    is_only_viewed = record is not None and record.mode == "read-only"
+    return [*_list_enclosing_up(state), *([] if is_only_viewed else [default])]
 
 
 def _list_enclosing_up(state: Path | None) -> list[Path]:
@@ -329,16 +502,14 @@ def _has_fleet_gateway(configuration: Configuration) -> bool:
     return False
 
 
-def _open_log(state: Path) -> BinaryIO:
-    path = state / states.SERVER_LOG
+def _open_log(path: Path) -> BinaryIO:
     with suppress(FileNotFoundError):
         if path.stat().st_size > _MAX_LOG_BYTES:
             path.replace(path.with_suffix(".log.old"))
     return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW, 0o600), "ab")
 
 
-def _format_log_tail(state: Path) -> str:
-    path = state / states.SERVER_LOG
+def _format_log_tail(path: Path) -> str:
     try:
         tail = path.read_bytes()[-_LOG_TAIL_BYTES:].decode(errors="replace").strip()
     except OSError:

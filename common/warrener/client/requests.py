@@ -78,7 +78,8 @@ class HttpRequest:
         if not self.needs_full_server:
             return None
         if self.path == "/runs/cancel" and isinstance(self.body, dict):
-            return list(self.body.get("runs", ()))
+            runs = self.body.get("runs")
+            return [*map(str, runs)] if isinstance(runs, list) else []
         found = re.fullmatch(r"/runs/([^/]+)/.*", self.path)
         return [unquote(found[1])] if found else []
 

@@ -57,13 +57,7 @@ def submit_workflow(client: Client, workflow: LoadedWorkflow, **options: Any) ->
 
 def is_interrupted(run: RunDetailView) -> bool:
     """Return whether a run was cancelled only because no command followed it any longer."""
-    since_rerun: list[str | None] = []
-    for entry in (entry for entry in run.audit_log if not entry.problem):
-        if entry.action == "rerun":
-            since_rerun.clear()
-        elif entry.action == "cancel":
-            since_rerun.append(entry.reason)
-    return run.state == RunState.CANCELLED and set(since_rerun) == {INTERRUPTED}
+    return run.state == RunState.CANCELLED and bool(run.interruption)
 
 
 class Follower(Enum):

@@ -119,34 +119,57 @@ class ServerClaim:
 
 
 class ControlConnection:
-    """One end of a connection to a server's control socket, which carries one JSON object per line."""
+    """One end of a connection to a server's control socket, which carries one JSON object per line.
+
+    A message can have a socket attached, which the other process then shares (`SCM_RIGHTS` in unix(7)).
+    """
 
     def __init__(self, sock: socket.socket) -> None:
         self.socket = sock
         self._buffer = b""
+        self._unread: list[dict[str, Any]] = []
+        self._attached: socket.socket | None = None
 
     def __del__(self) -> None:
         self.socket.close()  # A client need not be closed explicitly.
+        if self._attached is not None:
+            self._attached.close()
 
-    def send(self, **message: Any) -> None:
-        """Send a message. If the other end has gone, the next `receive` reports that."""
+    def send(self, attached: socket.socket | None = None, /, **message: Any) -> None:
+        """Send a message, possibly with a socket. If the other end has gone, the next `receive` reports that."""
+        data = json.dumps(message).encode() + b"\n"
         with suppress(OSError):
-            self.socket.sendall(json.dumps(message).encode() + b"\n", socket.MSG_NOSIGNAL)
+            if attached is not None:
+                rights = (socket.SOL_SOCKET, socket.SCM_RIGHTS, struct.pack("i", attached.fileno()))
+                data = data[self.socket.sendmsg([data], [rights], socket.MSG_NOSIGNAL) :]
+            self.socket.sendall(data, socket.MSG_NOSIGNAL)
+
+    def take_attached(self) -> socket.socket | None:
+        """Return the socket that was received last, if there is one. The caller must close it."""
+        attached, self._attached = self._attached, None
+        return attached
 
     def receive(self) -> list[dict[str, Any]] | None:
         """Wait for data, and return the messages that it completes, or `None` if the other end has gone."""
         try:
-            data = self.socket.recv(65536)
+            data, descriptors, _, _ = socket.recv_fds(self.socket, 65536, 1)
         except ConnectionError:
             return None
+        for descriptor in descriptors:
+            os.set_inheritable(descriptor, False)
+            if self._attached is not None:
+                self._attached.close()
+            self._attached = socket.socket(fileno=descriptor)
         *lines, self._buffer = (self._buffer + data).split(b"\n")
         return [json.loads(line) for line in lines] if data else None
 
     def wait_for_message(self) -> dict[str, Any] | None:
         """Return the next message, or `None` if the other end has gone. Raise `TimeoutError` if neither happens."""
-        while (messages := self.receive()) == []:
-            pass
-        return messages[-1] if messages else None
+        while not self._unread:
+            if (messages := self.receive()) is None:
+                return None
+            self._unread = messages
+        return self._unread.pop(0)
 
     def wait_until_closed(self) -> None:
         """Wait until the other end closes the connection. Raise `TimeoutError` if it does not."""
@@ -169,6 +192,11 @@ def find_project_state(directory: Path | None = None) -> Path | None:
         if _is_owned(parent / CONFIG_FILE) or (_is_owned(state) and os.path.lexists(state / SERVER_LOCK)):
             return state
     return None
+
+
+def is_project_state(state: Path) -> bool:
+    """Return whether commands may run workflows in a state directory, unlike one of `warrener up` or of a fleet."""
+    return state.name == STATE_DIR_NAME or os.path.lexists(state / SERVER_LOG)
 
 
 def _is_owned(path: Path) -> bool:
@@ -287,6 +315,7 @@ def connect_to_server(state: Path) -> tuple[ServerRecord, ControlConnection] | N
             is_locked, record, age_s = _inspect_lock(state)
         if record and record.host != socket.gethostname() and (is_locked or age_s < _STALE_AFTER_S):
             hint = "" if is_locked else f". If it was killed, try again in {_STALE_AFTER_S - age_s + 1:.0f} s"
+            hint = f". `warrener ui` may be keeping it alive{hint}" if record.mode == "read-only" else hint
             raise ServerOnOtherHostError(
                 f"{state} is in use by {record.description} on the host {record.host}; run this command on that host, "
                 f"or wait until that server has stopped{hint}"

@@ -18,7 +18,7 @@ from warrener_services.cli.options import ProfileOption, select_profile
 
 _EPILOG = "Start with `warrener workflows init` or `warrener run FILE`. See COMMAND --help."
 
-_COMMON_COMMANDS = ("run", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy", "up")
+_COMMON_COMMANDS = ("run", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy", "ui", "up")
 _MORE_COMMANDS = ("submit", "tasks", "stats", "workflows", "data", "events", "workers", "admin", "config", "serve")
 """The order of the other commands in the help. Commands that are not listed follow in alphabetical order."""
 
@@ -45,7 +45,7 @@ class _RootCommandGroup(ExtensibleCommandGroup):
             summary = (self.commands[name].help or "").partition("\n")[0]
             lines.append(f"  {name:<10} {summary}")
         options = ", ".join(max(option.opts, key=len) for option in self.get_params(ctx))
-        lines += ["", f"Options: {options}", self.epilog or ""]
+        lines += [f"Options: {options}", self.epilog or ""]
         typer.echo("\n".join(lines))
 
     def invoke(self, ctx: Any) -> Any:

@@ -22,7 +22,7 @@ from warrener.runtime.config_sync import apply_dynamic_config
 from warrener.runtime.service import run_service
 from warrener.runtime.ui_address import format_socket_url, open_ui_socket
 from warrener_services.gateway.cluster_status import GossipMemberRegistry
-from warrener_services.gateway.context import CacheProbeHandler, FullLogReader, GatewayContext
+from warrener_services.gateway.context import CacheProbeHandler, FullLogReader, GatewayContext, LocalServer
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.browsers import BrowserAccess, UiAddress
 from warrener_services.gateway.middleware.connection_limits import open_listen_socket
@@ -39,6 +39,7 @@ async def run(
     *,
     read_full_log: FullLogReader | None = None,
     probe_cache: CacheProbeHandler | None = None,
+    local_server: LocalServer | None = None,
 ) -> None:
     """Run the gateway until cancelled. With `read_full_log` or `probe_cache`, it does not ask a worker for these."""
     rng = SystemRandom()
@@ -46,7 +47,7 @@ async def run(
     tokens = TokenAuthenticator(settings.token)
     with (
         open_listen_socket(settings.listen_url, token=settings.token, trust_network=settings.trust_network) as sock,
-        open_ui_socket(settings) as ui_socket,
+        (open_ui_socket if local_server is None else local_server.open_ui_socket)(settings) as ui_socket,
     ):
         log.info("listening", at=settings.listen_url)
         async with (
@@ -71,6 +72,7 @@ async def run(
                 site=SiteLayout(settings.site, settings.site_dir),
                 read_full_log=read_full_log,
                 probe_cache=probe_cache,
+                local_server=local_server,
             )
             async with monitor_service(settings, "gateway", f"gateway-{settings.host}", broker=connection, store=store):
                 await serve(

@@ -31,6 +31,7 @@ from warrener.core.errors import (
 from warrener.plugins import PluginError, PluginGroup
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
+from warrener_services.gateway.middleware.browser_actions import BrowserActionMiddleware
 from warrener_services.gateway.middleware.browsers import BrowserAccess, is_ui_request
 from warrener_services.gateway.middleware.request_guard import (
     AsgiApp,
@@ -158,7 +159,9 @@ def create_app(
     if (key := tuple(map(id, plugin_routers))) not in _apps:
         _apps[key] = _build_app(plugin_routers), plugin_routers
     open_routes = [*events.public_router.routes, *code_packages.public_router.routes]
-    app = _SubmitFastPath(cast("AsgiApp", _apps[key][0]), gateway)
+    app: AsgiApp = _SubmitFastPath(cast("AsgiApp", _apps[key][0]), gateway)
+    if gateway.local_server is not None:
+        app = BrowserActionMiddleware(app, gateway, gateway.local_server)
     return RequestGuardMiddleware(
         app,
         tokens=tokens,

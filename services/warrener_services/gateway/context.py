@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 import structlog
 
@@ -72,6 +74,26 @@ class EventSourceAndSubscriptionState:
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     listeners: int = 0
     closed: bool = False
+
+
+class LocalServer(Protocol):
+    """The process around a gateway that `warrener up` or a client has started, which decides when to stop."""
+
+    @property
+    def has_scheduler(self) -> bool:
+        """Whether the process also runs a scheduler and workers. A read-only server does not."""
+
+    def open_ui_socket(self, settings: Settings) -> AbstractContextManager[socket.socket | None]:
+        """Listen for browsers, like `warrener.runtime.ui_address.open_ui_socket`."""
+
+    def keep_running(self, runs: Sequence[str]) -> AbstractAsyncContextManager[bool]:
+        """Stay up within the context, and then until these runs, or all if none is given, have finished.
+
+        The context's value is false if the process has no scheduler, or is already stopping.
+        """
+
+    def request_full_server(self) -> None:
+        """Have the process replaced by one with a scheduler. Raise `ConflictError` if that is not possible."""
 
 
 T = TypeVar("T")
@@ -139,6 +161,10 @@ class GatewayContext:
     """Reads a page of an attempt's full log from a byte offset. Only a gateway that runs without workers has it."""
     probe_cache: CacheProbeHandler | None = None
     """Answers the questions of dry runs about files, if the site is in this process. Otherwise a worker is asked."""
+    local_server: LocalServer | None = None
+    """The process around the gateway, unless the gateway is a service of its own."""
+    is_open: asyncio.Event = field(default_factory=asyncio.Event)
+    """Is set once the database has been reached."""
     is_single_user: bool = False
     """Whether the recipients in workflows are trusted. See `Settings.is_single_user`."""
     relies_on_local_mail: bool = False
@@ -155,6 +181,11 @@ class GatewayContext:
         self.live_pages = LivePageRegistry(self.run_watchers)
         self.graphs = RunGraphReader(self.store)
 
+    @property
+    def has_scheduler(self) -> bool:
+        """Whether runs and schedules can advance. This is false only on a read-only embedded server."""
+        return self.local_server is None or self.local_server.has_scheduler
+
     async def open(self, *, shards: int) -> None:
         """Connect to the database, load the live configuration, and then keep the clock in sync until cancelled.
 
@@ -164,6 +195,7 @@ class GatewayContext:
         await self.clock.sync_with_retry()
         self.shards = installation.shards
         await self.reload_config()
+        self.is_open.set()
         notify_ready()
         await self.clock.sync_forever()
 

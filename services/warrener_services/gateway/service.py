@@ -66,6 +66,8 @@ async def serve(
         tasks.create_task(run_with_restarts("status update consumer", lambda: _consume_status_updates(gateway)))
         tasks.create_task(run_with_restarts("run event consumer", lambda: _consume_run_events(gateway)))
         tasks.create_task(run_with_restarts("event ingestion and delivery", lambda: _supervise_event_streams(gateway)))
+        if gateway.local_server is not None:  # Browsers may be waiting already, and the database is a local file.
+            await gateway.is_open.wait()
         await _serve_until_cancelled(gateway, server, sockets)
 
 

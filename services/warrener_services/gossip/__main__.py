@@ -22,8 +22,8 @@ from warrener_services.gossip.membership_publisher import MembershipPublisher
 log = structlog.get_logger(__name__)
 
 
-async def run(settings: Settings, broker: Broker | None = None) -> None:
-    """Run the gossip service until cancelled."""
+async def run(settings: Settings, broker: Broker | None = None, *, ui_url: str | None = None) -> None:
+    """Run the gossip service until cancelled. Its notifications link to `ui_url`, or by default to `public_url`."""
     rng = SystemRandom()
     process_id = f"gossip-{settings.host}-{new_token(rng)}"
     async with (
@@ -40,7 +40,9 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
         )
         async with (
             monitoring,
-            run_alert_processor(settings, broker=connection, process_id=process_id, rng=rng) as listener,
+            run_alert_processor(
+                settings, broker=connection, process_id=process_id, rng=rng, ui_url=ui_url or settings.public_url
+            ) as listener,
             asyncio.TaskGroup() as tasks,
         ):
             log.info("watching members and alerts", host=settings.host)

@@ -20,6 +20,7 @@ from warrener_services.cli.__main__ import app
 WITHOUT_JSON = {
     "runs provenance": "both of its formats are JSON",
     "up": "it runs services",
+    "ui": "prints only a link",
     "tasks defer": "prints only a token",
     "events subscriptions read": "prints lines of JSON anyway",
     **{
@@ -58,9 +59,9 @@ def test_top_level_help_fits_on_one_screen_with_common_commands_first() -> None:
     assert len(lines) < 30  # One line is left for the shell's prompt.
     assert max(map(len, lines)) <= 80
     listed = [line.split()[0] for line in lines if line.startswith("  ")]
-    assert listed[:10] == ["run", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy", "up"]
+    assert listed[:11] == ["run", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy", "ui", "up"]
     assert sorted(listed) == sorted(cast("TyperGroup", typer.main.get_command(app)).commands)
-    assert len(listed) <= 20
+    assert len(listed) <= 21
 
 
 def test_commands_are_at_most_three_levels_deep() -> None:

@@ -16,6 +16,7 @@ import pytest
 from warrener.client import state_directory as states
 from warrener.client.embedded import connect
 from warrener.client.requests import HttpRequest
+from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
 from warrener.targets.host_checks import get_base_env
 from warrener_services.cli.launch.control import ControlServer
@@ -125,6 +126,33 @@ async def test_server_stays_for_its_clients_and_then_for_detached_runs(claim: st
     assert asked.is_set()
     unfinished.remove("kept")
     await serving
+
+
+async def test_watcher_passes_on_the_port_and_does_not_keep_a_scheduler_alive(
+    claim: states.ServerClaim, tmp_path: Path
+) -> None:
+    async def has_unfinished(runs: Collection[str] | None) -> bool:
+        return False
+
+    control, watcher = ControlServer(claim), states.connect_to_control_socket(claim.record)
+    with socket.create_server(("127.0.0.1", 0)) as kept:
+        address = kept.getsockname()
+        watcher.send(kept, watch=True, can_replace=True)
+    settings = Settings.read(state=tmp_path, ui_listen=str(address[1]))
+    # This browser connects while no server is listening.
+    with socket.create_connection(address), control.open_ui_socket(settings) as listener:
+        assert listener is not None
+        listener.accept()[0].close()
+        control.announce_ready(gateway="unix:x")
+        async with control.keep_running(["run"]) as can_run:
+            serving = asyncio.create_task(control.serve(has_unfinished))
+            messages = [await asyncio.to_thread(watcher.wait_for_message) for _ in range(3)]
+            assert (can_run, serving.done(), messages[1:]) == (True, False, [{"watched": True}, {"action": True}])
+        await serving
+        async with control.keep_running(["run"]) as can_run:
+            assert not can_run
+    with watcher.take_attached() as returned:
+        assert returned.getsockname() == address
 
 
 @pytest.mark.parametrize(

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Collection
-from contextlib import suppress
-from typing import Any
+import select
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+from typing import TYPE_CHECKING, Any
 
 from warrener.client.state_directory import TOUCH_INTERVAL_S, ControlConnection, ServerClaim
-from warrener.core.errors import InvalidRequestError, WarrenerError, describe_error, flatten_exceptions
+from warrener.core.errors import ConflictError, InvalidRequestError, WarrenerError, describe_error, flatten_exceptions
+
+if TYPE_CHECKING:
+    from warrener.config.settings import Settings
 
 _DETACHED_POLL_S = 0.5
 
@@ -18,23 +23,102 @@ UnfinishedCheck = Callable[[Collection[str] | None], Awaitable[bool]]
 
 
 class ControlServer:
-    """Tracks the clients of a server, tells them when it is ready, and decides when an embedded server stops."""
+    """Tracks the clients of a server, tells them when it is ready, and decides when an embedded server stops.
+
+    It is also the gateway's `LocalServer`.
+    """
 
     def __init__(self, claim: ServerClaim) -> None:
         self._claim = claim
         self._clients: set[ControlConnection] = set()
+        self._watchers: dict[ControlConnection, bool] = {}
+        """The clients that are watchers, and whether each can replace this server with a full one."""
+        self._ui_socket: socket.socket | None = None
+        """The listening socket for browsers: first the one that a watcher has passed on, then the one in use."""
+        self._admits_browsers = self.has_scheduler
+        self._action_count = 0
         self._leaving: list[ControlConnection] = []
         self._greeting: dict[str, Any] | None = None
         self._detached_runs: set[str] = set()
-        self._waits_for_all_runs = self._is_replaced = False
-        self._changed = asyncio.Event()
+        self._waits_for_all_runs = self._is_replaced = self._is_stopping = False
+        self._changed, self._is_ready = asyncio.Event(), asyncio.Event()
         claim.listener.setblocking(False)
+
+    @property
+    def has_scheduler(self) -> bool:
+        return self._claim.record.mode != "read-only"
+
+    @contextmanager
+    def open_ui_socket(self, settings: Settings) -> Iterator[socket.socket | None]:
+        """Listen for browsers, on the socket of the previous server if a watcher has kept it open.
+
+        A read-only server listens only for a watcher, so that a command such as `warrener status` opens no port.
+        """
+        from warrener.runtime.ui_address import open_ui_socket
+
+        self._accept()
+        for client in [*self._clients]:
+            poller = select.poll()
+            poller.register(client.socket, select.POLLIN)
+            if poller.poll(0):
+                self._read(client)
+        self._admits_browsers |= bool(self._watchers)
+        inherited, self._ui_socket = self._ui_socket, None
+        with open_ui_socket(settings, inherited) if self._admits_browsers else nullcontext() as sock:
+            if inherited is not None and inherited is not sock:
+                inherited.close()
+            # The HTTP server closes its descriptor before the last watchers may have asked for one.
+            with nullcontext() if sock is None else sock.dup() as self._ui_socket:
+                yield sock
+
+    @asynccontextmanager
+    async def keep_running(self, runs: Sequence[str]) -> AsyncIterator[bool]:
+        """Stay up during a browser's action, and then for its runs. Yield whether this server can execute it."""
+        if self._is_stopping or not self.has_scheduler:
+            yield False
+            return
+        self._action_count += 1
+        try:
+            await self._is_ready.wait()
+            self._keep(runs)
+            self._announce_action()
+            yield True
+        finally:
+            self._action_count -= 1
+            self._changed.set()
+
+    def request_full_server(self) -> None:
+        """Have a watcher replace this server, unless it is stopping anyway. Raise `ConflictError` if none can."""
+        if not (self._is_stopping or any(self._watchers.values())):
+            raise ConflictError(
+                "no scheduler is running, so the request was not processed; start `warrener up`, and try again"
+            )
+        if not self._is_stopping:
+            self._announce_action()
+
+    def _announce_action(self) -> None:
+        for watcher, can_replace in self._watchers.items():
+            if can_replace and self._greeting is not None:
+                watcher.send(action=True)
 
     def announce_ready(self, **greeting: Any) -> None:
         """Send the gateway's address to the waiting clients, and to all later ones."""
         self._greeting = greeting
-        for client in self._clients:
-            client.send(**greeting)
+        self._is_ready.set()
+        for client in (*self._clients, *self._watchers):
+            self._greet(client)
+        for watcher in self._watchers:
+            watcher.send(self._ui_socket, watched=True)
+
+    def _greet(self, client: ControlConnection) -> None:
+        assert self._greeting is not None
+        client.send(
+            **self._greeting,
+            admits_browsers=self._admits_browsers,
+            has_clients=bool(self._clients - {client}),
+            # Of the watchers that have waited for the server together, the first one is responsible for the UI.
+            has_watchers=next(iter(self._watchers), client) is not client,
+        )
 
     def announce_failure(self, error: BaseException) -> None:
         """Tell the waiting clients why the server has failed. This works without an event loop."""
@@ -42,7 +126,7 @@ class ControlServer:
         cause = next((cause for cause in causes if isinstance(cause, WarrenerError)), causes[0])
         message = str(cause) if isinstance(cause, WarrenerError) else f"the server failed: {describe_error(cause)}"
         if self._greeting is None:
-            for client in (*self._clients, *self._accept_pending()):
+            for client in (*self._clients, *self._watchers, *self._accept_pending()):
                 client.send(error=message, is_invalid=isinstance(cause, InvalidRequestError))
 
     def announce_warnings(self, warnings: list[str]) -> None:
@@ -67,25 +151,47 @@ class ControlServer:
                 with suppress(OSError):
                     await asyncio.to_thread(os.utime, self._claim.lock_fd)
         finally:
+            self._is_stopping = True
             loop.remove_reader(self._claim.listener.fileno())
-            for client in self._clients:
+            for client in (*self._clients, *self._watchers):
                 loop.remove_reader(client.socket.fileno())
 
     async def _is_needed(self, has_unfinished: UnfinishedCheck) -> bool:
         self._changed.clear()
         if self._is_replaced:
             return False
-        if self._claim.record.mode != "up" and not self._clients:
+        if self._claim.record.mode != "up" and not self._is_in_use():
             has_detached_runs = self._waits_for_all_runs or bool(self._detached_runs)
             is_busy = has_detached_runs and await has_unfinished(
                 None if self._waits_for_all_runs else set(self._detached_runs)
             )
-            if not (is_busy or self._clients or self._changed.is_set()):  # A client may have come in the meantime.
+            if not (is_busy or self._is_in_use() or self._changed.is_set()):  # A client may have come in the meantime.
                 return False
         while self._leaving:
             (client := self._leaving.pop()).send(stays=True)
             client.socket.close()
         return True
+
+    def _is_in_use(self) -> bool:
+        # A watcher must not keep a scheduler alive, which would go on with interrupted runs and start scheduled ones.
+        return bool(self._clients or self._action_count or (self._watchers and not self.has_scheduler))
+
+    def _keep(self, runs: Sequence[str]) -> None:
+        if self._claim.record.mode == "embedded":
+            self._detached_runs.update(runs)
+            self._waits_for_all_runs |= not runs
+
+    def _add_watcher(self, client: ControlConnection, *, can_replace: bool) -> None:
+        self._clients.discard(client)
+        self._watchers[client] = can_replace
+        self._changed.set()
+        attached = client.take_attached()
+        if self._ui_socket is None and self._greeting is None:
+            self._ui_socket = attached
+        elif attached is not None:
+            attached.close()
+        if self._greeting is not None:
+            client.send(self._ui_socket, watched=True)
 
     def _accept_pending(self) -> list[ControlConnection]:
         accepted = []
@@ -99,7 +205,7 @@ class ControlServer:
             self._clients.add(client)
             asyncio.get_running_loop().add_reader(client.socket.fileno(), self._read, client)
             if self._greeting is not None:
-                client.send(**self._greeting)
+                self._greet(client)
 
     def _read(self, client: ControlConnection) -> None:
         try:
@@ -107,14 +213,16 @@ class ControlServer:
         except (OSError, ValueError):
             messages = None
         for message in messages or ():
-            if "keep" in message and self._claim.record.mode == "embedded":
-                self._detached_runs.update(message["keep"])
-                self._waits_for_all_runs |= not message["keep"]
+            if "keep" in message:
+                self._keep(message["keep"])
+            if "watch" in message:
+                self._add_watcher(client, can_replace=message["can_replace"])
             if "stop" in message and self._claim.record.mode == "read-only":
                 self._is_replaced = True
                 self._changed.set()
         if messages is None or any("leave" in message for message in messages):
             asyncio.get_running_loop().remove_reader(client.socket.fileno())
-            self._clients.remove(client)
+            self._clients.discard(client)
+            self._watchers.pop(client, None)
             self._leaving.append(client)
             self._changed.set()

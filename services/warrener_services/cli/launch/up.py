@@ -48,6 +48,7 @@ from warrener.runtime.health import OFF
 from warrener.runtime.readiness import READY_CALLBACK
 from warrener.runtime.service import run_until_stopped, schedule_forced_exit
 from warrener.runtime.sockets import MAX_PATH_BYTES
+from warrener.runtime.ui_address import find_ui_url
 from warrener_services.cli.launch.control import ControlServer
 from warrener_services.cli.launch.disk_reserve import keep_reserve
 
@@ -314,7 +315,12 @@ async def _run_services(
         READY_CALLBACK.set(started[name].set)
         if mode == "embedded" and name in _WORKERS:  # Their first reports need the queues that the scheduler declares.
             await started["scheduler"].wait()
-        options: dict[str, object] = {"probe_cache": _create_cache_probe_handler(settings)} if name == "gateway" else {}
+        options: dict[str, object] = {}
+        if name == "gateway":
+            options |= {"probe_cache": _create_cache_probe_handler(settings), "local_server": control}
+        if mode == "up" and name == "gossip":  # The address of an embedded server is gone before an email is read.
+            await started["gateway"].wait()
+            options["ui_url"] = find_ui_url(settings)
         if mode == "read-only":
             options["read_full_log"] = partial(_read_full_log, settings)
         await modules[name].run(without_health, **options)
@@ -462,14 +468,18 @@ async def _print_banner_when_ready(
 ) -> None:
     """Wait until the gateway and the workers are ready, then print the gateway's address and the next steps."""
     from warrener.client.async_client import AsyncClient
+    from warrener.client.ui_links import format_link
 
+    link: list[str] = []
     try:
         async with asyncio.timeout(_READY_TIMEOUT_S), AsyncClient(settings.listen_url, token=settings.token) as client:
             while not await is_ready(client):  # noqa: ASYNC110 - the gateway can only be polled
                 await asyncio.sleep(_READY_POLL_S)
+            with suppress(WarrenerError):  # The UI may be turned off.
+                link = format_link(await client.create_login_url(), sys.stdout)
     except TimeoutError:
         _warn("Not all services have started yet; use --verbose to see their logs.")
-    for line in format_banner(settings, apps, plugin_workers):
+    for line in format_banner(settings, apps, plugin_workers, link):
         _show(line)
     sys.stdout.flush()
 
@@ -495,9 +505,9 @@ async def _is_ready(client: AsyncClient, expected: int, since: datetime) -> bool
 
 
 def format_banner(
-    settings: Settings, apps: Sequence[Worker], plugin_workers: Sequence[_PluginWorker] = ()
+    settings: Settings, apps: Sequence[Worker], plugin_workers: Sequence[_PluginWorker] = (), link: Sequence[str] = ()
 ) -> list[str]:
-    """Return the lines of the startup banner."""
+    """Return the lines of the startup banner. `link` has the lines that say how to open the web UI."""
     slots = "1 slot" if settings.slots == 1 else f"{settings.slots} slots"
     default = Settings.model_fields["state"].get_default(call_default_factory=True)
     is_custom_dir = settings.state not in (
@@ -508,6 +518,7 @@ def format_banner(
     return [
         f"Warrener {version('warrener')} is up, with {slots} for each kind of task.",
         "",
+        *(f"  {'' if n else 'web UI':<11} {line}" for n, line in enumerate(link)),
         f"  gateway     {settings.listen_url}",
         f"  state       {settings.state}",
         f"  jobs        {_describe_job_target(settings)}",

@@ -146,7 +146,7 @@ class RequestGuardMiddleware:
             is_authenticated = await self._authenticate(scope)
             with ExitStack() as stack:
                 body = await self._admit(scope, receive, stack, is_authenticated=is_authenticated)
-                await self._app(scope, _replay_body(body, receive), self._end_stream_with_session(scope, send_response))
+                await self._app(scope, replay_body(body, receive), self._end_stream_with_session(scope, send_response))
         except _RequestRejectedError as rejection:
             if rejection.reason:
                 self._rejections.record(rejection.reason, _get_client_address(scope))
@@ -362,7 +362,7 @@ def _is_json(scope: Scope) -> bool:
     return given == b"application/json" or (given.startswith(b"application/") and given.endswith(b"+json"))
 
 
-def _replay_body(body: bytes, receive: Receive) -> Receive:
+def replay_body(body: bytes, receive: Receive) -> Receive:
     """Return an ASGI `receive` function that first returns a body that was already read, then defers to `receive`."""
     pending: list[AsgiMessage] = [{"type": "http.request", "body": body, "more_body": False}]
 

@@ -28,7 +28,7 @@ from warrener.api.tasks import AttemptView, MapItemsView, StaleReportView, TaskD
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef, is_run_id
 from warrener.core.json_utils import Json
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import LEASED_STATES, DeferredWaitType, TaskFlag, TaskState
 from warrener.core.validation_messages import format_name, suggest_name
@@ -216,14 +216,20 @@ def _get_cursor_time(tx: Transaction, cursor: str) -> datetime | None:
 
 
 def build_run_detail(
-    tx: Transaction, run: RunRow, max_tasks: int | None = None, *, with_progress: bool = False, with_tasks: bool = True
+    tx: Transaction,
+    run: RunRow,
+    max_tasks: int | None = None,
+    *,
+    with_progress: bool = False,
+    with_tasks: bool = True,
+    has_scheduler: bool = True,
 ) -> RunDetailView:
     """Build the detail view of a run with all of its tasks, or with at most `max_tasks` of them.
 
     Without `with_tasks`, the tasks are neither listed nor counted, so that the size of the run does not matter. The
-    view's `etag` field is a digest that changes whenever the view does.
+    view's `etag` field is a digest that changes whenever the view does. `has_scheduler` is that of the gateway.
     """
-    annotations = tx.runs.list_annotations(run.id)
+    annotations, audit_entries = tx.runs.list_annotations(run.id), tx.commands.list_audit_entries(run.id)
     progress = tx.monitoring.count_progress([run], _MAX_COUNTED_TASKS)[run.id] if with_progress else None
     view = build_run_view(run, resume_pending=is_resume_pending(tx, run), failure=build_failure_view(tx, run))
     detail = RunDetailView(
@@ -234,7 +240,8 @@ def build_run_detail(
         tags=[annotation.text for annotation in annotations if annotation.n],
         note="".join(annotation.text for annotation in annotations if not annotation.n),
         has_children=tx.runs.has_children(run.id),
-        audit_log=build_views(tx.commands.list_audit_entries(run.id), _build_audit_entry_view),
+        audit_log=build_views(audit_entries, _build_audit_entry_view),
+        interruption=_describe_interruption(run, audit_entries, has_scheduler=has_scheduler),
     )
     # Exclude due times, because they change with every lease renewal.
     content = detail.model_dump_json(exclude={"tasks": {"__all__": {"due_at"}}})
@@ -276,6 +283,24 @@ def build_archived_run_view(tx: Transaction, name: str) -> ArchivedRunView:
         raise NotFoundError(format_run_not_found(format_name(name)))
     project, _, workflow = outcome.workflow.partition("/")
     return ArchivedRunView.from_row(outcome, id=outcome.run, project=project, workflow=workflow)
+
+
+def _describe_interruption(run: RunRow, audit_entries: Iterable[RunAuditEntry], *, has_scheduler: bool) -> str:
+    """Say how to resume a run that nothing is running, or that was cancelled only because its command had ended."""
+    if run.state not in FINAL_RUN_STATES and not has_scheduler:
+        return (
+            "This run is interrupted: nothing is running it. To resume it, repeat its `warrener run` command, "
+            "or start `warrener up`."
+        )
+    reasons_since_rerun: set[str | None] = set()
+    for entry in (entry for entry in audit_entries if not entry.problem):
+        if entry.action == "rerun":
+            reasons_since_rerun.clear()
+        elif entry.action == "cancel":
+            reasons_since_rerun.add(entry.reason)
+    if run.state == RunState.CANCELLED and reasons_since_rerun == {INTERRUPTED}:
+        return "This run was interrupted. To resume it, repeat its `warrener run` command, or rerun it."
+    return ""
 
 
 def _build_audit_entry_view(entry: RunAuditEntry) -> AuditEntryView:

@@ -190,7 +190,13 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
     For long polling, set `wait_s` and pass the `etag` value of the previous response. The response is then delayed
     until the run has changed or `wait_s` seconds have passed.
     """
-    build_view = partial(build_run_detail, max_tasks=max_tasks, with_progress=progress, with_tasks=tasks)
+    build_view = partial(
+        build_run_detail,
+        max_tasks=max_tasks,
+        with_progress=progress,
+        with_tasks=tasks,
+        has_scheduler=gateway.has_scheduler,
+    )
     detail = await gateway.read(lambda tx: build_view(tx, find_run(tx, run)))
     if wait_s and detail.etag == etag:
         detail = await _poll_run(gateway, detail.id, build_view, lambda view: view.etag != etag, wait_s)

@@ -1,0 +1,155 @@
+"""`warrener ui`: open the web UI, and serve it if no other server does."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from contextlib import ExitStack, closing, suppress
+from html import escape
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from warrener.core.errors import NotFoundError
+from warrener_services.cli.command_groups import command
+from warrener_services.cli.formatting.terminal import print_line, print_stderr
+from warrener_services.cli.options import ProfileOption, select_profile, split_run_and_task
+
+if TYPE_CHECKING:
+    from warrener.client.local_server import ServerWatcher
+    from warrener.client.sync_client import Client
+    from warrener.config.config_file import Configuration
+
+_EPILOG = """
+[bold]Examples[/bold]
+  warrener ui
+  warrener ui last             # the page of the latest run
+  warrener ui k7f2/plot        # the page of a task
+  warrener ui --no-browser     # only print the link
+
+The link logs one browser in. Whoever opens it first gets full access, so do not share it.
+"""
+_NO_STATE = (
+    "there is nothing to show, because no workflow has run in this directory and no server is running. Change to "
+    "the directory of your workflow file, or run a workflow with `warrener run FILE`. To use a server, start "
+    "`warrener up`, or set WARRENER_GATEWAY to the gateway's address"
+)
+_REDIRECT_FILE = "login.html"
+_REDIRECT_PAGE = """\
+<!DOCTYPE html>
+<html lang="en"><meta charset="utf-8"><meta http-equiv="refresh" content="0;url={url}"><title>Warrener</title>
+<p><a href="{url}">Open Warrener</a></p></html>
+"""
+
+
+@command(_EPILOG)
+def ui(
+    run: Annotated[
+        str | None,
+        typer.Argument(metavar="[RUN[/TASK]]", help="Open the page of this run or task.", show_default=False),
+    ] = None,
+    *,
+    no_browser: Annotated[bool, typer.Option("--no-browser", help="Do not open a browser.")] = False,
+    profile: ProfileOption = None,
+) -> None:
+    """Open the web UI in a browser.
+
+    Unless `warrener up` or a gateway serves it, the command does so until Ctrl-C. Looking at runs never resumes them.
+    """
+    from warrener.client.local_server import ServerWatcher, is_gateway_configured
+    from warrener.client.responses import GatewayNotRunningError
+    from warrener.config.config_file import load_configuration
+
+    select_profile(profile)
+    names = split_run_and_task(run) if run else None
+    configuration = load_configuration()
+    with ExitStack() as stack:
+        watcher = None
+        if not is_gateway_configured(configuration):
+            watcher = stack.enter_context(closing(ServerWatcher(configuration)))
+            watcher = watcher if watcher.get_gateway() else None
+        try:
+            _print_link(configuration, watcher, names, opens_browser=not no_browser and _has_local_display())
+        except GatewayNotRunningError:
+            if watcher is None and not is_gateway_configured(configuration):
+                raise NotFoundError(_NO_STATE) from None
+            raise
+        if watcher is not None and watcher.is_embedded and not watcher.follows_other_watcher:
+            print_stderr(f"Serving the web UI for {watcher.state_dir}. Press Ctrl-C to stop.")
+            with suppress(KeyboardInterrupt):
+                watcher.serve(on_moved=lambda: _report_move(configuration, watcher))
+
+
+def _report_move(configuration: Configuration, watcher: ServerWatcher) -> None:
+    print_stderr("The web UI has moved to another port. This is its new link:")
+    _print_link(configuration, watcher, None, opens_browser=False)
+
+
+def _print_link(
+    configuration: Configuration,
+    watcher: ServerWatcher | None,
+    names: tuple[str, str | None] | None,
+    *,
+    opens_browser: bool,
+) -> None:
+    from warrener.client.gateway_address import build_gateway_address
+    from warrener.client.sync_client import Client
+    from warrener.client.ui_links import format_tunnel_hint
+    from warrener.config.settings import Settings
+
+    settings = configuration.read_settings(Settings)
+    with Client(build_gateway_address(settings, session=watcher and watcher.create_session())) as client:
+        path = _find_page(client, *names) if names else "/"
+        login = client.create_login_url(path)
+        print_line(login.url)
+        if hint := format_tunnel_hint(login.base_url):
+            print_stderr(hint)
+        if opens_browser:  # With a code of its own, so that the printed link still works.
+            _open_browser(client.create_login_url(path).url, (watcher and watcher.state_dir) or settings.state)
+
+
+def _find_page(client: Client, run: str, task: str | None) -> str:
+    """Return the path of a run's or a task's page. A prefix or `last` is resolved, so that the page stays the same."""
+    from warrener.api.links import build_run_path, build_task_path
+    from warrener.core.ids import is_run_id
+
+    try:
+        run = client.get_status(run, max_tasks=0).id
+    except NotFoundError:
+        if not is_run_id(run):
+            raise
+        return build_run_path(run)  # The page says where to find an archived run.
+    return build_run_path(run) if task is None else build_task_path(run, client.get_task(run, task).name)
+
+
+def _has_local_display() -> bool:
+    """Return whether a browser would appear on the user's own screen. Over SSH, a tunnel is faster than X11."""
+    return bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")) and not os.environ.get("SSH_CONNECTION")
+
+
+def _open_browser(url: str, state: Path) -> None:
+    """Open a login link through a private file that redirects to it, because every user can read command lines.
+
+    The file is in the state directory, because a browser from a Snap package cannot read `/tmp`.
+    """
+    if not url.startswith(("http://", "https://")):
+        return
+    path = (state / _REDIRECT_FILE).absolute()
+    try:
+        state.mkdir(parents=True, exist_ok=True, mode=0o700)
+        path.unlink(missing_ok=True)
+        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
+            file.write(_REDIRECT_PAGE.format(url=escape(url)))
+        # In a session of its own, the browser survives Ctrl-C. The shell lets this process forget about it.
+        subprocess.run(  # noqa: S603 - these are our own arguments
+            ["/bin/sh", "-c", '"$@" &', "sh", sys.executable, "-P", "-m", "webbrowser", "-t", path.as_uri()],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+            check=False,
+        )
+    except OSError as error:
+        print_stderr(f"warning: cannot open a browser ({error}); open the link yourself")
