@@ -5,7 +5,8 @@ A page tells its reader what to do in three ways:
 - A code block after a paragraph that ends with "as `NAME`:" is saved under that name.
 - A `diff` block after a paragraph that ends with "in `NAME`:" is an edit of that file.
 - In a `console` block, a line that starts with `$ ` is a command. The lines after it are everything that the command
-  leaves on the screen, apart from run IDs, durations and spacing. A line with only `…` stands for any lines.
+  leaves on the screen, apart from run IDs, durations, ports, login codes and spacing. A line with only `…`
+  stands for any lines.
 
 The comment `<!-- reader: {exit: 130, ctrl_c_after: TEXT} -->` before a `console` block gives the exit code of its last
 command, and the text at which the reader interrupts that command. All other commands must succeed.
@@ -35,7 +36,9 @@ _BLOCK = re.compile(
     r"^```(?P<language>\w+)\n(?P<text>.*?)^```$",
     re.MULTILINE | re.DOTALL,
 )
-_VARYING = re.compile(r"\b(?=[a-z]*\d)[0-9a-z]{16}\b|\b\d+ min( \d+ s)?\b|\b[\d.]+ m?s\b")
+_VARYING = re.compile(
+    r"\b(?=[a-z]*\d)[0-9a-z]{16}\b|\b\d+ min( \d+ s)?\b|\b[\d.]+ m?s\b|(?<=127\.0\.0\.1:)\d+|(?<=#code=)[0-9a-f]{32}"
+)
 _CONTROL = re.compile(r"(\x1b\[[\d;?]*[A-Za-z]|\r|\n)")
 _CURSOR_UP, _ERASE_LINE = "\x1b[1A", "\x1b[2K"
 _ROWS, _COLUMNS = 40, 120
@@ -77,7 +80,7 @@ def follow_page(page: Path, scratch: Path) -> Iterator[Outcome]:
     home.mkdir()
     path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
     environment = Terminal.create(home, HOME=str(home), PATH=path, LC_ALL="C.UTF-8").environment
-    for variable in ("WARRENER_STATE", "XDG_STATE_HOME", "XDG_CONFIG_HOME", "LINES"):
+    for variable in ("WARRENER_STATE", "XDG_STATE_HOME", "XDG_CONFIG_HOME", "LINES", "CI", "SSH_CONNECTION"):
         environment.pop(variable, None)
     directory = home
     for block in _BLOCK.finditer(page.read_text()):

@@ -16,6 +16,7 @@ from warrener.client.run_progress import OutputLine, ProgressPrinter, RunProgres
 from warrener.client.run_summary import OMITTED_FRAMES, RunSummary
 from warrener.client.runner import run_to_end
 from warrener.client.tracing.errors import format_line, locate_caller
+from warrener.client.ui_links import is_private_terminal
 from warrener.client.workflow_files import load_python_workflow
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.sdk.decorators import WorkflowFunction
@@ -35,7 +36,10 @@ def run_workflow(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kw
             printed.update(progress.output)
             printer(progress)
 
-        with run_to_end(loaded, on_progress=show, check=False) as finished:
+        with run_to_end(loaded, on_progress=show, link_stream=sys.stderr, check=False) as finished:
+            # The link stops working with an embedded server. Outside a terminal, it came with this command already.
+            if finished.ui_hint and is_private_terminal(sys.stderr):
+                show(RunProgress(notices=[finished.ui_hint]))
             if not finished.summary.has_succeeded:
                 raise _build_error(finished.summary, printed)
             return load_run_result(finished.client, finished.id, loaded.definition.definition, loaded.package)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shlex
 import shutil
 import signal
 import threading
@@ -11,15 +13,16 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TextIO
 
 from warrener.api.runs import DryRunView
 from warrener.client.embedded import Connection, connect
 from warrener.client.resuming import RunStarter, StartedRun, is_interrupted
 from warrener.client.run_progress import ProgressCallback, RunFollower
 from warrener.client.run_summary import RunSummary, summarize_run
-from warrener.client.state_directory import MIN_FREE_BYTES
+from warrener.client.state_directory import MIN_FREE_BYTES, STATE_DIR_NAME, find_project_state
 from warrener.client.sync_client import Client
+from warrener.client.ui_links import describe_run_page, is_private_terminal
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.config.settings import Settings
 from warrener.core.ids import RunId
@@ -41,6 +44,16 @@ class FinishedRun:
     def id(self) -> str:
         return self.summary.run.id
 
+    @property
+    def ui_hint(self) -> str:
+        """Says how to see the run in a browser if its server is about to stop, and is otherwise empty."""
+        state = self.connection.state_dir
+        if state is None or not self.connection.is_embedded:
+            return ""
+        is_elsewhere = state.name == STATE_DIR_NAME and state != find_project_state()
+        change_directory = f"cd {shlex.quote(os.path.relpath(state.parent))} && " if is_elsewhere else ""
+        return f"To see it in a browser: {change_directory}warrener ui {self.id}"
+
 
 @contextmanager
 def run_to_end(
@@ -51,6 +64,7 @@ def run_to_end(
     profile: str | None = None,
     on_progress: ProgressCallback | None = None,
     show_output: bool = True,
+    link_stream: TextIO | None = None,
     check: bool = True,
     **options: Any,
 ) -> Iterator[FinishedRun]:
@@ -66,6 +80,8 @@ def run_to_end(
         profile: The name of a profile in `warrener.toml`.
         on_progress: Receives updates while the run is active. `ProgressPrinter()` prints them to standard error.
         show_output: Whether the updates include what the tasks print.
+        link_stream: The stream to which `on_progress` prints, if the updates are to link to the run's page. Only a
+            terminal gets a login code.
         check: Whether to raise an error if the run does not succeed.
         **options: Further arguments for `Client.submit`, such as `priority` and `tags`. They apply only to a new run.
 
@@ -89,6 +105,7 @@ def run_to_end(
                 while True:
                     started_at = datetime.now(UTC)
                     run = follower.retry(start)
+                    _notify_of_page(follower, run, link_stream)
                     # An earlier command may have requested the run's cancellation just before this one took it over.
                     if not is_interrupted(follower.follow(run.id, output_since=None if run.is_new else started_at)):
                         break
@@ -110,6 +127,7 @@ def start_detached(
     force: bool = False,
     profile: str | None = None,
     on_progress: ProgressCallback | None = None,
+    link_stream: TextIO | None = None,
     **options: Any,
 ) -> StartedRun:
     """Start or resume a run like `run_to_end`, but return at once. An embedded server stays up for the run."""
@@ -119,6 +137,9 @@ def start_detached(
         with RunStarter(follower, workflow, _get_local_dir(connection), options) as starter:
             run = starter.start(jobs=jobs, force=force, detach=True)
         connection.keep_running()
+        has_link = _notify_of_page(follower, run, link_stream)
+        if has_link and connection.is_embedded and link_stream is not None and is_private_terminal(link_stream):
+            follower.notify(f"The link works until the run has ended. After that: warrener ui {run.id}")
         return run
 
 
@@ -134,6 +155,14 @@ def preview_run(workflow: LoadedWorkflow, *, profile: str | None = None, **optio
 def check_run(workflow: LoadedWorkflow, *, logical_time: datetime | None = None, **_: Any) -> None:
     """Raise `InvalidWorkflowError` if a workflow cannot be planned with its parameters. This needs no server."""
     workflow.definition.plan(workflow.params, run=RunAttributes(RunId("0" * 16), "local", logical_time))
+
+
+def _notify_of_page(follower: RunFollower, run: StartedRun, stream: TextIO | None) -> bool:
+    """Report the link to a run's page, and return whether there is one."""
+    lines = [] if stream is None else describe_run_page(follower.client, run.id, stream)
+    for line in lines:
+        follower.notify(line)
+    return bool(lines)
 
 
 def _get_local_dir(connection: Connection) -> Path:

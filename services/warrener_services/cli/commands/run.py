@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import reprlib
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -108,7 +109,8 @@ def run(
         from warrener.client.run_progress import ProgressPrinter
         from warrener.client.runner import start_detached
 
-        started = start_detached(workflow, on_progress=None if quiet else ProgressPrinter(), **options)
+        on_progress, link_stream = None if quiet else ProgressPrinter(), None if quiet or as_json else sys.stderr
+        started = start_detached(workflow, on_progress=on_progress, link_stream=link_stream, **options)
         print_submitted_run(started.id, started.key, is_new=started.is_new, as_json=as_json)
         return
     raise typer.Exit(_run_to_end(workflow, options, as_json=as_json, quiet=quiet))
@@ -129,9 +131,11 @@ def _run_to_end(workflow: LoadedWorkflow, options: dict[str, Any], *, as_json: b
     from warrener.client.runner import run_to_end
     from warrener_services.cli.formatting.live_view import display_progress, print_summary
 
+    is_verbose = not (quiet or as_json)
+    options = options | {"show_output": is_verbose, "link_stream": sys.stdout if is_verbose else None}
     with (
         display_progress("Ctrl-C stops the run; the same command resumes it", as_json=as_json, quiet=quiet) as show,
-        run_to_end(workflow, on_progress=show, show_output=not (quiet or as_json), check=False, **options) as done,
+        run_to_end(workflow, on_progress=show, check=False, **options) as done,
     ):
         return print_summary(
             done.client,
@@ -140,6 +144,7 @@ def _run_to_end(workflow: LoadedWorkflow, options: dict[str, Any], *, as_json: b
             state_dir=done.connection.state_dir,
             values=None if as_json else _format_return_value(done, workflow),
             retry_hint="To try again, repeat the command. Cached results are reused.",
+            ui_hint=done.ui_hint,
         )
 
 

@@ -1,4 +1,4 @@
-"""Check the gateway and the email servers.
+"""Check the gateway, the public address of its web UI, and the email servers.
 
 The gateway must respond, run the same version as this CLI, and reach its database and broker. Each email server must
 have a valid certificate, accept the password, and be willing to accept alerts.
@@ -9,13 +9,16 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from importlib.metadata import version
 from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+import httpx
 
 from warrener.api.admin import GatewayHealthView
 from warrener.client.async_client import AsyncClient
-from warrener.client.state_directory import STATE_DIR_NAME
+from warrener.client.state_directory import STATE_DIR_NAME, read_record
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
-from warrener.core.errors import InvalidSettingsError, WarrenerError
+from warrener.core.errors import ConflictError, InvalidSettingsError, WarrenerError, describe_error
 from warrener.scheduling.alerts import redact_secrets
 from warrener.workflows.scheduling_policy import parse_scheduling_policy
 from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE
@@ -30,6 +33,10 @@ _GATEWAY_SUBJECT = "gateway"
 
 async def check_gateway(settings: Settings) -> list[DoctorFinding]:
     """Check the configured gateway."""
+    if not settings.gateway and (record := read_record(settings.state)) is not None and record.mode == "read-only":
+        return [
+            skipped(_GATEWAY_SUBJECT, "no workflows are running in this project; commands start a server on demand")
+        ]
     try:
         async with AsyncClient(settings.gateway_url, token=settings.token) as client:
             health = await client.get_health()
@@ -98,6 +105,53 @@ def evaluate_gateway(
                 "start a worker: `warrener serve job_submission`",
             )
         )
+
+
+_UI_SUBJECT = "web UI"
+_UI_TIMEOUT_S = 10.0
+_UI_REMEDY = "set WARRENER_PUBLIC_URL on the gateway to the address that you open in a browser, or correct the proxy"
+
+
+async def check_public_url(settings: Settings) -> list[DoctorFinding]:
+    """Check that the address in login links and emails leads to the login page, unless it is the gateway's own."""
+    if not settings.public_url and settings.gateway_url.startswith("unix:"):
+        return []
+    try:
+        async with AsyncClient(settings.gateway_url, token=settings.token) as client:
+            base_url = (await client.create_login_url()).base_url
+    except ConflictError as error:
+        return [skipped(_UI_SUBJECT, str(error))]
+    except WarrenerError:
+        return []  # The check of the gateway reports this.
+    if settings.public_url and settings.public_url != base_url:
+        return [
+            warning(
+                _UI_SUBJECT,
+                f"WARRENER_PUBLIC_URL is {settings.public_url} here, but the gateway uses {base_url}",
+                "give the gateways and the gossip service the same value, and restart them",
+            )
+        ]
+    is_own_address = not settings.public_url and base_url == settings.gateway_url.rstrip("/")
+    return [] if is_own_address else [await _check_login_page(base_url)]
+
+
+async def _check_login_page(base_url: str) -> DoctorFinding:
+    """Request the login page as a browser would. No credentials are sent, because the address may be a stranger's."""
+    url = f"{base_url}/login"
+    try:
+        async with httpx.AsyncClient(timeout=_UI_TIMEOUT_S) as client:
+            response = await client.get(url, headers={"Accept": "text/html", "Sec-Fetch-Mode": "navigate"})
+    except (httpx.HTTPError, httpx.InvalidURL) as error:
+        return fault(_UI_SUBJECT, f"{url} cannot be reached from this host: {describe_error(error)}", _UI_REMEDY)
+    if response.is_success and "Warrener" in response.text and f'"{urlsplit(base_url).path}/static/' in response.text:
+        return ok(_UI_SUBJECT, f"the login page is at {url}")
+    if response.is_redirect or response.status_code == httpx.codes.UNAUTHORIZED:
+        return warning(
+            _UI_SUBJECT,
+            f"{url} responds with status {response.status_code} instead of the login page",
+            f"this is expected if the proxy has a login of its own. Otherwise, {_UI_REMEDY}",
+        )
+    return fault(_UI_SUBJECT, f"{url} is not this gateway's login page (status {response.status_code})", _UI_REMEDY)
 
 
 _MAIL_SUBJECT = "mail"

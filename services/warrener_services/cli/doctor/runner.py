@@ -51,6 +51,7 @@ _CHECKS: Sequence[tuple[str, DoctorCheck]] = (
     ("gossip", membership.check_membership),
     ("mail", gateway_and_mail.check_mail),
     ("gateway", gateway_and_mail.check_gateway),
+    ("web UI", gateway_and_mail.check_public_url),
 )
 
 

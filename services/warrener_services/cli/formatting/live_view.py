@@ -230,6 +230,7 @@ def print_summary(
     state_dir: Path | None = None,
     values: Mapping[str, str] | None = None,
     retry_hint: str = "",
+    ui_hint: str = "",
 ) -> int:
     """Print the result of a finished run, and return the exit code for it.
 
@@ -240,6 +241,7 @@ def print_summary(
         state_dir: The state directory of a server on this machine. The default is the current project's.
         values: The values to show, by label. The default is the outputs of the run's last tasks.
         retry_hint: Says how to continue after a failure. The default suggests `warrener rerun`.
+        ui_hint: Says how to see the run in a browser, if the link that was printed earlier stops working.
     """
     run, failure, directory = summary.run, summary.failure, _find_run_dir(summary.run, state_dir)
     if as_json:
@@ -268,6 +270,8 @@ def print_summary(
         print_line(f"Not from this run: {_format_paths(summary.leftovers, summary.leftover_count)}")
     if directory is not None:
         print_line(f"Run directory: {_shorten_path(directory)}")
+    if ui_hint:
+        print_line(ui_hint)
     if summary.has_succeeded:
         return 0
     print_line(f"To see all tasks: warrener status {run.id}")
