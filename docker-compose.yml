@@ -6,6 +6,7 @@
 #
 #   scripts/stack keys      Creates the secrets in .warrener/stack. Run it once.
 #   docker compose up
+#   scripts/stack ui        Prints a link that logs a browser in to the web UI, which the gateway serves.
 #
 # Only the gateway's port is published, on 127.0.0.1:8080 (STACK_PORT). tests/chaos/compose/ports.yml also publishes the
 # ports of RabbitMQ and PostgreSQL. Instances of the same service are separate Compose services instead of replicas, because
@@ -179,6 +180,7 @@ services:
       WARRENER_LISTEN: http://0.0.0.0:8080
       WARRENER_TRUST_NETWORK: "true" # Trusts the container network. The host publishes the port on loopback only.
       WARRENER_TOKEN_FILE: /run/secrets/token
+      WARRENER_PUBLIC_URL: &public-url http://127.0.0.1:${STACK_PORT:-8080}
     volumes: ["gateway:/var/lib/warrener"]
     depends_on: *servers
 
@@ -193,6 +195,7 @@ services:
       WARRENER_AGENT_ADVERTISE: gossip.services # The other agents can reach only this network.
       WARRENER_MAIL_SERVERS: smtp://mail:1025
       WARRENER_MAIL_CA: /run/secrets/mail.crt
+      WARRENER_PUBLIC_URL: *public-url # Emails link to the web UI.
       WARRENER_MAIL_FROM: warrener@stack.example
       WARRENER_MAIL_TO: ${STACK_MAIL_TO:-admin@stack.example}
       WARRENER_STORE_FILE: /run/secrets/store

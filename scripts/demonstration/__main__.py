@@ -13,6 +13,7 @@ from pathlib import Path
 from tests.support.servers.installation import SERVICES, LocalInstallation
 from tests.support.servers.process import ServerError, install_cleanup_signal_handlers
 from tests.support.servers.slurm import SlurmServer
+from warrener.client.ui_links import is_private_terminal
 
 
 def main() -> int:
@@ -49,8 +50,15 @@ def _run_with_fleet(command: Sequence[str], directory: Path) -> int:
         print(f"Starting {', '.join(SERVICES)}")
         fleet.start()
         fleet.wait_until("gateway", (fleet.state / "gateway.sock").exists)
+        is_watched = sys.stdin.isatty() and is_private_terminal(sys.stdout)
+        if is_watched:
+            _run(["warrener", "ui"], fleet.settings)
         exit_code = _run(command, fleet.settings)
         _run(["warrener", "workers"], fleet.settings)
+        if is_watched:
+            _run(["warrener", "ui", "last", "--no-browser"], fleet.settings)
+            print("Open this link to see the run and the workers. Press Enter to stop the servers.")
+            sys.stdin.readline()
         return exit_code
 
 

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from random import SystemRandom
 
+import httpx
 import pytest
 
 from tests.chaos.compose.docker import DockerCompose, StackError
@@ -112,6 +113,14 @@ def test_stack_starts_and_neither_loses_nor_duplicates_runs_under_faults(stack: 
     )  # fmt: skip
     assert request.returncode == 0, request.stdout + request.stderr
     assert "Subject: [warrener] Test" in _stack("mail").stdout
+
+    assert (f"Web UI: {gateway} " in up.stdout, "#code=" in up.stdout) == (True, False)  # This is not a terminal.
+    with httpx.Client(base_url=gateway, headers={"Origin": gateway}, trust_env=False, timeout=60) as browser:
+        assert browser.get("/").status_code == 401
+        link, _, code = _stack("ui").stdout.strip().partition("#code=")
+        assert link == f"{gateway}/login"
+        browser.post("/login", json={"code": code}).raise_for_status()
+        assert "<title>" in browser.get("/runs").raise_for_status().text
 
     trial = _stack("test", "--short", "--no-build", "--seed", str(SEED))
     print(trial.stdout)  # noqa: T201 - Useful in the test report.

@@ -15,6 +15,10 @@ from tests.chaos.compose.credentials import make_secrets
 from tests.chaos.compose.docker import ROOT, DockerCompose, StackError
 from tests.support.history.log import HistoryLog
 from tests.support.history.report import CampaignReport
+from warrener.api.login import LoginUrlView
+from warrener.client.sync_client import Client
+from warrener.client.ui_links import format_link
+from warrener.core.errors import WarrenerError
 
 SECRETS = ROOT / ".warrener" / "stack"
 PORTS = Path(__file__).with_name("ports.yml")
@@ -61,6 +65,31 @@ def _up(options: argparse.Namespace) -> int:
     engine.wait_until_healthy(_STARTUP_TIMEOUT_S, _ProgressPrinter().report)
     print(_format_banner(built_s, time.monotonic() - begun - built_s, ports=options.ports))
     return 0
+
+
+def _ui(_: argparse.Namespace) -> int:
+    print(_create_login_url().url)
+    return 0
+
+
+def _get_gateway_url() -> str:
+    return f"http://127.0.0.1:{os.environ.get('STACK_PORT', '8080')}"
+
+
+def _create_login_url() -> LoginUrlView:
+    try:
+        with Client(_get_gateway_url(), token=(SECRETS / "token").read_text().strip()) as client:
+            return client.create_login_url()
+    except (OSError, WarrenerError) as error:
+        raise StackError(f"cannot create a login link; `scripts/stack up` starts the stack ({error})") from None
+
+
+def _describe_ui() -> list[str]:
+    try:
+        link, *hints = format_link(_create_login_url(), sys.stdout)
+    except StackError as error:
+        return [f"Web UI: {error}"]
+    return [f"Web UI: {link}", *hints]
 
 
 def _down(options: argparse.Namespace) -> int:
@@ -126,18 +155,19 @@ def _build_image(engine: DockerCompose) -> None:
 
 
 def _format_banner(built_s: float, started_s: float, *, ports: bool) -> str:
-    port = os.environ.get("STACK_PORT", "8080")
     example = _relative_to_cwd(ROOT / "examples/gateway-experiment")
     lines = [
         f"The stack is up: built in {built_s:.0f} s, healthy after another {started_s:.0f} s.",
         "",
+        *_describe_ui(),
+        "",
         f"  export PATH={ROOT}/.venv/bin:$PATH",
-        f"  export WARRENER_GATEWAY=http://127.0.0.1:{port}",
+        f"  export WARRENER_GATEWAY={_get_gateway_url()}",
         f"  export WARRENER_TOKEN=$(cat {SECRETS}/token)",
         f"  warrener run {example}/experiment.yaml --dir {example} -p destination=file:/data/results",
         "  warrener workers",
         "",
-        "  scripts/stack ps | logs [SERVICE] | mail | test",
+        "  scripts/stack ui | ps | logs [SERVICE] | mail | test",
         "  scripts/stack down               stops it; accepted runs continue at the next start",
         "  scripts/stack down --volumes     also deletes all of its data",
     ]
@@ -180,6 +210,7 @@ def _parse_options() -> argparse.Namespace:
     down.add_argument("--volumes", action="store_true", help="also delete their data")
     down.set_defaults(do=_down)
 
+    commands.add_parser("ui", help="print a link that logs a browser in to the web UI").set_defaults(do=_ui)
     commands.add_parser("ps", help="show the state of each container").set_defaults(do=_ps)
 
     logs = commands.add_parser("logs", help="show the logs of the services")

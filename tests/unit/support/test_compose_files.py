@@ -176,3 +176,9 @@ def test_faults_are_reproducible_and_cover_each_kind_and_service() -> None:
 
     assert first(1) == first(1) != first(2)
     assert {(fault.kind, fault.service) for fault in first(1)} == {(kind, name) for kind in FaultKind for name in "abc"}
+
+
+def test_login_links_and_emails_use_the_published_port() -> None:
+    (published,) = SERVICES["gateway"]["ports"]
+    urls = {SERVICES[name]["environment"]["WARRENER_PUBLIC_URL"] for name in ("gateway", "gossip")}
+    assert urls == {f"http://{published.rpartition(':')[0]}"}
