@@ -69,10 +69,10 @@ def test_tables_of_tasks_are_bounded_and_contain_only_text(text: str, count: int
     task = TASK | {"name": text, "message": text, "worker": text}
     page = TaskPage.model_validate({"tasks": [task] * count})
     for value in (page, page.tasks):
-        shown = Display(value)
-        assert shown.tags.count("tr") == 1 + min(count, MAX_ROWS)
-        assert ("7 more not shown." in shown.texts) == (count > MAX_ROWS)
-        assert max(map(len, shown.texts)) <= MAX_CELL_CHARS + 1
+        table = Display(value)
+        assert table.tags.count("tr") == 1 + min(count, MAX_ROWS)
+        assert ("7 more not shown." in table.texts) == (count > MAX_ROWS)
+        assert max(map(len, table.texts)) <= MAX_CELL_CHARS + 1
     assert "failed" in Display(TaskDetailView.model_validate(task | {"run": "r", "output": {text: text}})).texts
 
 

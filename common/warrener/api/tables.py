@@ -45,17 +45,17 @@ def render_rows(rows: Sequence[TableRow], *, omitted: int = 0, has_more: bool = 
         omitted: The number of further rows that were not fetched.
         has_more: Whether an unknown number of further rows can be fetched.
     """
-    shown = [row._get_cells() for row in rows[:MAX_ROWS]]  # noqa: SLF001 - it is hidden from users, not from here
-    notes = [] if shown else ["No rows."]
-    if more := len(rows) - len(shown) + omitted:
+    cell_rows = [row._get_cells() for row in rows[:MAX_ROWS]]  # noqa: SLF001 - it is hidden from users, not from here
+    notes = [] if cell_rows else ["No rows."]
+    if more := len(rows) - len(cell_rows) + omitted:
         notes.append(f"{more:,} more not shown.")
     if has_more:
         notes.append("More can be fetched.")
     footer = f"<p>{' '.join(notes)}</p>" if notes else ""
-    if not shown:
+    if not cell_rows:
         return footer
-    columns = [name for name in shown[0] if any(_format_cell(cells[name]) for cells in shown)]
-    body = "".join(f"<tr>{_render_cells('td', (cells[name] for name in columns))}</tr>" for cells in shown)
+    columns = [name for name in cell_rows[0] if any(_format_cell(cells[name]) for cells in cell_rows)]
+    body = "".join(f"<tr>{_render_cells('td', (cells[name] for name in columns))}</tr>" for cells in cell_rows)
     return f"<table><thead><tr>{_render_cells('th', columns)}</tr></thead><tbody>{body}</tbody></table>{footer}"
 
 
