@@ -58,7 +58,7 @@ async def test_doctor_notices_public_url_that_does_not_lead_to_the_login_page(tm
     port = find_free_port()
     assert await check(f"http://127.0.0.1:{port}/warrener") == ["ok"]
     assert await check("", public_url="https://example.org") == ["warning"]
-    assert await check(f"http://127.0.0.1:{find_free_port()}") == ["fault"]
+    assert await check(f"http://127.0.0.1:{find_free_port()}") == ["warning"]
     with WebServer().serve() as stranger:
         stranger.pages["/login"] = FakeResponse()
         assert await check(stranger.url("")) == ["fault"]

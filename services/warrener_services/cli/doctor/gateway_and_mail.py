@@ -142,7 +142,8 @@ async def _check_login_page(base_url: str) -> DoctorFinding:
         async with httpx.AsyncClient(timeout=_UI_TIMEOUT_S) as client:
             response = await client.get(url, headers={"Accept": "text/html", "Sec-Fetch-Mode": "navigate"})
     except (httpx.HTTPError, httpx.InvalidURL) as error:
-        return fault(_UI_SUBJECT, f"{url} cannot be reached from this host: {describe_error(error)}", _UI_REMEDY)
+        # A firewall may admit browsers, but not this host.
+        return warning(_UI_SUBJECT, f"{url} cannot be reached from this host: {describe_error(error)}", _UI_REMEDY)
     if response.is_success and "Warrener" in response.text and f'"{urlsplit(base_url).path}/static/' in response.text:
         return ok(_UI_SUBJECT, f"the login page is at {url}")
     if response.is_redirect or response.status_code == httpx.codes.UNAUTHORIZED:
