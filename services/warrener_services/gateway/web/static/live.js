@@ -3,6 +3,7 @@
  *
  * - `<div id="…" data-live>` is a region. It must be on the page in every state.
  * - `<tbody id="…" data-live-hold="run">` holds back new rows while the user points at it or has checked a row.
+ *   Rows that should have left it meanwhile get `data-client-stale`.
  * - `document` gets the event `warrener:updated` after each change, before the browser paints it.
  *
  * The page listens to an event stream. Whenever that ends or stays silent, it polls, which also tells it why: the server
@@ -37,6 +38,8 @@ let connection = new AbortController();
 let state = "";
 let confirmedAt = performance.timeOrigin;
 let isOutdated = false;
+let isAfterAction = false;
+let hasServerStopped = false;
 let streamRetryAt = 0;
 
 /** Wait for some time, or until a signal is aborted. */
@@ -90,6 +93,10 @@ function setState(newState) {
   }, 1000);
 }
 
+function showUnreachable() {
+  if (state !== "unauthenticated") setState(hasServerStopped ? "stopped" : "lost");
+}
+
 function hasUserInput() {
   const isChanged = (field) => field.checked !== field.defaultChecked || field.value !== field.defaultValue;
   const fields = document.querySelectorAll("form :is(input:not([type=checkbox]:not([value])), textarea)");
@@ -132,7 +139,7 @@ function showHeldRows(list, count) {
     const button = createElement("button", { type: "button", class: "button" });
     button.addEventListener("click", () => {
       const hadFocus = button.matches(":focus-visible");
-      showRegions(regions.keys(), list);
+      showRegions(regions.keys(), (other) => other === list);
       if (hadFocus) list.querySelector("a, input")?.focus();
     });
     getListContainer(list).before(createElement("div", { class: "held-rows", "data-live-ignore": "" }, button));
@@ -148,20 +155,23 @@ function parseRegion(region, html) {
   return (needsSvgParent ? template.content.firstChild : template.content).firstElementChild;
 }
 
-/** Bring regions of the document up to date. `releasedList` shows its new rows even though it is in use. */
-function showRegions(ids, releasedList = null) {
+/** Bring regions of the document up to date. `isReleased` tells which lists must change even if they are in use. */
+function showRegions(ids, isReleased = () => false) {
   const elements = [...ids].map((id) => document.getElementById(id)).filter(Boolean);
   const heldCounts = new Map();
   const options = {
     holdChildren(list, target) {
-      if (!list.hasAttribute("data-live-hold") || list === releasedList || !isListInUse(list)) return false;
-      const shown = new Set(listRowIds(list));
-      heldCounts.set(list, listRowIds(target).filter((id) => !shown.has(id)).length);
+      if (!list.hasAttribute("data-live-hold")) return false;
+      const [oldIds, newIds] = [listRowIds(list), listRowIds(target)];
+      for (const row of list.children) row.toggleAttribute("data-client-stale", row.id && !newIds.includes(row.id));
+      if (isReleased(list) || !isListInUse(list)) return false;
+      heldCounts.set(list, newIds.filter((id) => !oldIds.includes(id)).length);
       deferred.set(list, () => isListInUse(list));
       return true;
     },
     retain(element) {
-      const isNeeded = () => hasOpenDialog(element) || (element.parentElement === releasedList && hasCheckedBox(element));
+      const isRow = element.parentElement.hasAttribute("data-live-hold");
+      const isNeeded = () => hasOpenDialog(element) || (isRow && hasCheckedBox(element));
       if (isNeeded()) deferred.set(element, isNeeded);
       return isNeeded();
     },
@@ -210,9 +220,13 @@ function applyUpdate(update, connectedState) {
     if (html !== regions.get(id)) changed.push(id);
     regions.set(id, html);
   }
-  if (changed.length) showRegions(changed);
+  // The user expects to see the result of an action, although the pointer is still on the list.
+  if (isAfterAction) showRegions(regions.keys(), () => true);
+  else if (changed.length) showRegions(changed);
+  isAfterAction = false;
   if (update.title) document.title = update.title;
   confirmedAt = Date.now();
+  hasServerStopped = false;
   setState(connectedState);
 }
 
@@ -237,7 +251,7 @@ function followStream(signal) {
     }
 
     function handleSilence() {
-      setState("lost");
+      showUnreachable();
       finish();
     }
 
@@ -255,7 +269,8 @@ function followStream(signal) {
       if (state === "live") confirmedAt = Date.now();
     });
     listen("stopped", () => {
-      setState("stopped");
+      hasServerStopped = true;
+      setState("connecting"); // Another gateway may take over.
       finish();
     });
     source.addEventListener("error", finish);
@@ -266,8 +281,10 @@ function followStream(signal) {
 /** Fetch and apply one update. Return whether the server answered with one. */
 async function poll(signal) {
   let update;
+  const watchdog = setTimeout(showUnreachable, SILENCE_TIMEOUT_MS);
   try {
-    const response = await fetch(getLiveUrl(), { signal: AbortSignal.any([signal, AbortSignal.timeout(POLL_TIMEOUT_MS)]) });
+    const timeout = AbortSignal.timeout(POLL_TIMEOUT_MS);
+    const response = await fetch(getLiveUrl(), { signal: AbortSignal.any([signal, timeout]) });
     if (response.status === 401) {
       setState("unauthenticated");
       connection.abort(); // The next attempt is made when the user comes back to this tab.
@@ -276,9 +293,10 @@ async function poll(signal) {
   } catch {
     // The server is unreachable, or the signal was aborted.
   }
+  clearTimeout(watchdog);
   if (signal.aborted) return false;
   if (update) applyUpdate(update, "polling");
-  else if (state !== "stopped" && state !== "unauthenticated") setState("lost");
+  else showUnreachable();
   return Boolean(update);
 }
 
@@ -291,7 +309,7 @@ async function stayConnected(signal) {
       streamRetryAt = hasDelivered ? 0 : Date.now() + STREAM_RETRY_MS;
       if (hasDelivered) reconnectDelay = MIN_RECONNECT_DELAY_MS;
     }
-    const wasReachable = state !== "lost" && state !== "stopped";
+    const wasReachable = state !== "lost" && !hasServerStopped;
     if (await poll(signal)) {
       if (!wasReachable) streamRetryAt = 0; // The outage explains why the stream failed.
       await sleep(streamRetryAt ? POLL_INTERVAL_MS : MIN_RECONNECT_DELAY_MS, signal);
@@ -306,8 +324,9 @@ async function stayConnected(signal) {
 function reconnect() {
   connection.abort();
   connection = new AbortController();
-  if (document.hidden || isOutdated) return;
-  if (!state) setState("connecting");
+  if (isOutdated) return;
+  if (!state || (document.hidden && state in LABELS)) setState("connecting");
+  if (document.hidden) return;
   stayConnected(connection.signal);
 }
 
@@ -315,6 +334,7 @@ if (document.querySelector("[data-live]")) {
   document.addEventListener("visibilitychange", reconnect);
   document.addEventListener("warrener:refresh", (event) => {
     event.preventDefault();
+    isAfterAction = true;
     reconnect();
   });
   document.addEventListener(
