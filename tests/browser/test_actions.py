@@ -8,10 +8,10 @@ from collections.abc import Iterator
 
 import pytest
 from playwright.async_api import Page, Route, expect
-from tests.support.browser import BrowserProblems, find_axe_violations
-from tests.support.web_ui import UiServer
 
+from tests.support.browser import BrowserProblems, find_axe_violations
 from tests.support.custom_page import CustomPage, serve_custom_page
+from tests.support.web_ui import UiServer
 
 
 @pytest.fixture

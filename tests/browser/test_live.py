@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 from fastapi import Request
 from playwright.async_api import Browser, Page, expect
-from tests.support.browser import BrowserProblems, find_axe_violations, log_in, open_page
-from tests.support.servers.nginx import NginxServer
-from tests.support.web_ui import start_ui_server
 
+from tests.support.browser import BrowserProblems, find_axe_violations, log_in, open_page
 from tests.support.custom_page import CustomPage, serve_custom_page
+from tests.support.servers.nginx import NginxServer
 from tests.support.servers.proxy import FaultyProxy
 from tests.support.waiting import wait_until
+from tests.support.web_ui import start_ui_server
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.web import rendering

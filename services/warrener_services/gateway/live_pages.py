@@ -28,6 +28,8 @@ MIN_INTERVAL_S = 0.4
 """The minimum time between the starts of two renders of a page."""
 MAX_PAGE_SHARE = 0.05
 """The maximum fraction of the time during which one page is being rendered."""
+MAX_RUN_SHARE = 0.07
+"""The same limit for all pages of one run together, such as its views and its tasks."""
 MAX_TOTAL_SHARE = 0.25
 """The same limit for all pages together."""
 IDLE_SHARE = 0.005
@@ -103,12 +105,12 @@ class Snapshot:
 Renderer = Callable[[], Awaitable[Snapshot]]
 
 
-def compute_page_share(costs_s: Collection[float]) -> float:
-    """Return the fraction of the time that each page may use, given how long each of the open pages takes to render.
+def compute_page_share(costs_s: Collection[float], total_share: float) -> float:
+    """Return the fraction of the time that each of some pages may use, given how long they take to render.
 
     This is max-min fairness: cheap pages get all that they can use, and the expensive ones divide the rest equally.
     """
-    remaining = MAX_TOTAL_SHARE
+    remaining = total_share
     for index, cost_s in enumerate(sorted(costs_s)):
         demand, equal_share = min(cost_s / MIN_INTERVAL_S, MAX_PAGE_SHARE), remaining / (len(costs_s) - index)
         if demand > equal_share:
@@ -121,6 +123,7 @@ class LivePage:
     """The latest snapshot of one URL for one caller, and the schedule of its renders.
 
     Attributes:
+        run: The run whose events make the page render early, or `ANY_RUN`.
         viewers: The number of streams and polls that use the page.
         snapshot: The latest snapshot, or `None` if there is none yet.
         version: A number that increases by one whenever the snapshot changes.
@@ -131,7 +134,8 @@ class LivePage:
         earliest_render_s: The event loop time before which the page is not rendered again.
     """
 
-    def __init__(self, registry: LivePageRegistry, waiter: RunChangeWaiter) -> None:
+    def __init__(self, registry: LivePageRegistry, run: str, waiter: RunChangeWaiter) -> None:
+        self.run = run
         self.viewers = 0
         self.snapshot: Snapshot | None = None
         self.version = 0
@@ -201,7 +205,7 @@ class LivePage:
             self.version += 1
         self.latest_render, self.is_final = self.started_renders, is_final
         self._durations_s.append(clock() - started_s)
-        interval_s = max(MIN_INTERVAL_S, self.cost_s / self._registry.compute_share())
+        interval_s = max(MIN_INTERVAL_S, self.cost_s / self._registry.compute_share(self.run))
         idle_interval_s = min(max(MIN_IDLE_INTERVAL_S, self.cost_s / IDLE_SHARE), MAX_IDLE_INTERVAL_S)
         self.earliest_render_s = started_s + interval_s
         self._idle_render_s = started_s + max(interval_s, idle_interval_s)
@@ -215,16 +219,20 @@ class LivePageRegistry:
         self.render_slots = asyncio.Semaphore(_MAX_CONCURRENT_RENDERS)
         self._pages: dict[Hashable, tuple[LivePage, ExitStack]] = {}
 
-    def compute_share(self) -> float:
-        """Return the fraction of the time that each page may currently use."""
-        return compute_page_share([page.cost_s for page, _ in self._pages.values()])
+    def compute_share(self, run: str) -> float:
+        """Return the fraction of the time that each page of a run may currently use."""
+        pages = [page for page, _ in self._pages.values()]
+        share = compute_page_share([page.cost_s for page in pages], MAX_TOTAL_SHARE)
+        if run == ANY_RUN:
+            return share
+        return min(share, compute_page_share([page.cost_s for page in pages if page.run == run], MAX_RUN_SHARE))
 
     @contextmanager
     def view(self, key: Hashable, run: str = ANY_RUN) -> Iterator[LivePage]:
         """Yield the page that viewers with this key share. The events of `run` make it render early."""
         if key not in self._pages:
             resources = ExitStack()
-            self._pages[key] = LivePage(self, resources.enter_context(self.watchers.watch(run))), resources
+            self._pages[key] = LivePage(self, run, resources.enter_context(self.watchers.watch(run))), resources
         page, _ = self._pages[key]
         page.viewers += 1
         try:

@@ -151,6 +151,17 @@ async def test_expensive_pages_share_a_budget_and_do_not_slow_a_cheap_page_much(
 
 
 @virtual_time
+async def test_views_of_one_run_share_a_budget() -> None:
+    async with start_gateway() as gateway:
+        routes = [Route(cost_s=0.03) for _ in range(4)]
+        for route in routes:
+            gateway.open(route, "busy")
+        await gateway.keep_changing(*routes, duration_s=60)
+        used_s = sum(route.renders * route.cost_s for route in routes)
+        assert used_s == pytest.approx(60 * live_pages.MAX_RUN_SHARE, rel=0.1)
+
+
+@virtual_time
 async def test_slow_viewer_skips_to_the_latest_state_and_delays_nobody() -> None:
     async with start_gateway() as gateway:
         route = Route()
@@ -224,7 +235,7 @@ async def test_page_outlives_its_viewers_only_while_it_is_paced() -> None:
 
 @given(st.lists(st.floats(0, 10), max_size=60))
 def test_pages_together_stay_within_the_total_share(costs_s: list[float]) -> None:
-    share = compute_page_share(costs_s)
+    share = compute_page_share(costs_s, live_pages.MAX_TOTAL_SHARE)
     used = sum(min(cost_s / live_pages.MIN_INTERVAL_S, share) for cost_s in costs_s)
     assert 0 < share <= live_pages.MAX_PAGE_SHARE
     assert used <= live_pages.MAX_TOTAL_SHARE + 1e-9
