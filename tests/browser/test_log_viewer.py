@@ -78,8 +78,7 @@ async def test_hostile_output_is_only_text_and_classes(page: Page, ui_server: Ui
         markup: markup,
         "\x1b[1;31mred\x1b[0m \x1b[38;2;0;200;0mgreen\x1b[38;5;21mblue\x1b[m": "red greenblue",
         "10%\r50%\r100%\r": "100%",
-        "\x1b]8;;javascript:alert(1)\x1b\\link\x1b]8;;\x1b\\ "
-        "\x1b]0;title\x07\x1b[2J\x1b[999;38mx\x1b[m": "link x",
+        "\x1b]8;;javascript:alert(1)\x1b\\link\x1b]8;;\x1b\\ \x1b]0;title\x07\x1b[2J\x1b[999;38mx\x1b[m": "link x",
         "a\u202eb\x07c typo\b\b\b\bfixed": "abc fixed",
         'javascript:alert(1) https://example.org/a?b="><b>': 'javascript:alert(1) https://example.org/a?b="><b>',
         "\x1b[31mx\x1b[32mx" * 2_000 + "\x1b[0m": "x" * 4_000,
