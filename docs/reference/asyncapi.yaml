@@ -1215,6 +1215,13 @@ components:
           default: false
           title: Has Warning
           type: boolean
+        kept_dir:
+          anyOf:
+          - maxLength: 4096
+            type: string
+          - type: 'null'
+          default: null
+          title: Kept Dir
         started:
           default: true
           title: Started
@@ -1810,6 +1817,32 @@ components:
       - task_queue
       - ago_s
       title: DeletedQueueNotice
+      type: object
+    DirectoryEntry:
+      description: An entry of a directory. Only a `file` can be downloaded, and `other` covers symbolic links and special
+        files.
+      properties:
+        name:
+          maxLength: 255
+          title: Name
+          type: string
+        type:
+          enum:
+          - file
+          - directory
+          - other
+          title: Type
+          type: string
+        size_bytes:
+          default: 0
+          maximum: 4611686018427387904
+          minimum: 0
+          title: Size Bytes
+          type: integer
+      required:
+      - name
+      - type
+      title: DirectoryEntry
       type: object
     Dispatch:
       description: 'An instruction to a worker to run one attempt of a task.
@@ -3464,8 +3497,7 @@ components:
         entries:
           anyOf:
           - items:
-              maxLength: 255
-              type: string
+              $ref: '#/components/schemas/DirectoryEntry'
             maxItems: 500
             type: array
           - type: 'null'

@@ -19,8 +19,9 @@ from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.queries import monitoring, runs
-from warrener.db.rows.monitoring import RunFailure, RunProgressCounts
+from warrener.db.rows.monitoring import RunFailure, RunProgressCounts, summarize_error
 from warrener.db.rows.runs import RunFilter, RunRow, build_annotations
+from warrener.db.rows.tasks import EndedAttemptRow
 from warrener.db.tables import maps, run_annotations
 from warrener_services.gateway.queries.monitoring import build_stats, build_timed_task_list
 
@@ -204,3 +205,39 @@ async def test_progress_replaces_a_task_by_the_tasks_of_its_child_run(store: Sto
     await insert_tasks(store, *rows)
     found = await store.read(lambda tx: tx.monitoring.count_progress([parent, child]))
     assert found == {parent.id: RunProgressCounts(3, 4, failed=1), child.id: RunProgressCounts(2, 3, failed=1)}
+
+
+async def test_failed_attempts_keep_both_ends_of_long_messages(store: Store) -> None:
+    run, message = make_run_row(), "the command ended with exit code 1\n" + "noise\n" * 999 + "disk full"
+    failure: dict[str, Any] = {"state": FAILED, "cause": "exit", "message": message}
+    await insert_tasks(
+        store,
+        make_task_row(run.id, 0, worker="w1", finished_at=at(2), **failure),
+        make_task_row(run.id, 1, worker="w1", finished_at=at(-1), **failure),
+        make_task_row(run.id, 2, finished_at=at(3), **failure),
+    )
+    changes = ChangeSet()
+    for attempt, (cause, started_at) in enumerate([("lost", None), ("lost", NOW), (None, NOW)], start=1):
+        changes.attempts.ended.append(
+            EndedAttemptRow(run.id, 0, attempt, "requeue", "w2", NOW, started_at, at(1), cause)
+        )
+    await store.transact(lambda tx: tx.write(changes))
+    final, lost = await store.read(lambda tx: tx.monitoring.list_failed_attempts(NOW, 9))
+    assert [(item.task, item.worker, item.at) for item in (final, lost)] == [("t0", "w1", at(2)), ("t0", "w2", at(1))]
+    assert len(final.message) < len(message)
+    assert summarize_error(final.cause, final.message) == "disk full (exit code 1)"
+
+
+async def test_adjacent_tasks_put_unfinished_ones_first(store: Store) -> None:
+    run = make_run_row().id
+    rows = [make_task_row(run, n, state=SUCCEEDED, finished_at=NOW, output='"abc"') for n in (0, 1)]
+    rows += [make_task_row(run, n) for n in (2, 3)]
+    await insert_tasks(store, *rows, needs=[(run, n, 3, None) for n in range(3)])
+
+    def check(tx: Transaction) -> None:
+        assert [row.n for row in tx.tasks.list_upstream(run, [2, 3], 2)[3]] == [0, 2]
+        found, count = tx.tasks.list_adjacent(rows[3].ref, 2, is_upstream=True)
+        assert ([row.n for row in found], count) == ([2, 0], 3)
+        assert tx.tasks.get_output_previews(run, [1, 2], 2) == {1: ('"a', 5)}
+
+    await store.read(check)
