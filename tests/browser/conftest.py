@@ -62,8 +62,9 @@ def ui_options() -> dict[str, Any]:
 
 @pytest.fixture
 def nginx(request: pytest.FixtureRequest, tmp_path: Path, ui_port: int) -> Iterator[NginxServer]:
-    """Put `ui_server` under a base path behind nginx. An indirect parameter `"buffering"` holds back all events."""
-    server = NginxServer(tmp_path / "nginx", ui_port, buffering=getattr(request, "param", "") == "buffering")
+    """Put `ui_server` under a base path behind nginx. Its indirect parameter is `"buffering"` or `"rewriting"`."""
+    mode = getattr(request, "param", "")
+    server = NginxServer(tmp_path / "nginx", ui_port, buffering=mode == "buffering", rewriting=mode == "rewriting")
     try:
         server.start()
         yield server

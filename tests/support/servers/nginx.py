@@ -21,9 +21,9 @@ http {{
     server {{
         listen {host}:{port};
         location {base_path}/ {{
-            proxy_pass http://{host}:{upstream_port};
+            proxy_pass http://{host}:{upstream_port}{upstream_path};
             proxy_http_version 1.1;
-            proxy_set_header Host $http_host;
+            proxy_set_header Host {host_header};
             {buffering}
         }}
         location / {{
@@ -50,15 +50,23 @@ class NginxServer:
         base_path: The base path, such as `/tools/warrener`.
         buffering: Whether it holds back server-sent events, as some company proxies do. Otherwise it has nginx's
             default settings, with which a response can turn off buffering.
+        rewriting: Whether it removes the base path, and replaces the `Host` header with the gateway's address.
     """
 
     def __init__(
-        self, directory: Path, upstream_port: int, *, base_path: str = "/tools/warrener", buffering: bool = False
+        self,
+        directory: Path,
+        upstream_port: int,
+        *,
+        base_path: str = "/tools/warrener",
+        buffering: bool = False,
+        rewriting: bool = False,
     ) -> None:
         self.directory = directory
         self.upstream_port = upstream_port
         self.base_path = base_path
         self.buffering = buffering
+        self.rewriting = rewriting
         self.port = find_free_port()
         self._process: ManagedProcess | None = None
 
@@ -72,7 +80,9 @@ class NginxServer:
         self.directory.mkdir(parents=True, exist_ok=True)
         file = self.directory / "nginx.conf"
         buffering = _FORCED_BUFFERING if self.buffering else ""
-        file.write_text(_CONFIGURATION.format_map(vars(self) | {"host": HOST, "buffering": buffering}))
+        upstream_path, host_header = ("/", "$proxy_host") if self.rewriting else ("", "$http_host")
+        values = {"host": HOST, "buffering": buffering, "upstream_path": upstream_path, "host_header": host_header}
+        file.write_text(_CONFIGURATION.format_map(vars(self) | values))
         command = [nginx, "-p", self.directory, "-c", file, "-e", "stderr"]
         self._process = ManagedProcess.start("nginx", command, log=self.directory / "nginx.log")
         self._process.wait_until(lambda: is_listening(self.port))

@@ -1,0 +1,70 @@
+"""Logging in and out in a real browser: directly, through a tunnel, and behind nginx."""
+
+from __future__ import annotations
+
+from urllib.parse import urlsplit
+
+import pytest
+from playwright.async_api import Page, expect
+
+from tests.support.browser import THEMES, BrowserProblems, find_axe_violations, log_in
+from tests.support.gateway import TOKEN, WORKFLOW
+from tests.support.servers.nginx import NginxServer
+from tests.support.servers.proxy import FaultyProxy
+from tests.support.web_ui import UiServer
+from warrener.client.async_client import AsyncClient
+
+PAGE = "/runs?state=failed"
+
+
+async def test_waiting_tab_continues_to_its_page_when_another_tab_logs_in(
+    anonymous_page: Page, ui_server: UiServer
+) -> None:
+    await anonymous_page.goto(ui_server.url + PAGE)
+    await expect(anonymous_page.get_by_text("warrener ui")).to_be_visible()
+    for theme in THEMES:
+        await anonymous_page.emulate_media(color_scheme=theme)
+        assert await find_axe_violations(anonymous_page) == []
+    await log_in(await anonymous_page.context.new_page(), ui_server.client, "/runs")
+    await expect(anonymous_page).to_have_url(ui_server.url + PAGE)
+
+
+async def test_used_link_works_only_while_logged_in(
+    anonymous_page: Page, ui_server: UiServer, problems: BrowserProblems
+) -> None:
+    problems.allow("HTTP 403: POST .*/login")
+    page, link = anonymous_page, (await ui_server.client.create_login_url(PAGE)).url
+    for _ in range(2):
+        await page.goto(link, wait_until="commit")
+        await expect(page).to_have_url(ui_server.url + PAGE)
+    await page.context.clear_cookies()
+    await page.goto(link)
+    await expect(page.get_by_role("alert")).to_contain_text("already been used")
+    assert "code" not in page.url
+
+
+async def test_pasted_link_works_through_tunnel_with_another_port(anonymous_page: Page, ui_server: UiServer) -> None:
+    async with FaultyProxy(urlsplit(ui_server.url).port) as tunnel:
+        page, url = anonymous_page, f"http://localhost:{tunnel.port}"
+        await page.goto(url + PAGE)
+        await page.get_by_label("paste the link").fill((await ui_server.client.create_login_url()).url)
+        await page.get_by_role("button", name="Log in").click()
+        await page.wait_for_url(url + PAGE)
+        await page.get_by_role("button", name="Log out").click()
+        await page.wait_for_url(f"{url}/login")
+
+
+@pytest.mark.parametrize("ui_options", [{"token": TOKEN}], ids=["token"])
+@pytest.mark.parametrize("nginx", ["plain", "rewriting"], indirect=True)
+async def test_browser_and_client_work_behind_proxy(nginx: NginxServer, anonymous_page: Page) -> None:
+    page = anonymous_page
+    async with AsyncClient(nginx.url, token=TOKEN) as client:
+        run = await client.submit(WORKFLOW)
+        assert (await client.get_status(run.id)).id == run.id
+        await log_in(page, client, PAGE)
+    await page.wait_for_url(nginx.url + PAGE)
+    assert [cookie["path"] for cookie in await page.context.cookies()] == [nginx.base_path]
+    await page.get_by_role("button", name="Log out").click()
+    await page.wait_for_url(f"{nginx.url}/login")
+    await page.goto("runs")
+    await expect(page).to_have_url(f"{nginx.url}/login?next=/runs")
