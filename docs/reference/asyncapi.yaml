@@ -1993,6 +1993,13 @@ components:
           - $ref: '#/components/schemas/CodePackageDownloadLink'
           - type: 'null'
           default: null
+        traceparent:
+          anyOf:
+          - pattern: ^00-[0-9a-f]{32}-[0-9a-f]{16}-0[01]$
+            type: string
+          - type: 'null'
+          default: null
+          title: Traceparent
         run_site:
           anyOf:
           - $ref: '#/components/schemas/RunSite'

@@ -63,6 +63,7 @@ from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import PostCommitActions, SchedulerEngine
 from warrener_services.scheduler.handlers import chunked_writes, run_commands
 from warrener_services.scheduler.loop.limit_allocator import draw_tokens, rebalance_allocations
+from warrener_services.scheduler.tick.activity import TickActivity
 
 T = TypeVar("T")
 
@@ -260,6 +261,8 @@ class SchedulerHarness:
         self.homes: list[int | None] = []
         self.alerts: list[Alert] = []
         self.effects = PostCommitActions()
+        self.activities: list[TickActivity] = []
+        """The activity of each committed tick."""
         self._sent: list[str] = []
         self._replies: dict[str, SubmitReply] = {}
         self._numbers = itertools.count(1)
@@ -302,6 +305,7 @@ class SchedulerHarness:
         deliveries = [body if isinstance(body, BrokerDelivery) else self.make_delivery(body) for body in bodies]
         sent, self._sent = self._sent, []
         effects = self.effects = run_sync(self.store.apply(lambda tx: self._tick(tx, deliveries, sent)))
+        self.activities += [effects.activity] if effects.activity else []
         for message in (*effects.reliable_messages, *effects.best_effort_messages):
             self._publish(message)
         for run in effects.large_runs:

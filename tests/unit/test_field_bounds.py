@@ -130,7 +130,8 @@ def test_no_pattern_accepts_trailing_newline() -> None:
     assert len(patterns) > 4
     for pattern, place in patterns.items():
         check = TypeAdapter(Annotated[str, Field(pattern=pattern)])
-        sample = next(text for text in ("a", "0" * 16, "0" * 32, "0" * 64, "class=a") if accepts(check, text))
+        samples = ("a", "0" * 16, "0" * 32, "0" * 64, "class=a", f"00-{0:032}-{0:016}-01")
+        sample = next(text for text in samples if accepts(check, text))
         assert place == "AckAlertRequest.note" or not accepts(check, f"{sample}\n"), f"{place}: {pattern}"
 
 

@@ -130,7 +130,8 @@ class CommonSettings(BaseModel):
     health: str = ""
     """The address of the service's health endpoint: `unix:/path`, `http://host:port` or `off`.
 
-    The default is the socket `<state>/health/<name>.sock`. The endpoint exposes no secrets and requires no token.
+    The default is the socket `<state>/health/<name>.sock`. The endpoint also serves `/metrics`, for which Prometheus
+    needs a TCP address. It exposes no secrets and requires no token.
     """
     stop_timeout: PositiveDuration = timedelta(seconds=20)
     """How long a service may take to stop after SIGTERM.

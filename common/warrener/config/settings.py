@@ -436,6 +436,9 @@ class AlertSettings(CommonSettings):
     stuck run is reported later."""
 
 
+MetricsAccess = Literal["token", "public", "off"]
+
+
 class GatewaySettings(CommonSettings):
     """Settings for the gateway and for the clients that connect to it."""
 
@@ -470,6 +473,12 @@ class GatewaySettings(CommonSettings):
 
     It determines the links in emails and on the command line, the base path of all pages, the host name that the
     gateway accepts from browsers, and whether the session cookie is restricted to HTTPS.
+    """
+    gateway_metrics: MetricsAccess = "token"
+    """Who may read `/metrics` on the gateway's own address: `token`, `public` or `off`.
+
+    With `token`, the route needs the same credentials as the REST API. The health endpoint serves the same metrics
+    regardless of this setting.
     """
     backlog: int = Field(default=20_000, ge=1, le=1_000_000_000)
     """The maximum number of accepted runs that no scheduler has started yet. Beyond it, the gateway responds with 429.

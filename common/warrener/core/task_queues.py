@@ -56,6 +56,11 @@ def qualify_with_account(target: str, account: str) -> str:
     return f"{target}{ACCOUNT_SEPARATOR}{account}" if account else target
 
 
+def remove_account(task_queue: str) -> str:
+    """Return the queue of a target for the queue of one of its accounts, and any other task queue unchanged."""
+    return task_queue.partition(ACCOUNT_SEPARATOR)[0] if task_queue.startswith(f"{TaskKind.JOB}.") else task_queue
+
+
 def is_target_name(text: str) -> bool:
     """Return whether a text is a valid target name."""
     return is_valid_name(text) and ACCOUNT_SEPARATOR not in text

@@ -111,6 +111,8 @@ class Dispatch(AttemptScopedModel):
     """
     code_address: CodePackageDownloadLink | None = None
     """The download address for a job with `code`, if the database contains that code package."""
+    traceparent: str | None = Field(default=None, pattern=r"^00-[0-9a-f]{32}-[0-9a-f]{16}-0[01]$")
+    """The W3C trace context of the attempt's span. Only jobs have it, and only if the scheduler exports traces."""
     run_site: RunSite | None = None
     """The run's site, which the worker copies here from the grant. Schedulers never set this field."""
     gpus: list[ShortString] | None = Field(default=None, max_length=1_000)

@@ -28,6 +28,7 @@ from warrener.core.ids import new_token
 from warrener.membership.base import ClusterMembership
 from warrener.runtime.health import HealthCheck, HealthChecker, open_health_socket, serve_health
 from warrener.runtime.messaging import consume_forever
+from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import schedule_forced_exit
 
 if TYPE_CHECKING:  # Workers have no database access, and start faster without importing its modules.
@@ -170,16 +171,21 @@ async def monitor_service(
 ) -> AsyncIterator[None]:
     """Run the broker watchdog and the health endpoint of a service while the context is open.
 
-    `name` is the prefix of the names of the service's own queues.
+    `name` is the prefix of the names of the service's own queues. The health of the service's dependencies is also
+    exported as metrics.
 
     Raises:
         InvalidSettingsError: If `WARRENER_HEALTH` cannot be used.
         BrokerUnavailableError: If the service should be restarted. The body of the context is cancelled first.
     """
     watchdog = None if settings.has_memory_broker else BrokerWatchdog(broker, name, SystemRandom())
-    checks = {**_build_health_checks(broker, watchdog, store, membership), **(extra_checks or {})}
+    dependency_checks = _build_health_checks(broker, watchdog, store, membership)
+    checks = {**dependency_checks, **(extra_checks or {})}
     optional = frozenset() if requires_membership else frozenset({"gossip"})
-    with open_health_socket(settings, name) as sock:
+    with (
+        open_health_socket(settings, name) as sock,
+        export_metrics(HealthChecker(service, name, dependency_checks).collect_metrics),
+    ):
         health = HealthChecker(
             service, name, checks, optional=optional, probe_age_s=watchdog.get_probe_age_s if watchdog else lambda: None
         )

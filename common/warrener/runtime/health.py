@@ -1,4 +1,7 @@
-"""A service's HTTP health endpoint: `GET /health` returns a full report, and `GET /live` is a liveness check.
+"""A service's HTTP health endpoint.
+
+`GET /health` returns a full report, `GET /live` is a liveness check, and `GET /metrics` returns the Prometheus metrics
+of the whole process.
 
 The module implements a minimal HTTP server, so that every service, including a user's own worker, has an endpoint
 without an extra dependency. The server handles one request per connection, reads no request body, and limits the number
@@ -16,6 +19,7 @@ from datetime import UTC, datetime
 from http import HTTPStatus
 from importlib.metadata import version
 from pathlib import Path
+from typing import NamedTuple
 
 import structlog
 from pydantic import BaseModel, ConfigDict, Field
@@ -23,6 +27,8 @@ from pydantic import BaseModel, ConfigDict, Field
 from warrener.config.settings import Settings
 from warrener.core.caches import TtlCache
 from warrener.core.errors import InvalidSettingsError, describe_error
+from warrener.runtime import metrics
+from warrener.runtime.metrics import Metric, Sample
 from warrener.runtime.sockets import AddressInUseError, open_tcp_socket, open_unix_socket, resolve_bind_address
 
 OFF = "off"
@@ -31,9 +37,21 @@ SETTING = "WARRENER_HEALTH"
 HealthCheck = Callable[[], Awaitable[str]]
 """Checks one dependency and returns an error message, or an empty string if it is healthy. It may be slow or raise."""
 
+BUILD_INFO = Metric(
+    "warrener_build_info", "gauge", "Always 1. There is one series for each service.", ("service", "name", "version")
+)
+DEPENDENCY_UP = Metric(
+    "warrener_dependency_up",
+    "gauge",
+    "1 if the service can use the `broker`, the database (`store`) or its Serf agent (`gossip`), otherwise 0.",
+    ("service", "dependency"),
+)
+
+_JSON = "application/json"
 _MAX_HEAD_BYTES = 8192
 _MAX_CONNECTIONS = 32
 _REQUEST_TIMEOUT_S = 5.0
+_RESPONSE_TIMEOUT_S = 10.0
 _CHECK_TIMEOUT_S = 3.0
 _CACHE_TTL_S = 1.0
 
@@ -98,6 +116,17 @@ class HealthChecker:
             probe_age_s=self._probe_age_s(),
             dependencies=dependencies,
         )
+
+    async def collect_metrics(self) -> list[Sample]:
+        """Check all dependencies, and return the results as metrics."""
+        report = await self.get_report()
+        return [
+            BUILD_INFO.sample(1, report.service, report.name, report.version),
+            *(
+                DEPENDENCY_UP.sample(not found.error, report.service, name)
+                for name, found in report.dependencies.items()
+            ),
+        ]
 
     async def _check_dependencies(self) -> dict[str, DependencyHealth]:
         errors = await asyncio.gather(*(_run_check(check) for check in self._checks.values()))
@@ -171,6 +200,12 @@ async def serve_health(health: HealthChecker, sock: socket.socket) -> None:
             server.close()
 
 
+class _Response(NamedTuple):
+    status: int
+    body: bytes
+    content_type: str = _JSON
+
+
 async def _handle_connection(health: HealthChecker, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     try:
         async with asyncio.timeout(_REQUEST_TIMEOUT_S):
@@ -178,8 +213,9 @@ async def _handle_connection(health: HealthChecker, reader: asyncio.StreamReader
                 head = await reader.readuntil(b"\r\n\r\n")
             except (asyncio.IncompleteReadError, asyncio.LimitOverrunError):
                 head = b""
-            status, body = await _route_request(health, head.split(b"\r\n", 1)[0].decode("latin-1").split(" "))
-            writer.write(_format_response(status, body, with_body=not head.startswith(b"HEAD ")))
+        async with asyncio.timeout(_RESPONSE_TIMEOUT_S):
+            response = await _route_request(health, head.split(b"\r\n", 1)[0].decode("latin-1").split(" "))
+            writer.write(_format_response(response, with_body=not head.startswith(b"HEAD ")))
             await writer.drain()
     except (OSError, TimeoutError):
         pass  # The client disconnected or is too slow.
@@ -187,27 +223,29 @@ async def _handle_connection(health: HealthChecker, reader: asyncio.StreamReader
         writer.close()
 
 
-async def _route_request(health: HealthChecker, line: list[str]) -> tuple[int, str]:
+async def _route_request(health: HealthChecker, line: list[str]) -> _Response:
     # a request line has a method, a target and a version
     if len(line) != 3 or not line[2].startswith("HTTP/1."):  # noqa: PLR2004
-        return 400, '{"problems":["not a valid HTTP/1 request"]}'
+        return _Response(400, b'{"problems":["not a valid HTTP/1 request"]}\n')
     method, target, _ = line
     if method not in ("GET", "HEAD"):
-        return 405, '{"problems":["only GET and HEAD are supported"]}'
+        return _Response(405, b'{"problems":["only GET and HEAD are supported"]}\n')
     match target.partition("?")[0]:
         case "/health":
             report = await health.get_report()
-            return (200 if report.healthy else 503), report.model_dump_json()
+            return _Response(200 if report.healthy else 503, report.model_dump_json().encode() + b"\n")
         case "/live":
-            return 200, '{"live":true}'
+            return _Response(200, b'{"live":true}\n')
+        case "/metrics":
+            return _Response(200, await metrics.scrape_metrics(), metrics.CONTENT_TYPE)
         case _:
-            return 404, '{"problems":["unknown path; use /health or /live"]}'
+            return _Response(404, b'{"problems":["unknown path; use /health, /live or /metrics"]}\n')
 
 
-def _format_response(status: int, body: str, *, with_body: bool) -> bytes:
-    content = body.encode() + b"\n"
+def _format_response(response: _Response, *, with_body: bool) -> bytes:
+    status, content, content_type = response
     head = (
-        f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nContent-Type: application/json\r\n"
+        f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\nContent-Type: {content_type}\r\n"
         f"Content-Length: {len(content)}\r\nCache-Control: no-store\r\nConnection: close\r\n\r\n"
     )
     return head.encode() + (content if with_body else b"")

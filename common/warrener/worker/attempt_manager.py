@@ -129,6 +129,7 @@ class AttemptManager:
         self._spooled_reports, self._log_sender = spooled_reports, log_sender
         self.direct_reports = DirectCallReportSender(instance, log_sender, self._forget)
         self._runner = AttemptRunner(executor, instance.is_stopping)
+        self.outcomes = self._runner.outcomes
         self._lingering_threads = LingeringThreadTracker()
         self._active: dict[AttemptRef, ActiveAttempt] = {}
         """Started attempts that have not been reported. A claimed attempt stays until its report is spooled."""

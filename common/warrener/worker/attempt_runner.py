@@ -17,6 +17,8 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.threads import run_in_thread
 from warrener.fs.work_directory import remove_stale_outputs
+from warrener.messages.cache import CACHE_ATTEMPT_FIELD
+from warrener.messages.reports import AttemptOutcome
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
 from warrener.worker import results
 from warrener.worker.executor import AssignedAttempt, CallbackBasedExecutor, TaskExecutor
@@ -38,6 +40,8 @@ class AttemptRunner:
         self._executor = executor
         self._lightweight_executor = executor if isinstance(executor, CallbackBasedExecutor) else None
         self._is_stopping = is_stopping
+        self.outcomes = dict.fromkeys(AttemptOutcome, 0)
+        """The number of attempts that have ended with each outcome, not counting cache attempts."""
 
     async def execute(self, attempt: ActiveAttempt) -> None:
         """Run an attempt to its end and set `attempt.result`, which stays `None` if there is nothing to report.
@@ -65,7 +69,7 @@ class AttemptRunner:
                 raise asyncio.CancelledError
         if task.cancelling() > cancelling and not self._is_stopping():
             await _undo_cancellations(task, cancelling)
-        _finalize(attempt)
+        self._finish(attempt)
 
     def start_lightweight(self, attempt: ActiveAttempt, on_finished: Callable[[ActiveAttempt], None]) -> bool:
         """Try to start an attempt without creating an asyncio task for it, and return whether it was started.
@@ -81,7 +85,7 @@ class AttemptRunner:
             _stop_timer(attempt)
             if attempt.interrupted or not isinstance(error, asyncio.CancelledError) or not self._is_stopping():
                 attempt.result = self._build_result(attempt, output, error)
-                _finalize(attempt)
+                self._finish(attempt)
             on_finished(attempt)
 
         attempt.task = self._lightweight_executor.start(attempt.assignment, on_complete)
@@ -89,6 +93,11 @@ class AttemptRunner:
             return False
         self._start_timer(attempt)
         return True
+
+    def _finish(self, attempt: ActiveAttempt) -> None:
+        _finalize(attempt)
+        if attempt.result is not None and CACHE_ATTEMPT_FIELD not in attempt.assignment.dispatch.body:
+            self.outcomes[attempt.result.outcome] += 1
 
     async def _execute_to_result(self, attempt: ActiveAttempt) -> results.AttemptResult | None:
         try:

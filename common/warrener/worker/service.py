@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 
 import structlog
@@ -18,6 +18,7 @@ from warrener.membership.tags import WorkerGossipTag
 from warrener.messages.base import decode
 from warrener.messages.dispatches import SchedulerReplyToWorker
 from warrener.runtime.messaging import consume_forever
+from warrener.runtime.metrics import Sample
 from warrener.runtime.readiness import notify_ready
 from warrener.worker.attempt_manager import AttemptManager
 from warrener.worker.control_messages import ControlMessageHandler
@@ -26,6 +27,7 @@ from warrener.worker.executor import TaskExecutor
 from warrener.worker.host.site_inventory import get_site_dir_id
 from warrener.worker.host.slot_limiter import SlotLimiter
 from warrener.worker.instance_context import WorkerConfig, WorkerDependencies, WorkerInstanceContext
+from warrener.worker.metrics import build_worker_samples
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.restart_history import WorkerRestartHistory
 from warrener.worker.persistence.spool import DirectoryWorkerStorage
@@ -103,6 +105,11 @@ class WorkerService:
             identity.kind, heartbeats.state, identity.instance_id, max(0, self.slots.available), self.slots.count,
             site=identity.site.name, load=self._load(), digest=heartbeats.digest,
         )  # fmt: skip
+
+    async def collect_metrics(self) -> Iterable[Sample]:
+        """Return the worker's Prometheus samples."""
+        pending_reports = self._spooled_reports.pending_count
+        return build_worker_samples(self.identity, self.slots, self._attempts.outcomes, pending_reports)
 
     def stop(self) -> None:
         """Request a clean shutdown. This has the same effect as cancelling `run`."""

@@ -30,6 +30,7 @@ from warrener.membership.factory import open_membership
 from warrener.messages.heartbeats import MAX_FILE_ROOTS, HostAttributes, get_worker_resources
 from warrener.messages.signing import read_verifier
 from warrener.runtime.broker_watchdog import monitor_service
+from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import schedule_forced_exit
 from warrener.scheduling.placement.resources import MIB
 from warrener.transfers.local_access import LocalAccess
@@ -139,7 +140,7 @@ async def run_worker(
             ):
                 if slot_group is not None:
                     slot_group.join(task_queue, service)
-                with handle_drain_signal(service.drain):
+                with handle_drain_signal(service.drain), export_metrics(service.collect_metrics):
                     await service.run()
         finally:
             for task in background_tasks:

@@ -13,6 +13,7 @@ from warrener.core.clock import SystemClock
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import new_token
 from warrener.runtime.broker_watchdog import monitor_service
+from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import run_service
 from warrener_plugins.autoscaler.config import AutoscalerSettings, read_autoscaler_config
 from warrener_plugins.autoscaler.drivers import create_driver
@@ -53,7 +54,8 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
         async with monitor_service(
             settings, "autoscaler", f"autoscaler-{settings.worker or settings.host}", broker=connection
         ):
-            await service.run()
+            with export_metrics(service.collect_metrics):
+                await service.run()
 
 
 if __name__ == "__main__":

@@ -31,10 +31,12 @@ from warrener.messages.base import encode
 from warrener.messages.control import AutoscalerStatus, SchedulerDemand
 from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.messaging import consume_forever, decode_deliveries, send_alert
+from warrener.runtime.metrics import Sample
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_plugins.autoscaler.config import AutoscalerConfig, WorkerPoolConfig
 from warrener_plugins.autoscaler.demand_tracker import DemandTracker
 from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolDriver, WorkerPoolMembers
+from warrener_plugins.autoscaler.metrics import build_pool_samples
 from warrener_plugins.autoscaler.policy import ScalingDecision, ScalingHistory, decide_scaling, record_scaling
 
 LEADERSHIP_TTL_S = 5.0
@@ -157,6 +159,11 @@ class AutoscalerService:
                 tasks.create_task(
                     run_with_restarts(f"reconciler of {controller.name}", partial(self._reconcile_forever, controller))
                 )
+
+    async def collect_metrics(self) -> list[Sample]:
+        """Return the Prometheus samples of all pools."""
+        reports = [controller.build_report(self._instance_name) for controller in self._pools]
+        return [sample for report in reports for sample in build_pool_samples(report)]
 
     async def _reconcile_forever(self, controller: _PoolScalingController) -> None:
         wakeup = self._wakeups[controller.name]

@@ -23,6 +23,7 @@ from warrener.runtime.service import run_service
 from warrener.runtime.ui_address import format_socket_url, open_ui_socket
 from warrener_services.gateway.cluster_status import GossipMemberRegistry
 from warrener_services.gateway.context import CacheProbeHandler, FullLogReader, GatewayContext, LocalServer
+from warrener_services.gateway.metrics import GatewayMetrics
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.browsers import BrowserAccess, UiAddress
 from warrener_services.gateway.middleware.connection_limits import open_listen_socket
@@ -73,6 +74,7 @@ async def run(
                 read_full_log=read_full_log,
                 probe_cache=probe_cache,
                 local_server=local_server,
+                metrics=GatewayMetrics(settings.gateway_metrics),
             )
             async with monitor_service(settings, "gateway", f"gateway-{settings.host}", broker=connection, store=store):
                 await serve(

@@ -25,9 +25,7 @@ from starlette.routing import Match
 from warrener.api.alerts import AckAlertRequest
 from warrener.api.base import API_PREFIX
 from warrener.api.runs import SubmitRequest
-from warrener.core.errors import (
-    WarrenerError,
-)
+from warrener.core.errors import WarrenerError
 from warrener.plugins import PluginError, PluginGroup
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
@@ -58,6 +56,7 @@ from warrener_services.gateway.routes import (
     events,
     limits,
     login_codes,
+    metrics,
     monitoring,
     run_commands,
     run_files,
@@ -153,12 +152,15 @@ def create_app(
     tokens: TokenAuthenticator,
     rejections: RejectedRequestLogger,
     browsers: BrowserAccess | None = None,
+    has_public_metrics: bool = False,
 ) -> AsgiApp:
     """Create the ASGI application, wrapped in the request guard middleware."""
     plugin_routers = [*_load_plugin_routers()]
     if (key := tuple(map(id, plugin_routers))) not in _apps:
         _apps[key] = _build_app(plugin_routers), plugin_routers
     open_routes = [*events.public_router.routes, *code_packages.public_router.routes]
+    if has_public_metrics:
+        open_routes += metrics.router.routes
     app: AsgiApp = _SubmitFastPath(cast("AsgiApp", _apps[key][0]), gateway)
     if gateway.local_server is not None:
         app = BrowserActionMiddleware(app, gateway, gateway.local_server)
@@ -221,6 +223,7 @@ def _build_app(plugin_routers: Sequence[APIRouter]) -> FastAPI:
     for module in modules:
         app.include_router(module.router, prefix=API_PREFIX, dependencies=[Depends(get_caller)])
     app.include_router(cluster_status.health_router)
+    app.include_router(metrics.router)
     # The public routers include the prefix, because the request guard matches their routes against the full path.
     app.include_router(events.public_router)
     app.include_router(code_packages.public_router)

@@ -45,6 +45,7 @@ from warrener_services.gateway.cluster_status import (
 from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.live_pages import LivePageRegistry
 from warrener_services.gateway.long_polling import RunChangeWaiterRegistry
+from warrener_services.gateway.metrics import GatewayMetrics
 from warrener_services.gateway.run_graphs.reader import RunGraphReader
 from warrener_services.gateway.submissions.validation import TargetsAndSchedulingPolicy
 from warrener_services.gateway.submissions.writer import RunBacklogLimiter, SubmissionWriter
@@ -169,6 +170,7 @@ class GatewayContext:
     """Whether the recipients in workflows are trusted. See `Settings.is_single_user`."""
     relies_on_local_mail: bool = False
     """Whether this process also sends the emails, and has no other mail server than that of its host."""
+    metrics: GatewayMetrics = field(default_factory=GatewayMetrics)
     cpu_clock: CpuClock = get_thread_cpu_s
     streams: EventSourceAndSubscriptionState = field(default_factory=EventSourceAndSubscriptionState)
     _journal_lock: asyncio.Lock = field(default_factory=asyncio.Lock)

@@ -28,6 +28,7 @@ from warrener.messages.events import StateChangeEventBatch
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.messaging import consume_forever, decode_deliveries
+from warrener.runtime.metrics import export_metrics
 from warrener.workflows.spec.triggers import MAX_SOURCES
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.context import GatewayContext
@@ -38,6 +39,7 @@ from warrener_services.gateway.middleware.browsers import BrowserAccess
 from warrener_services.gateway.middleware.connection_limits import HttpConnectionTracker
 from warrener_services.gateway.middleware.request_guard import AsgiApp
 from warrener_services.gateway.middleware.request_limits import MAX_CONNECTIONS
+from warrener_services.gateway.middleware.request_metrics import RequestMetricsMiddleware
 
 log = structlog.get_logger(__name__)
 
@@ -56,7 +58,14 @@ async def serve(
 ) -> None:
     """Serve until cancelled, then allow half of `stop_timeout` for the requests in progress to finish."""
     connections = HttpConnectionTracker()
-    app = create_app(gateway, tokens=tokens, rejections=connections.rejections, browsers=browsers)
+    app = create_app(
+        gateway,
+        tokens=tokens,
+        rejections=connections.rejections,
+        browsers=browsers,
+        has_public_metrics=gateway.metrics.access == "public",
+    )
+    app = RequestMetricsMiddleware(app, gateway.metrics)
     server = _UvicornServer(_build_server_config(app, connections, stop_timeout))
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(connections.enforce_timeouts())
@@ -68,7 +77,8 @@ async def serve(
         tasks.create_task(run_with_restarts("event ingestion and delivery", lambda: _supervise_event_streams(gateway)))
         if gateway.local_server is not None:  # Browsers may be waiting already, and the database is a local file.
             await gateway.is_open.wait()
-        await _serve_until_cancelled(gateway, server, sockets)
+        with export_metrics(gateway.metrics.collect):
+            await _serve_until_cancelled(gateway, server, sockets)
 
 
 async def _serve_until_cancelled(

@@ -14,6 +14,7 @@ from warrener.config.settings import Settings
 from warrener.core.ids import new_token
 from warrener.membership.factory import open_membership
 from warrener.runtime.broker_watchdog import monitor_service
+from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import run_service
 from warrener_services.gossip.alerting.processor import run_alert_processor
 from warrener_services.gossip.discovery_and_config import serve_discovery_and_config
@@ -50,7 +51,8 @@ async def run(settings: Settings, broker: Broker | None = None, *, ui_url: str |
                 membership=membership, broker=connection, process_id=process_id, rng=rng, listener=listener
             )
             tasks.create_task(serve_discovery_and_config(settings, membership, service))
-            tasks.create_task(service.run())
+            with export_metrics(service.collect_metrics):
+                await service.run()
 
 
 if __name__ == "__main__":

@@ -29,6 +29,7 @@ from warrener.messages.base import MAX_NAMED_ITEMS, encode
 from warrener.messages.control import GossipMemberInfo, MembershipUpdate
 from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.messaging import consume_forever
+from warrener.runtime.metrics import Sample
 from warrener_services.gossip.health_listener import HealthListener, OutageTracker
 from warrener_services.gossip.membership_events import (
     MembershipEvent,
@@ -36,6 +37,7 @@ from warrener_services.gossip.membership_events import (
     MembershipSnapshot,
     apply_membership_change,
 )
+from warrener_services.gossip.metrics import build_member_samples
 
 log = structlog.get_logger(__name__)
 
@@ -191,6 +193,10 @@ class MembershipPublisher:
             group.create_task(run_with_restarts("membership watcher", self._watch_membership))
             group.create_task(run_with_restarts("membership publisher", self._publish_updates))
             group.create_task(run_with_restarts("snapshot request consumer", self._consume_snapshot_requests))
+
+    async def collect_metrics(self) -> list[Sample]:
+        """Return the number of members by status, or nothing while the Serf agent is unavailable."""
+        return build_member_samples(self._buffer.snapshot.members.values()) if self._buffer.is_current else []
 
     def list_alive_addresses(self) -> Sequence[str]:
         """Return the addresses of the live members, any of which can be used to join the pool."""

@@ -22,6 +22,7 @@ from typing import NamedTuple
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
+from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.fs.file_digests import FileDigestStore
 from warrener.fs.job_files import JobFile, collect_files, create_entry, filter_by_names, open_file, open_parent
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
@@ -120,10 +121,10 @@ class CachedFileStore:
         return InputDigests(files=_combine_digests(digests), stamp=stamp.hexdigest())
 
     def _list_used_variables(self, spec: JobSpec) -> list[str]:
-        """Return the inherited variables that a job's commands expand, except those that only describe the host."""
+        """Return the inherited variables that a job's commands expand, except those of the host or the trace."""
         words = (word for command in (spec, spec.before, spec.after) if command for word in command.argv)
         used = {name for word in words for name in _VARIABLE_PATTERN.findall(word)} & self._inherited_env.keys()
-        return sorted(used.difference(spec.env, spec.secrets, INHERITED_ENV_VARS))
+        return sorted(used.difference(spec.env, spec.secrets, INHERITED_ENV_VARS, [TRACEPARENT_VARIABLE]))
 
     def _hash_input(self, job_input: JobInput, *, is_fast: bool) -> tuple[JobFile, str]:
         """Return an input with its digest, and a text that changes whenever the file is written."""

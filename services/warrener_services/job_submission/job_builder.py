@@ -14,6 +14,7 @@ from itertools import takewhile
 from pathlib import Path, PurePosixPath
 
 from warrener.core.shell_and_paths import add_shell_fallback
+from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.fs.secrets import read_secret
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
@@ -69,7 +70,8 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
 
     Raise `TaskFailedError` with the cause `REJECTED` if a secret is missing.
     """
-    env = {**base, **spec.env}
+    trace_env = {TRACEPARENT_VARIABLE: dispatch.traceparent} if dispatch.traceparent else {}
+    env = {**base, **trace_env, **spec.env}
     if spec.environment is not None:
         home = spec.environment.path
         env |= {"VIRTUAL_ENV": home, "PATH": f"{home}/bin:{env['PATH']}"}

@@ -15,6 +15,7 @@ from warrener.broker.factory import use_or_open_broker
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
 from warrener.core.clock import Clock, SystemClock
+from warrener.core.concurrency import unwrap_single_error
 from warrener.db.base import BackupRestoreRecord
 from warrener.db.store import open_store
 from warrener.maintenance.archive import ArchiveWriter
@@ -22,12 +23,15 @@ from warrener.messages.signing import read_keys
 from warrener.plugins import PluginError
 from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.db_startup import migrate_when_available
+from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import run_service
 from warrener.scheduling.placement.strategies import get_placement_strategy
 from warrener_services.scheduler.config import SchedulerConfig
+from warrener_services.scheduler.loop.installation_metrics import InstallationMetrics
 from warrener_services.scheduler.loop.planning_process import create_subprocess_runner
 from warrener_services.scheduler.loop.retention import RetentionPolicy
 from warrener_services.scheduler.loop.service import SchedulerService
+from warrener_services.scheduler.loop.tracing import open_span_exporter
 
 log = structlog.get_logger(__name__)
 
@@ -57,6 +61,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
         open_store(settings.store_url) as store,
         use_or_open_broker(broker, settings.broker, name=name) as connection,
         monitor_service(settings, "scheduler", name, broker=connection, store=store),
+        open_span_exporter(name) as spans,
     ):
         installation = await migrate_when_available(store, shards=settings.shards)
         if "shards" in settings.model_fields_set and settings.shards != installation.shards:
@@ -80,14 +85,26 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
             settings.shard_lease,
             settings.site_lost_after,
             placement_strategy=placement_strategy,
+            is_run_sampled=spans.is_sampled if spans else None,
         )
         archive = ArchiveWriter(settings.archive_dir, name)
-        await SchedulerService(
+        service = SchedulerService(
             store, connection, clock, config,
             get_retention=lambda configured: RetentionPolicy.from_settings(settings, archive, configured),
             refresh_config=lambda config: _apply_live_settings(config, get_effective_settings(settings)),
             planning_runner=create_subprocess_runner(settings.store_url),
-        ).run()  # fmt: skip
+            export_spans=spans.export if spans else None,
+        )  # fmt: skip
+        await _run_with_metrics(service, settings.store_url)
+
+
+async def _run_with_metrics(service: SchedulerService, store_url: str) -> None:
+    async with open_store(store_url) as store:
+        installation = InstallationMetrics(store, service.get_epochs, service.metrics.get_queue_label)
+        with export_metrics(service.collect_metrics), export_metrics(installation.collect), unwrap_single_error():
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(installation.run())
+                await service.run()
 
 
 def _apply_live_settings(config: SchedulerConfig, settings: Settings) -> SchedulerConfig:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from random import Random, SystemRandom
 from typing import cast
 
 from warrener.core.cpu_limit import CpuClock, get_thread_cpu_s, stopped_cpu_clock
-from warrener.core.ids import get_creation_key
+from warrener.core.ids import RunId, get_creation_key
 from warrener.db.base import BackupRestoreRecord
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
@@ -44,13 +45,17 @@ class SchedulerConfig:
     site_lost_after: timedelta = timedelta(minutes=15)
     cpu_clock: CpuClock = get_thread_cpu_s
     placement_strategy: str = DEFAULT_PLACEMENT_STRATEGY
+    is_run_sampled: Callable[[RunId], bool] | None = None
+    """Returns whether a run's trace is exported. It is `None` if tracing is off."""
 
     def copy_for_subprocess(self) -> SchedulerConfig:
         """Return a picklable copy for the planning subprocess, without the keys, because that process signs nothing."""
         is_seeded = not isinstance(self.rng, SystemRandom)
         # seeded only in simulations
         rng = Random(self.rng.getrandbits(64)) if is_seeded else _PicklableRandom()  # noqa: S311
-        return replace(self, keys=cast("SchedulerKeys", None), rng=rng, cpu_clock=stopped_cpu_clock)
+        return replace(
+            self, keys=cast("SchedulerKeys", None), rng=rng, cpu_clock=stopped_cpu_clock, is_run_sampled=None
+        )
 
     def get_next_attempt(self, row: TaskRow) -> int:
         """Return the number of a task's next attempt.

@@ -94,6 +94,7 @@ from warrener_services.scheduler.state.peer_demand import PeerSchedulerDemand
 from warrener_services.scheduler.state.runs import ChunkedRunExpansion
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
+from warrener_services.scheduler.tick.activity import TickActivity
 from warrener_services.scheduler.tick.tick import MAX_PLANNING_COST, Tick
 
 _RUN_TIME_BATCH_SIZE = 500
@@ -124,6 +125,8 @@ class PostCommitActions:
     crash_points: Sequence[str] = ()  # Crash points to trigger after the commit.
     has_inbox_items: bool = False
     """Whether the event processor should be woken immediately."""
+    activity: TickActivity | None = None
+    """What to count in the metrics and to export as spans."""
 
 
 class SchedulerEngine:
@@ -307,6 +310,7 @@ def _commit(tick: Tick, sent: Sequence[str], postponed: list[BrokerDelivery]) ->
         needs_rebalance=tick.state.limits.needs_rebalance,
         crash_points=tick.runs.crash_points,
         has_inbox_items=has_inbox_items,
+        activity=tick.activity,
     )
     return effects, changes
 

@@ -194,6 +194,11 @@ class SpooledReportSender:
     def __contains__(self, ref: AttemptRef) -> bool:
         return ref in self._entries
 
+    @property
+    def pending_count(self) -> int:
+        """The number of reports that no scheduler has acknowledged yet."""
+        return len(self._entries)
+
     def iter_held_attempts(self) -> Iterator[HeartbeatAttempt]:
         """Yield a heartbeat entry for each finished attempt whose report no scheduler has acknowledged yet."""
         for ref, entry in self._entries.items():

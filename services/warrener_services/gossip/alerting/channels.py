@@ -8,8 +8,9 @@ import hmac
 from collections.abc import Mapping
 from contextlib import aclosing
 from datetime import timedelta
+from itertools import product
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import httpx
 import structlog
@@ -18,6 +19,7 @@ from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.json_utils import dump_json
 from warrener.events.recipients import PRIVATE_HOST_MESSAGE, resolve_webhook
+from warrener.runtime.metrics import Sample
 from warrener.scheduling.alerts import redact_secrets, to_single_line
 from warrener.transfers.address_checks import Resolver, resolve_host
 from warrener.transfers.http import parse_url, send_checked
@@ -30,6 +32,7 @@ from warrener_services.gossip.alerting.smtp import (
     prepare_tls_context,
     read_secret_file,
 )
+from warrener_services.gossip.metrics import NOTIFICATIONS
 
 SIGNATURE_HEADER = "X-Warrener-Signature"
 _TIMEOUT_S = 15.0
@@ -135,14 +138,27 @@ class NotificationChannels:
 
     def __init__(self, servers: SmtpSender, webhooks: WebhookSender) -> None:
         self._servers, self._webhooks = servers, webhooks
+        self._send_counts = dict.fromkeys(product(("email", "webhook"), get_args(SendStatus)), 0)
+
+    async def collect_metrics(self) -> list[Sample]:
+        """Return the number of tries by channel and result."""
+        return [NOTIFICATIONS.sample(number, *labels) for labels, number in self._send_counts.items()]
 
     async def send(self, notification: NotificationWithAlerts) -> NotificationSendResult:
         """Try once to send a notification. Errors are returned as the result, so that they do not delay others."""
+        row = notification.row
+        channel = "webhook" if row.webhook is not None or row.destination.startswith("webhook:") else "email"
+        status: SendStatus = "unconfirmed"  # This remains if the caller's timeout expires.
         try:
-            return await self._send(notification)
+            result = await self._send(notification)
         except Exception as error:
             log.exception("cannot send notification", notification=notification.row.token)
             return NotificationSendResult("unconfirmed", f"internal error in Warrener: {error}")
+        else:
+            status = result.status
+            return result
+        finally:
+            self._send_counts[channel, status] += 1
 
     async def _send(self, notification: NotificationWithAlerts) -> NotificationSendResult:
         channel, _, to = notification.row.destination.partition(":")

@@ -45,6 +45,7 @@ from warrener.messages.events import AlertMessage
 from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.crash_points import crash_point
 from warrener.runtime.messaging import consume_forever
+from warrener.runtime.metrics import export_metrics
 from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind
 from warrener_services.gossip.alerting.channels import NotificationChannels, WebhookSender
 from warrener_services.gossip.alerting.delay_alerts import DelayAlertThresholds, RunDelayMonitor
@@ -356,7 +357,7 @@ async def run_alert_processor(
         InvalidSettingsError: If the alert settings are invalid.
     """
     routes = load_alert_router(settings)
-    servers, webhooks = SmtpSender(settings), WebhookSender(settings, routes.webhooks)
+    channels = NotificationChannels(SmtpSender(settings), WebhookSender(settings, routes.webhooks))
     embedded = settings.has_memory_broker
     if not settings.store and not embedded:
         log.warning(
@@ -367,7 +368,7 @@ async def run_alert_processor(
     async with open_store(settings.store_url) as store:
         processor = AlertProcessor(
             routes,
-            NotificationChannels(servers, webhooks),
+            channels,
             store=store,
             broker=broker,
             clock=DatabaseSyncedClock(SystemClock(), store.now),
@@ -382,7 +383,8 @@ async def run_alert_processor(
         async with asyncio.TaskGroup() as tasks:
             running = tasks.create_task(processor.run())
             try:
-                yield processor
+                with export_metrics(channels.collect_metrics):
+                    yield processor
             finally:
                 if embedded and not running.done():
                     with suppress(TimeoutError):  # The notifications stay in the database for the next start.

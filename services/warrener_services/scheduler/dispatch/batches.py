@@ -14,6 +14,7 @@ from warrener.core.ids import DEFAULT_PROJECT, RunId, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import RECREATE_SUFFIX, TaskKind
 from warrener.core.task_queues import TaskQueue
+from warrener.core.trace_ids import format_traceparent
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.cache_keys import has_output_files
 from warrener.messages.cache import CACHE_ATTEMPT_FIELD
@@ -175,6 +176,8 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         job = body[CACHE_ATTEMPT_FIELD]["job"] if CACHE_ATTEMPT_FIELD in body else body
         own_fields += _serialize_package_address(tick, row, job) + _serialize_cache_fields(tick, row, job)
         own_fields += f',"recreates":{row.parent}' if is_helper(row) else ""
+        if (is_sampled := tick.config.is_run_sampled) is not None:
+            own_fields += f',"traceparent":"{format_traceparent(row.attempt_ref, is_sampled=is_sampled(row.run))}"'
     return f'{{{own_fields},{shared_fields},"body":{spec}}}'
 
 

@@ -78,6 +78,7 @@ def succeed_from_cache(tick: Tick, row: TaskRow, transition: TaskTransition, hit
     succeed_task(tick, row, transition, output=hit.output, cause=None, message=hit.message)
     if row.state is TaskState.SUCCEEDED:
         tick.tasks.set_flag(row, TaskFlag.CACHE_HIT)
+        tick.activity.cache_hits += 1
         tick.update_wait_state(row, cache_hit=replace(hit, output=""))  # The row now has the output.
         row.cache_miss = None
         used = dump_json({"ticket": hit.ticket, "attempt": row.attempt})

@@ -12,7 +12,7 @@ is flushed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from datetime import timedelta
@@ -49,6 +49,7 @@ from warrener.messages.control import SchedulerDemand
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.runtime.messaging import consume_forever, decode_deliveries
+from warrener.runtime.metrics import Sample
 from warrener.runtime.readiness import notify_ready
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import OUTBOX_BATCH_SIZE, SchedulerEngine
@@ -57,12 +58,14 @@ from warrener_services.scheduler.loop.event_processing import EventProcessorLoop
 from warrener_services.scheduler.loop.input_buffer import IncomingMessageBuffer
 from warrener_services.scheduler.loop.large_run_planner import LargeRunPlanner
 from warrener_services.scheduler.loop.limit_allocator import LimitAllocator
+from warrener_services.scheduler.loop.metrics import SchedulerMetrics
 from warrener_services.scheduler.loop.planning_process import PlanningRunner, create_inline_runner
 from warrener_services.scheduler.loop.publisher import OutboxPublisher
 from warrener_services.scheduler.loop.retention import RetentionCleaner, RetentionPolicy, serve_run_end_requests
 from warrener_services.scheduler.loop.shard_leases import ShardLeaseManager
 from warrener_services.scheduler.loop.tick_loop import TickLoop
 from warrener_services.scheduler.loop.worker_table_writer import WorkerTableWriter
+from warrener_services.scheduler.tick.activity import TickActivity
 from warrener_services.scheduler.tick.alerts import build_clock_skew_alert
 
 log = structlog.get_logger(__name__)
@@ -92,6 +95,7 @@ class SchedulerService:
         *,
         refresh_config: Callable[[SchedulerConfig], SchedulerConfig] = lambda config: config,
         planning_runner: PlanningRunner | None = None,
+        export_spans: Callable[[TickActivity], None] | None = None,
     ) -> None:
         """Create the service.
 
@@ -103,6 +107,7 @@ class SchedulerService:
             get_retention: Builds the retention policy from the configuration values in the database.
             refresh_config: Returns the configuration with the current values of settings that can change at run time.
             planning_runner: Runs the planning of large runs. By default, they are planned in this process.
+            export_spans: Receives the activity of each committed tick, if tracing is on.
         """
         self._store, self._broker, self._config, self._name = store, broker, config, config.name
         self._clock = DatabaseSyncedClock(clock, store.now)
@@ -115,6 +120,15 @@ class SchedulerService:
         self._retention = RetentionCleaner(store, self._clock, get_retention)
         self._event_processing = EventProcessorLoop(self._engine, store, broker, self._clock, config)
         self._planning_runner = planning_runner or create_inline_runner(store)
+        self.metrics, self._export_spans = SchedulerMetrics(), export_spans
+
+    def get_epochs(self) -> Mapping[int, int]:
+        """Return the epochs of the shards that this scheduler leads."""
+        return self._leases.epochs
+
+    async def collect_metrics(self) -> Iterable[Sample]:
+        """Return the Prometheus samples that describe this scheduler's own work."""
+        return self.metrics.iter_samples(shards_led=len(self._leases.epochs))
 
     async def run(self) -> None:
         """Run sessions until cancelled, and then release the shards."""
@@ -240,6 +254,8 @@ class SchedulerService:
                     plan_large_run=planner.request,
                     request_rebalance=allocator.request_rebalance,
                     signal_events=self._event_processing.signal.set,
+                    metrics=self.metrics,
+                    export_spans=self._export_spans,
                 )
                 await tick_loop.run(self._rebalancing)
                 deadline.reschedule(asyncio.get_running_loop().time() + _FLUSH_TIMEOUT_S)

@@ -35,7 +35,9 @@ from warrener_services.scheduler.engine import PostCommitActions, SchedulerEngin
 from warrener_services.scheduler.handlers.message_decoding import HINT_KINDS, split_reports
 from warrener_services.scheduler.loop.crash_points import crash_point
 from warrener_services.scheduler.loop.input_buffer import IncomingMessageBuffer, MessageBatchSizer
+from warrener_services.scheduler.loop.metrics import SchedulerMetrics
 from warrener_services.scheduler.loop.publisher import OutboxPublisher
+from warrener_services.scheduler.tick.activity import TickActivity
 
 log = structlog.get_logger(__name__)
 
@@ -85,18 +87,21 @@ class TickLoop:
         plan_large_run: Callable[[RunId], object],
         request_rebalance: Callable[[], object],
         signal_events: Callable[[], object],
+        metrics: SchedulerMetrics,
+        export_spans: Callable[[TickActivity], None] | None = None,
     ) -> None:
         """Create the loop.
 
         The callbacks connect it to the rest of the service. `load` reloads the scheduler's state, and `plan_large_run`
         queues a run that is too large for one tick. `request_rebalance` requests larger limit allocations, and
-        `signal_events` wakes the event processor.
+        `signal_events` wakes the event processor. `export_spans` receives the activity of each committed tick.
         """
         self._engine, self._store, self._clock, self._publisher = engine, store, clock, publisher
         self._reports, self._submissions, self._wakeup, self._load = reports, submissions, wakeup, load
         self._plan_large_run = plan_large_run
         self._request_rebalance = request_rebalance
         self._signal_events = signal_events
+        self._metrics, self._export_spans = metrics, export_spans
         self._batch_sizer = MessageBatchSizer()
         self._in_progress: deque[_InFlightTick] = deque()
         self._postponed: set[int] = set()  # The `id()` of each submission that a tick has postponed.
@@ -207,10 +212,13 @@ class TickLoop:
                 computed.set()  # If the store runs ticks in its own thread, rounds never overlap.
             return done
 
+        started_s = asyncio.get_running_loop().time()
         try:
             effects = await self._store.apply(work)
-        except BaseException:
+        except BaseException as error:
             self._publisher.restore_confirmed(sent)
+            if isinstance(error, Exception):
+                self._metrics.record_failure()
             raise
         crash_point("scheduler.after-commit")
         for point in effects.crash_points:
@@ -223,6 +231,10 @@ class TickLoop:
             self._request_rebalance()
         if effects.has_inbox_items:
             self._signal_events()
+        if effects.activity is not None:
+            self._metrics.record_commit(effects.activity, asyncio.get_running_loop().time() - started_s)
+            if self._export_spans is not None:
+                self._export_spans(effects.activity)
 
     # ── Error handling ───────────────────────────────────────────────────────────────────────────────────────
 

@@ -29,10 +29,12 @@ from warrener.workflows.planning.run_admission import build_definition_row
 from warrener.workflows.spec.job_forms import may_work_in_run_dir
 from warrener_services.scheduler.state.runs import MAX_CACHED_DIGESTS, ChunkedRunExpansion
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
+from warrener_services.scheduler.tick.activity import TickActivity, get_run_start
 from warrener_services.scheduler.tick.alerts import build_run_end_alerts, build_task_end_alerts
 from warrener_services.scheduler.tick.outbox import TickOutbox
 
 _RESTART_TRANSITIONS = (RunTransition.REOPEN, RunTransition.REPLAN, RunTransition.QUEUE)
+_START_TRANSITIONS = (RunTransition.EXPAND, RunTransition.REOPEN)
 _FINAL_TRANSITIONS = {
     RunState.SUCCEEDED: RunTransition.SUCCEED,
     RunState.FAILED: RunTransition.FAIL,
@@ -56,8 +58,16 @@ class TickRuns:
     """A tick's view of the runs, which overlays its uncommitted changes on the cache and the database."""
 
     def __init__(
-        self, state: SchedulerState, tx: Transaction, now: datetime, outbox: TickOutbox, changes: ChangeSet
+        self,
+        state: SchedulerState,
+        tx: Transaction,
+        now: datetime,
+        outbox: TickOutbox,
+        changes: ChangeSet,
+        *,
+        activity: TickActivity,
     ) -> None:
+        self._activity = activity
         self._state, self._tx, self._now, self._outbox, self._changes = state, tx, now, outbox, changes
         self.new: dict[RunId, RunRow] = {}
         self.changed: dict[RunId, RunRow] = {}
@@ -198,10 +208,13 @@ class TickRuns:
         self.mark_dirty(run)
         if transition in _RESTART_TRANSITIONS:
             run.deadline_base_at = self._now
+        if transition in _START_TRANSITIONS:
+            self._activity.started_runs.append(run)
         if run.state in FINAL_RUN_STATES:
             run.paused_at = run.not_before = run.expires_at = run.waits_for = run.cancelled_by_operator = None
             self._state.runs.forget(run.id)
             self.ended.append(run)
+            self._activity.ended_runs.append((run, run.state, get_run_start(run)))
             if run.notify_to is not None:
                 self._changes.alerts.extend((alert, self._now) for alert in build_run_end_alerts(run))
             if run.parent is not None:

@@ -17,7 +17,7 @@ from typing import Any
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, WorkerName, get_run_shard
-from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskTransition, apply_transition
+from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskState, TaskTransition, apply_transition
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.events import EventProcessorInboxRow, EventProcessorInboxType
@@ -37,6 +37,7 @@ from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.state.maps import ActiveMap
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
+from warrener_services.scheduler.tick.activity import TickActivity, get_run_start
 from warrener_services.scheduler.tick.alerts import build_dead_letter_alert
 from warrener_services.scheduler.tick.attempts import TickAttempts
 from warrener_services.scheduler.tick.cpu_budget import TickCpuBudget
@@ -55,6 +56,8 @@ MAX_PLANNING_COST = 500_000_000
 _ATTEMPT_FIELDS = dict.fromkeys(
     ("worker", "instance_id", "dispatched_at", "started_at", "cause", "message", "exit_code", "kept_dir")
 )
+_LAST_ATTEMPT_STATES = FINAL_TASK_STATES | {TaskState.DEFERRED}
+"""The states that end an attempt without `record_attempt`, which is called whenever another attempt will follow."""
 
 
 @dataclass(slots=True)
@@ -94,9 +97,10 @@ class Tick:
         self.state, self.config, self.tx, self.now = state, config, tx, now
         self.changes = ChangeSet()
         """The changes to write to the database. They are complete only in the result of `finalize`."""
+        self.activity = TickActivity(now)
         self.outbox = TickOutbox(config, now, state.fleet.get_heartbeat_seq)
         self.tasks = TickTasks(state, tx)
-        self.runs = TickRuns(state, tx, now, self.outbox, self.changes)
+        self.runs = TickRuns(state, tx, now, self.outbox, self.changes, activity=self.activity)
         self.maps = TickMaps(tx, self.changes.maps)
         self.attempts = TickAttempts()
         self.throttles = TickThrottles(state, tx, self.runs, self.tasks)
@@ -134,6 +138,9 @@ class Tick:
             )
         if fields.get("scheduling_key", row.scheduling_key) != row.scheduling_key:
             self.tasks.mark_key_changed(row)
+        if new_state in _LAST_ATTEMPT_STATES and row.state in IN_FLIGHT_STATES:
+            started_at, worker = fields.get("started_at") or row.started_at, fields.get("worker") or row.worker
+            self.activity.add_attempt(row, transition, started_at, fields.get("cause"), worker, fields.get("exit_code"))
         row.state, row.wait_type, row.child_run = new_state, None, None
         for name, value in fields.items():
             setattr(row, name, value)
@@ -144,6 +151,7 @@ class Tick:
             if row.has_failed and row.policy.allow_failure:
                 row.excused = True
             self.tasks.add_finished(row)
+            self.activity.finished_task_states.append(new_state)
             if row.policy.uses_events:
                 self.add_inbox_item(EventProcessorInboxType.TASK_ENDED, format_task_key(row.ref))
             self.state.crashes.forget(row.ref)
@@ -243,6 +251,8 @@ class Tick:
         *, worker: WorkerName | None = None, was_circuit_open: bool = False,
     ) -> None:  # fmt: skip
         """Add a task's current attempt to the history, before the task gets another attempt."""
+        if row.state in IN_FLIGHT_STATES:
+            self.activity.add_attempt(row, transition, row.started_at, cause, worker or row.worker, exit_code)
         if transition is not TaskTransition.REQUEUE:
             row.requeues = 0
         self.changes.attempts.ended.append(
@@ -274,6 +284,8 @@ class Tick:
         for change in changes.tasks.updated:
             self.tasks.changed[change.row.ref] = change
             self.state.schedule_poll(change.row.due_at)
+            if change.row.state in FINAL_TASK_STATES and change.row.state is not change.old_state:
+                self.activity.finished_task_states.append(change.row.state)
         for entry in changes.maps.new:
             self.maps.save(entry, is_new=True)
         for entry in changes.maps.updated:
@@ -411,7 +423,15 @@ class Tick:
         changes.workers.cleared_quarantines = sorted(host for host, entry in self.quarantines.items() if entry is None)
         self.outbox.finalize(self.runs.read_many(self.outbox.runs_with_events))
         changes.messages.outgoing, changes.messages.sent_ids = self.outbox.reliable, sent
+        if self.config.is_run_sampled is not None:
+            self._add_run_start_times()
         return changes
+
+    def _add_run_start_times(self) -> None:
+        """Look up the times from which the IDs of the runs' spans are derived, for the spans that refer to them."""
+        run_ids = {row.run for row, *_ in self.activity.ended_attempts}
+        run_ids.update(run.parent for run, *_ in self.activity.ended_runs if run.parent is not None)
+        self.activity.run_started_at = {run.id: get_run_start(run) for run in self.runs.read_many(run_ids).values()}
 
     def _collect_epochs(self) -> dict[int, int]:
         """Return the epochs of the shards that this tick writes to or replies for."""

@@ -11,12 +11,14 @@ from typing import Any, cast
 
 import pytest
 
-from tests.support.scheduler_harness import SchedulerHarness
+from tests.support.metrics import Scrape
+from tests.support.scheduler_harness import SchedulerHarness, call
 from warrener.broker.base import BrokerDelivery
 from warrener.core.errors import FencedError, StoreRejectedError, StoreUnavailableError
 from warrener_services.scheduler.engine import PostCommitActions
 from warrener_services.scheduler.loop import tick_loop
 from warrener_services.scheduler.loop.input_buffer import IncomingMessageBuffer
+from warrener_services.scheduler.loop.metrics import SchedulerMetrics
 from warrener_services.scheduler.loop.tick_loop import TickLoop
 
 FIRST, SECOND = (
@@ -105,6 +107,7 @@ def make_tick_loop(store: Any, buffer: _FakeInputBuffer, updates: asyncio.Event)
         plan_large_run=lambda _: None,
         request_rebalance=lambda: None,
         signal_events=lambda: None,
+        metrics=SchedulerMetrics(),
     )
 
 
@@ -121,6 +124,36 @@ async def test_round_never_builds_on_state_of_failed_round() -> None:
     await running
     assert not store.used_uncommitted_state
     assert store.applied == [[FIRST], [FIRST], [SECOND]]
+
+
+async def test_tick_whose_commit_fails_is_counted_only_when_it_is_repeated(harness: SchedulerHarness) -> None:
+    failures = [StoreRejectedError("the commit failed")]
+
+    async def apply(work: Any) -> Any:
+        def fail_after_work(tx: Any) -> Any:
+            result = work(tx)
+            if failures:
+                raise failures.pop()
+            return result
+
+        return await harness.store.apply(fail_after_work)
+
+    async def load() -> None:
+        harness.transact(lambda tx: harness.engine.load(tx, harness.epochs, harness.now))
+
+    loop = make_tick_loop(
+        SimpleNamespace(apply=apply, transact=harness.store.transact), _FakeInputBuffer(), asyncio.Event()
+    )
+    exported: list[Any] = []
+    loop._engine, loop._load, loop._export_spans = harness.engine, load, exported.append
+    submission = harness.make_delivery(harness.make_submission({"a": call()}))
+    await loop._handle([submission])
+    await loop._handle([submission])  # The broker delivers it again.
+
+    found = Scrape.from_samples(loop._metrics.iter_samples(shards_led=4))
+    assert found.sum("warrener_scheduler_tick_failures_total") == 1
+    assert found.sum("warrener_scheduler_tick_duration_seconds_count") == len(exported) == 2
+    assert found.sum("warrener_runs_started_total") == 1
 
 
 async def test_hanging_round_ends_session(monkeypatch: pytest.MonkeyPatch) -> None:

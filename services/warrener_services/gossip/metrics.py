@@ -1,0 +1,31 @@
+"""The Prometheus metrics of the gossip service."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+
+from warrener.membership.base import GossipMember, MemberStatus
+from warrener.membership.tags import QUERY_ONLY_TAG
+from warrener.runtime.metrics import Metric, Sample
+
+MEMBERS = Metric(
+    "warrener_gossip_members",
+    "gauge",
+    "Hosts in the gossip pool that are `alive`, `leaving`, `left` or `failed`, as this service sees them. "
+    "Each gossip service sees the whole pool, so combine several with `max`.",
+    ("status",),
+)
+NOTIFICATIONS = Metric(
+    "warrener_notification_sends_total",
+    "counter",
+    "Tries to send a notification by `email` or `webhook`. "
+    "The result is `sent`, `retry` (no server accepted it), `unconfirmed` or `rejected`.",
+    ("channel", "result"),
+)
+
+
+def build_member_samples(members: Iterable[GossipMember]) -> list[Sample]:
+    """Count the members by status, except for those that have joined only to send a query."""
+    counts = Counter(member.status for member in members if QUERY_ONLY_TAG not in member.tags)
+    return [MEMBERS.sample(counts[status], status) for status in MemberStatus]
