@@ -109,6 +109,12 @@ REQUIREMENTS = {
     "serf": Requirement(
         "needs Serf", Tier.STANDARD, ("serf_agent",), ("serf",), _unless_installed("Serf", "serf", "fleet")
     ),
+    "prometheus": Requirement(
+        "needs Prometheus and promtool",
+        Tier.STANDARD,
+        programs=("prometheus",),
+        skip_reason=_unless_installed("Prometheus", "promtool", "prometheus"),
+    ),
     "samtools": Requirement("needs bwa, samtools and bcftools", Tier.STANDARD, skip_reason=_unless_samtools),
     "browser": Requirement("needs Chromium", Tier.STANDARD, ("browser",), skip_reason=_chromium_missing),
     "nginx": Requirement(
@@ -206,10 +212,8 @@ def _check_started_servers(item: pytest.Item) -> Generator[None]:
         program = Path(str(next(iter(command)))).name
         for marker, requirement in REQUIREMENTS.items():
             if program in requirement.programs and not item.get_closest_marker(marker):
-                pytest.fail(
-                    f"This test starts {program}. Use the `{requirement.fixtures[0]}` fixture,"
-                    f" or add @pytest.mark.{marker}."
-                )
+                advice = f"Use the `{requirement.fixtures[0]}` fixture, or add" if requirement.fixtures else "Add"
+                pytest.fail(f"This test starts {program}. {advice} @pytest.mark.{marker}.")
         return start(name, command, **options)
 
     with pytest.MonkeyPatch.context() as patch:

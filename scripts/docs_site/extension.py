@@ -110,7 +110,9 @@ def _iter_file_pages(app: Sphinx, linked: set[Path]) -> Iterator[tuple[str, dict
 def _render_file(app: Sphinx, file: Path) -> str:
     if not file.is_file() or file.stat().st_size > _MAX_SHOWN_BYTES or b"\0" in file.read_bytes():
         return "<p>See the repository.</p>"
-    language = {".py": "python", ".yaml": "yaml", ".toml": "toml", ".md": "markdown"}.get(file.suffix, "none")
+    language = {".py": "python", ".yaml": "yaml", ".yml": "yaml", ".toml": "toml", ".md": "markdown"}.get(
+        file.suffix, "none"
+    )
     code = app.builder.highlighter.highlight_block(file.read_text(errors="replace"), language, force=True)
     return f'<div class="highlight-{language}">{code}</div>'
 

@@ -13,6 +13,7 @@ GENERATORS = {
     "asyncapi": "the AMQP contract, from the message types and the topology",
     "language": "the list of workflow fields that are not implemented yet",
     "man_page": "the manual page, from the help texts of the CLI",
+    "metrics": "the Prometheus metrics and alert rules, from their definitions",
     "settings": "the settings reference, from the settings classes",
     "states": "the state diagrams and join tables, from the transition tables",
 }
