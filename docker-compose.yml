@@ -36,7 +36,10 @@ x-service: &service
 x-settings: &settings
   WARRENER_BROKER_FILE: /run/secrets/broker
   WARRENER_KEYS: /run/secrets
-  WARRENER_HEALTH: unix:/tmp/health.sock
+  WARRENER_HEALTH: http://0.0.0.0:9464 # It also serves /metrics. The port is not published.
+
+# The name `warrener-metrics` resolves to all Warrener services, which is how monitoring/prometheus.yml finds them.
+x-scraped: &scraped {aliases: [warrener-metrics]}
 
 # These services start their own Serf agent, which gossips on the `services` network.
 x-agent: &agent
@@ -46,7 +49,7 @@ x-agent: &agent
 x-scheduler: &scheduler
   <<: *service
   command: [serve, scheduler]
-  networks: [services, storage]
+  networks: {services: *scraped, storage: {}}
   secrets: [broker, store, submit.key, claims.key, dispatch.key, dispatch.pub]
   depends_on: &servers
     mail: {condition: service_started}
@@ -55,7 +58,7 @@ x-scheduler: &scheduler
 
 x-worker: &worker
   <<: *service
-  networks: [services]
+  networks: {services: *scraped}
   secrets: [broker, dispatch.pub, gossip.key]
   depends_on:
     mail: {condition: service_started}
@@ -171,7 +174,7 @@ services:
     <<: *service
     hostname: gateway
     command: [serve, gateway]
-    networks: [services, storage]
+    networks: {services: *scraped, storage: {}}
     ports: ["127.0.0.1:${STACK_PORT:-8080}:8080"]
     secrets: [broker, store, token]
     environment:
@@ -188,7 +191,7 @@ services:
     <<: *service
     hostname: gossip
     command: [serve, gossip]
-    networks: {services: {aliases: [gossip.services]}, storage: {}}
+    networks: {services: {aliases: [gossip.services, warrener-metrics]}, storage: {}}
     secrets: [broker, store, gossip.key, mail.crt, dispatch.key, dispatch.pub]
     environment:
       <<: [*settings, *agent]

@@ -5,6 +5,7 @@ The test is skipped if no Docker engine is available or the images are missing.
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import socket
@@ -19,8 +20,10 @@ import httpx
 import pytest
 
 from tests.chaos.compose.docker import DockerCompose, StackError
+from tests.support.metrics import Scrape
 from tests.support.sampling import SEED
 from tests.support.servers.process import ManagedProcess, ServerError
+from tests.support.waiting import wait_until_sync
 
 ROOT = Path(__file__).parents[2]
 DATA = Path(os.environ.get("STACK_DOCKER_DATA", "/var/lib/docker"))
@@ -97,6 +100,25 @@ def _stack(*args: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+_SCRAPE_SCRIPT = """
+import json, socket, urllib.request
+opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+addresses = socket.gethostbyname_ex("warrener-metrics")[2]
+print(json.dumps([opener.open(f"http://{address}:9464/metrics", timeout=30).read().decode() for address in addresses]))
+"""
+
+
+def _scrape_services(stack: DockerCompose) -> list[Scrape]:
+    """Find and scrape the services from inside the container network, as monitoring/prometheus.yml does."""
+    output = stack.docker("exec", stack.list_containers()["mail"].id, "python", "-c", _SCRAPE_SCRIPT)
+    return [Scrape(text) for text in json.loads(output)]
+
+
+def _has_one_leader_for_each_shard(scrapes: list[Scrape]) -> bool:
+    led = sum(scrape.sum("warrener_scheduler_shards") for scrape in scrapes if scrape.has("warrener_scheduler_shards"))
+    return [scrape.sum("warrener_shards") for scrape in scrapes if scrape.has("warrener_shards")] == [led]
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(480)
 def test_stack_starts_and_neither_loses_nor_duplicates_runs_under_faults(stack: DockerCompose) -> None:
@@ -121,6 +143,13 @@ def test_stack_starts_and_neither_loses_nor_duplicates_runs_under_faults(stack: 
         assert link == f"{gateway}/login"
         browser.post("/login", json={"code": code}).raise_for_status()
         assert "<title>" in browser.get("/runs").raise_for_status().text
+
+    # The schedulers may still be dividing the shards.
+    scrapes = wait_until_sync(lambda: _scrape_services(stack), _has_one_leader_for_each_shard, timeout_s=60)
+    services = [name for scrape in scrapes for name in scrape.list_values("warrener_build_info", "service")]
+    assert sorted(services) == sorted(
+        ["gateway", "gossip", *["scheduler", "worker of env", "worker of stage", "worker of job"] * 2]
+    )
 
     trial = _stack("test", "--short", "--no-build", "--seed", str(SEED))
     print(trial.stdout)  # noqa: T201 - Useful in the test report.

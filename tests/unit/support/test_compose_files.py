@@ -95,6 +95,20 @@ def test_workers_have_no_database_access_or_signing_key(name: str) -> None:
     assert any(volume.endswith(":/site") for volume in worker["volumes"])
 
 
+def test_scrape_configuration_finds_every_warrener_service() -> None:
+    (job,) = yaml.safe_load((ROOT / "monitoring/prometheus.yml").read_text())["scrape_configs"]
+    (discovery,) = job["dns_sd_configs"]
+    (alias,) = discovery["names"]
+    for name, service in SERVICES.items():
+        networks = service["networks"] if isinstance(service["networks"], dict) else {}
+        found_on = [network for network, options in networks.items() if alias in options.get("aliases", ())]
+        if service.get("command", [""])[0] == "serve":
+            assert found_on == ["services"], name  # On two networks, it would be scraped twice.
+            assert service["environment"]["WARRENER_HEALTH"] == f"http://0.0.0.0:{discovery['port']}", name
+        else:
+            assert found_on == [], name
+
+
 def test_workers_have_distinct_names() -> None:
     names = [SERVICES[name]["environment"]["WARRENER_WORKER"] for name in WORKERS]
     assert len(set(names)) == len(WORKERS)
