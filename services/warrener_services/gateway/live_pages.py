@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import json
 import math
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Hashable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -27,7 +28,7 @@ from warrener_services.gateway.long_polling import ANY_RUN, RunChangeWaiter, Run
 MIN_INTERVAL_S = 0.4
 """The minimum time between the starts of two renders of a page."""
 MAX_PAGE_SHARE = 0.05
-"""The maximum fraction of the time during which one page is being rendered."""
+"""The maximum fraction of a core for the renders of one page."""
 MAX_RUN_SHARE = 0.07
 """The same limit for all pages of one run together, such as its views and its tasks."""
 MAX_TOTAL_SHARE = 0.25
@@ -40,6 +41,11 @@ HEARTBEAT_INTERVAL_S = 5.0
 
 _MAX_CONCURRENT_RENDERS = 2
 _COST_SAMPLES = 5
+_WAIT_WEIGHT = 0.2
+"""How much the time counts that a render spends waiting.
+
+It cannot be free, because the database may be working. But it is often a wait for a core that is running jobs.
+"""
 _MIN_SEARCHED_PIECE_CHARS = 24
 
 Patch = list[str | list[int]]
@@ -106,7 +112,7 @@ Renderer = Callable[[], Awaitable[Snapshot]]
 
 
 def compute_page_share(costs_s: Collection[float], total_share: float) -> float:
-    """Return the fraction of the time that each of some pages may use, given how long they take to render.
+    """Return the fraction of a core that each of some pages may use, given the cost of their renders.
 
     This is max-min fairness: cheap pages get all that they can use, and the expensive ones divide the rest equally.
     """
@@ -146,15 +152,15 @@ class LivePage:
         self.earliest_render_s = -math.inf
         self._idle_render_s = -math.inf
         self._registry, self._waiter = registry, waiter
-        self._durations_s: deque[float] = deque(maxlen=_COST_SAMPLES)
+        self._costs_s: deque[float] = deque(maxlen=_COST_SAMPLES)
         self._is_stale = True
         self._lock = asyncio.Lock()
         self._round = 0
 
     @property
     def cost_s(self) -> float:
-        """How long a render takes. The longer of the recent renders have also waited for other work in the process."""
-        return min(self._durations_s, default=0.0)
+        """The cost of a render. The higher of the recent measurements include other work of the process."""
+        return min(self._costs_s, default=0.0)
 
     def request_render(self) -> int:
         """Ask for a render as soon as the pacing allows it, and return the number that it will have."""
@@ -191,6 +197,7 @@ class LivePage:
         clock = asyncio.get_running_loop().time
         async with self._registry.render_slots:
             started_s, is_final = clock(), self._registry.watchers.closed
+            started_cpu_s = self._registry.get_cpu_s()
             self.started_renders += 1
             self._is_stale = False
             self._waiter.clear()
@@ -204,7 +211,8 @@ class LivePage:
             self.snapshot = snapshot
             self.version += 1
         self.latest_render, self.is_final = self.started_renders, is_final
-        self._durations_s.append(clock() - started_s)
+        elapsed_s, cpu_s = clock() - started_s, self._registry.get_cpu_s() - started_cpu_s
+        self._costs_s.append(max(min(cpu_s, elapsed_s), _WAIT_WEIGHT * elapsed_s))
         interval_s = max(MIN_INTERVAL_S, self.cost_s / self._registry.compute_share(self.run))
         idle_interval_s = min(max(MIN_IDLE_INTERVAL_S, self.cost_s / IDLE_SHARE), MAX_IDLE_INTERVAL_S)
         self.earliest_render_s = started_s + interval_s
@@ -214,13 +222,14 @@ class LivePage:
 class LivePageRegistry:
     """The pages that are open in browsers, in one gateway."""
 
-    def __init__(self, watchers: RunChangeWaiterRegistry) -> None:
-        self.watchers = watchers
+    def __init__(self, watchers: RunChangeWaiterRegistry, get_cpu_s: Callable[[], float] = time.process_time) -> None:
+        """Create the registry. `get_cpu_s` returns the CPU time of the process, as queries run in other threads."""
+        self.watchers, self.get_cpu_s = watchers, get_cpu_s
         self.render_slots = asyncio.Semaphore(_MAX_CONCURRENT_RENDERS)
         self._pages: dict[Hashable, tuple[LivePage, ExitStack]] = {}
 
     def compute_share(self, run: str) -> float:
-        """Return the fraction of the time that each page of a run may currently use."""
+        """Return the fraction of a core that each page of a run may currently use."""
         pages = [page for page, _ in self._pages.values()]
         share = compute_page_share([page.cost_s for page in pages], MAX_TOTAL_SHARE)
         if run == ANY_RUN:

@@ -78,7 +78,7 @@ class Viewer:
 class Gateway:
     def __init__(self, group: asyncio.TaskGroup) -> None:
         self.watchers = RunChangeWaiterRegistry()
-        self.registry = LivePageRegistry(self.watchers)
+        self.registry = LivePageRegistry(self.watchers, asyncio.get_running_loop().time)
         self.tasks: list[asyncio.Task[None]] = []
         self._group = group
 
@@ -159,6 +159,15 @@ async def test_views_of_one_run_share_a_budget() -> None:
         await gateway.keep_changing(*routes, duration_s=60)
         used_s = sum(route.renders * route.cost_s for route in routes)
         assert used_s == pytest.approx(60 * live_pages.MAX_RUN_SHARE, rel=0.1)
+
+
+@virtual_time
+async def test_waiting_for_the_database_slows_a_page_less_than_using_the_cpu() -> None:
+    async with start_gateway() as gateway:
+        gateway.registry.get_cpu_s = lambda: 0
+        gateway.open(route := Route(cost_s=0.25))
+        await gateway.keep_changing(route, duration_s=20)
+        assert 19 <= route.renders <= 21
 
 
 @virtual_time
