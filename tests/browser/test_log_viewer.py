@@ -116,9 +116,9 @@ async def test_long_log_can_be_searched_linked_and_scrolled_in_a_bounded_documen
     await expect(page.locator(".log-line")).to_have_count(2000)
 
     await page.get_by_label("Search the log").fill("777.")
-    await expect(page.locator("#log-matches")).to_have_text("1 of 21 matching lines")
+    await expect(page.locator("#log-matches")).to_have_text("1 of 21 lines")
     await page.keyboard.press("Shift+Enter")
-    await expect(page.locator("#log-matches")).to_have_text("21 of 21 matching lines")
+    await expect(page.locator("#log-matches")).to_have_text("21 of 21 lines")
     await page.get_by_label("Next match").click()
     await page.get_by_label("Next match").click()
     await expect(page.locator("#L1777.is-current mark")).to_be_in_viewport()

@@ -145,7 +145,7 @@ function refresh() {
 
 function showMatchCount() {
   const position = matches.indexOf(currentMatch) + 1;
-  const count = formatCount(matches.length, "matching line");
+  const count = formatCount(matches.length, "line");
   setText(getPart("matches"), pattern ? `${position ? `${position.toLocaleString("en")} of ` : ""}${count}` : "");
 }
 
