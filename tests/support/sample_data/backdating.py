@@ -5,11 +5,11 @@ The order of the runs, and the proportions of the times within each run, stay as
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from random import Random
 
-from sqlalchemy import BigInteger, Connection, Table, cast, select, type_coerce, update
+from sqlalchemy import BigInteger, Connection, Double, Table, bindparam, cast, select, type_coerce, update
 
 from warrener.core.ids import get_creation_key
 from warrener.db import tables
@@ -33,6 +33,7 @@ def backdate_runs(connection: Connection) -> None:
     rows = sorted(connection.execute(select(runs)), key=lambda row: get_creation_key(row.id))
     finished = [row for row in rows if row.parent is None and row.finished_at]
     unfinished = [row for row in rows if row.parent is None and not row.finished_at]
+    moves: list[Mapping[str, object]] = []
     for group, oldest, newest in (
         (finished, timedelta(days=7), timedelta(hours=3)),
         (unfinished, timedelta(minutes=55), timedelta(minutes=4)),
@@ -41,22 +42,25 @@ def backdate_runs(connection: Connection) -> None:
             age = newest + (oldest - newest) * ((index + rng.random() / 3) / len(group)) ** 1.5
             duration = _DURATIONS.get(row.workflow, _DEFAULT_DURATION) * rng.uniform(0.7, 1.3)
             factor = (duration if row.finished_at else age) / ((row.finished_at or now) - row.accepted_at)
+            old_us, new_us = tables.to_microseconds(row.accepted_at), tables.to_microseconds(now - age)
             family = [row.id, *(child.id for child in rows if child.parent == row.id)]
-            _move_times(connection, family, row.accepted_at, now - age, factor)
+            moves += [{"run_id": run, "old_us": old_us, "new_us": new_us, "factor": factor} for run in family]
+    for table in tables.metadata.tables.values():
+        _move_times(connection, table, moves)
     _scale_usage(connection, rng)
 
 
-def _move_times(connection: Connection, runs: Sequence[str], old: datetime, new: datetime, factor: float) -> None:
-    """Move the time `old` to `new` in all rows of some runs, and multiply the distances from it by `factor`."""
-    old_us, new_us = tables.to_microseconds(old), tables.to_microseconds(new)
-    for table in tables.metadata.tables.values():
-        owner = table.c.id if table is tables.runs else next((table.c[n] for n in _RUN_COLUMNS if n in table.c), None)
-        values = {
-            name: cast((type_coerce(table.c[name], BigInteger) - old_us) * factor, BigInteger) + new_us
-            for name in _list_time_columns(table)
-        }
-        if owner is not None and values:
-            connection.execute(update(table).where(owner.in_(runs)).values(values))
+def _move_times(connection: Connection, table: Table, moves: Sequence[Mapping[str, object]]) -> None:
+    """In the rows of each `run_id`, move the time `old_us` to `new_us`, and multiply distances from it by `factor`."""
+    run = table.c.id if table is tables.runs else next((table.c[n] for n in _RUN_COLUMNS if n in table.c), None)
+    old_us, new_us = bindparam("old_us", type_=BigInteger), bindparam("new_us", type_=BigInteger)
+    factor = bindparam("factor", type_=Double)
+    values = {
+        name: cast((type_coerce(table.c[name], BigInteger) - old_us) * factor, BigInteger) + new_us
+        for name in _list_time_columns(table)
+    }
+    if run is not None and values:
+        connection.execute(update(table).where(run == bindparam("run_id")).values(values), moves)
 
 
 def _list_time_columns(table: Table) -> list[str]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.support.sample_data.realistic import poll_until, wait_for_tasks
+from tests.support.sample_data.realistic import acknowledge_alert, poll_until, wait_for_tasks
 from warrener.broker.base import Broker, Message
 from warrener.broker.topology import REPORTS_EXCHANGE
 from warrener.client.async_client import AsyncClient
@@ -94,6 +94,5 @@ async def create_hostile_data(client: AsyncClient, broker: Broker) -> dict[str, 
     message = Message(REPORTS_EXCHANGE, "0", SHORT_TEXT, LOG_TEXT.encode(), SHORT_TEXT, headers={SHORT_TEXT: TEXT})
     await broker.publish(message)
     await poll_until(client.list_dead_letters, lambda letters: len(letters) > count)
-    alerts = await poll_until(client.list_alerts)
-    await client.ack_alert(alerts[0].id, by=owner, note=TEXT)
+    await acknowledge_alert(client, "hostile/blocked", by=owner, note=TEXT)
     return {"hostile": finished.id, "hostile-running": running.id}

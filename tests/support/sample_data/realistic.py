@@ -47,6 +47,15 @@ async def wait_for_tasks(client: AsyncClient, run: str, state: str, count: int =
     await poll_until(lambda: client.list_tasks(run, state=[state]), lambda page: len(page.tasks) >= count)
 
 
+async def acknowledge_alert(client: AsyncClient, text: str, *, by: str, note: str) -> None:
+    """Wait for the first alert that mentions a text, and acknowledge it."""
+
+    async def find() -> list[int]:
+        return [alert.id for alert in await client.list_alerts() if text in alert.model_dump_json()]
+
+    await client.ack_alert(min(await poll_until(find)), by=by, note=note)
+
+
 async def create_realistic_data(client: AsyncClient, broker: Broker) -> dict[str, str]:
     """Run the sample workflows, and return the IDs of the notable runs by a name for each, such as `failed`."""
     builder = _Builder(client)
@@ -159,5 +168,4 @@ async def _cause_incidents(client: AsyncClient, broker: Broker) -> None:
         await broker.publish(Message(REPORTS_EXCHANGE, "submissions", "submit/1", body, f"portal-{number}"))
     await broker.publish(Message(REPORTS_EXCHANGE, "0", "reports/9", b'{"worker": "job-node-07"}', "job-node-07-1"))
     await poll_until(client.list_dead_letters, lambda letters: len(letters) >= 3)
-    alerts = await poll_until(client.list_alerts, lambda alerts: len(alerts) >= 2)
-    await client.ack_alert(alerts[-1].id, by="tomas", note="I have asked the provider to send it again.")
+    await acknowledge_alert(client, "prices/last-week", by="tomas", note="I have asked the provider to send it again.")

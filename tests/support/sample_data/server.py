@@ -102,6 +102,7 @@ class SampleServer:
         record = self._read_record()
         return Settings.read(
             state=self.directory / "state", host="head-01", site="campus", shards=4, health="off", inherit_env=True,
+            lease=timedelta(minutes=10),  # The running attempts must survive on a very busy machine.
             load_throttle=False, stop_timeout=timedelta(seconds=1), **build_ui_settings(record.port, record.public_url),
         )  # fmt: skip
 
