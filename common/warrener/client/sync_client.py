@@ -223,6 +223,7 @@ class Client(_BlockingWrapper[_CombinedClientApi]):
     list_tasks = blocking(_CombinedClientApi.list_tasks)
     list_all_tasks = blocking(_CombinedClientApi.list_all_tasks)
     get_stats = blocking(_CombinedClientApi.get_stats)
+    get_params = blocking(_CombinedClientApi.get_params)
     get_graph = blocking(_CombinedClientApi.get_graph)
     get_timeline = blocking(_CombinedClientApi.get_timeline)
     get_resources = blocking(_CombinedClientApi.get_resources)

@@ -19,7 +19,19 @@ from warrener_services.cli.options import ProfileOption, select_profile
 _EPILOG = "Start with `warrener workflows init` or `warrener run FILE`. See COMMAND --help."
 
 _COMMON_COMMANDS = ("run", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy", "ui", "up")
-_MORE_COMMANDS = ("submit", "tasks", "stats", "workflows", "data", "events", "workers", "admin", "config", "serve")
+_MORE_COMMANDS = (
+    "submit",
+    "tasks",
+    "stats",
+    "report",
+    "workflows",
+    "data",
+    "events",
+    "workers",
+    "admin",
+    "config",
+    "serve",
+)
 """The order of the other commands in the help. Commands that are not listed follow in alphabetical order."""
 
 
@@ -41,7 +53,7 @@ class _RootCommandGroup(ExtensibleCommandGroup):
         headings = {0: "Common commands:", len(_COMMON_COMMANDS): "More commands:"}
         for index, name in enumerate(self.list_commands(ctx)):
             if index in headings:
-                lines += ["", typer.style(headings[index], bold=True)]
+                lines.append(typer.style(headings[index], bold=True))
             summary = (self.commands[name].help or "").partition("\n")[0]
             lines.append(f"  {name:<10} {summary}")
         options = ", ".join(max(option.opts, key=len) for option in self.get_params(ctx))

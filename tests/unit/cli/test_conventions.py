@@ -19,6 +19,7 @@ from warrener_services.cli.__main__ import app
 
 WITHOUT_JSON = {
     "runs provenance": "both of its formats are JSON",
+    "report": "it writes HTML",
     "up": "it runs services",
     "ui": "prints only a link",
     "tasks defer": "prints only a token",
@@ -61,7 +62,7 @@ def test_top_level_help_fits_on_one_screen_with_common_commands_first() -> None:
     listed = [line.split()[0] for line in lines if line.startswith("  ")]
     assert listed[:11] == ["run", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy", "ui", "up"]
     assert sorted(listed) == sorted(cast("TyperGroup", typer.main.get_command(app)).commands)
-    assert len(listed) <= 21
+    assert len(listed) <= 22
 
 
 def test_commands_are_at_most_three_levels_deep() -> None:

@@ -296,6 +296,10 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         """
         return await self._get(ArchivedRunView, build_path("archived-runs", run))
 
+    async def get_params(self, run: str) -> dict[str, Json]:
+        """Return the value of each of a run's parameters, including those that were left at their defaults."""
+        return await self._get(dict[str, Json], build_path("runs", run, "params"))
+
     async def get_outputs(self, run: str) -> dict[str, Json]:
         """Return the outputs of a run's succeeded tasks, by task name."""
         return await self._get(dict[str, Json], build_path("runs", run, "outputs"))

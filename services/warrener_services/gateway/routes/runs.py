@@ -28,7 +28,7 @@ from warrener.api.tasks import DependencyPage, DependencyView, RunExplanationVie
 from warrener.core.errors import ConflictError
 from warrener.core.field_types import MAX_RESPONSE_ITEMS, SanitizeForStorage, UtcDatetime
 from warrener.core.ids import RunId, get_run_shard, is_run_id
-from warrener.core.json_utils import Json, dump_json
+from warrener.core.json_utils import Json, dump_json, parse_json_object
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import TaskState
 from warrener.core.validation_messages import describe_value
@@ -41,6 +41,7 @@ from warrener.maintenance.run_status import load_run_statuses
 from warrener.messages.base import MAX_TAGS, TagText
 from warrener.messages.control import RunCompletionStatus
 from warrener.scheduling.joins import ON_SUCCEEDED, EdgeCondition
+from warrener.workflows.spec.params import parse_params
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import MAX_EXPLAINED, add_wait_reasons, build_run_explanation
 from warrener_services.gateway.queries.runs import (
@@ -236,6 +237,20 @@ async def get_archived_run(
     They are kept for the latest runs of each workflow. `warrener admin archive` reads and restores the rest of a run.
     """
     return await gateway.read(lambda tx: build_archived_run_view(tx, run))
+
+
+@router.get("/runs/{run}/params", summary="Get the parameters of a run, including defaults")
+async def get_params(run: RunIdParam, gateway: GatewayDep) -> dict[str, Json]:
+    """Return the value of each parameter. The run's own `params` has only those that were given at submission."""
+
+    def read(tx: Transaction) -> tuple[str, str | None]:
+        row = find_run(tx, run)
+        return row.params, tx.runs.get_definition(row.digest)
+
+    given, definition = await gateway.read(read)
+    declared = (await asyncio.to_thread(parse_json_object, definition or "{}")).get("params") or {}
+    defaults = {name: spec.default for name, spec in parse_params(declared, []).items()}
+    return defaults | parse_json_object(given)
 
 
 @router.get("/runs/{run}/outputs", summary="Get the outputs of a run's tasks")

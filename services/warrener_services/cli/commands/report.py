@@ -1,0 +1,84 @@
+"""`warrener report`: write a run's report as one HTML file."""
+
+from __future__ import annotations
+
+import sys
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from warrener.core.errors import InvalidRequestError
+from warrener_services.cli.command_groups import command
+from warrener_services.cli.formatting.terminal import print_line
+from warrener_services.cli.options import RunArgument, open_client
+
+if TYPE_CHECKING:
+    from warrener.api.runs import RunDetailView
+    from warrener.client.sync_client import Client
+    from warrener_services.gateway.web.report import ReportedFailure
+
+_MAX_FAILURES, _MAX_LOGS = 20, 5
+"""The number of failed tasks in a report, and the number of those whose logs are included."""
+_EPILOG = """
+[bold]Examples[/bold]
+  warrener report last
+  warrener report k7f2 -o nightly.html
+
+The file has the run's parameters, failures, graph, timeline and resource use. It opens in any browser, without a \
+server or a network.
+"""
+
+
+@command(_EPILOG)
+def report(
+    run: RunArgument,
+    *,
+    output: Annotated[
+        Path | None,
+        typer.Option("--output", "-o", metavar="FILE", help="The file, or - for stdout. Default: WORKFLOW-RUN.html."),
+    ] = None,
+) -> None:
+    """Write a report of a run as one HTML file."""
+    from warrener_services.gateway.web.report import RunReport, render_report
+
+    with open_client() as client:
+        status = client.get_status(run, max_tasks=0)
+        content = RunReport(
+            run=status.model_copy(update={"params": client.get_params(status.id)}),
+            graph=client.get_graph(status.id),
+            timeline=client.get_timeline(status.id),
+            resources=client.get_resources(status.id),
+            failures=_read_failures(client, status),
+            created_at=datetime.now(UTC),
+        )
+    html = render_report(content).encode(errors="replace")
+    if output == Path("-"):
+        sys.stdout.buffer.write(html)
+        return
+    # The name comes from the gateway, which must not be able to choose a directory.
+    output = output or Path(Path(f"{status.workflow}-{status.id}.html").name)
+    try:
+        output.write_bytes(html)
+    except OSError as error:
+        raise InvalidRequestError(f"cannot write {output}: {error.strerror}; choose another file with -o") from error
+    print_line(f"Wrote the report of run {status.id} to {output}")
+
+
+def _read_failures(client: Client, run: RunDetailView) -> list[ReportedFailure]:
+    """Return the first failed tasks of a run, beginning with the one that made it fail, which may be in a child run."""
+    from warrener.client.run_progress import read_log_tail
+    from warrener.client.run_summary import LOG_TAIL_LINES
+    from warrener_services.gateway.web.report import ReportedFailure
+
+    failed = client.list_tasks(run.id, state=["failed", "expired"], limit=_MAX_FAILURES).tasks
+    # A map that has failed items is reported through them.
+    tasks = {(run.id, task.name): (task.name, task) for task in failed if task.items is None}
+    if (first := run.failure) is not None and first.task:
+        tasks.pop((first.run, first.task), None)
+        tasks = {(first.run, first.task): (first.label, client.get_task(first.run, first.task)), **tasks}
+    return [
+        ReportedFailure(label, task, read_log_tail(client, run_id, task, LOG_TAIL_LINES) if index < _MAX_LOGS else ())
+        for index, ((run_id, _), (label, task)) in enumerate(tasks.items())
+    ][:_MAX_FAILURES]

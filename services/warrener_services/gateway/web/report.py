@@ -1,0 +1,102 @@
+"""Render the report of a run: one HTML file that loads nothing, runs no scripts and links to no server."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from importlib.metadata import version
+from typing import Any, TypeVar
+
+from markupsafe import Markup
+
+from warrener.api.base import ResponseModel
+from warrener.api.run_graphs import RunGraphView, RunResourcesView, RunTimelineView
+from warrener.api.runs import RunDetailView
+from warrener.api.tasks import TaskView
+from warrener.core.control_characters import strip_control_characters
+from warrener.core.json_utils import Json, dump_json_unicode
+from warrener.core.redaction import redact_passwords
+from warrener.core.task_states import TaskState
+from warrener_services.gateway.web.charts.graph import render_graph
+from warrener_services.gateway.web.charts.resources import render_resources
+from warrener_services.gateway.web.charts.timeline import render_timeline
+from warrener_services.gateway.web.rendering import render_template
+from warrener_services.gateway.web.static_files import load_static_files
+
+V = TypeVar("V", bound=ResponseModel)
+
+_MAX_TEXT_CHARS = 2_000
+_RESUME_TAG = re.compile(r"(dir|work):[0-9a-f]{16}")
+"""The tags by which `warrener run` finds a run again. They mean nothing to a reader."""
+_URL_QUERY = re.compile(r"(://[^\s?\"'<>]{1,2000}+\?)[^\s\"'<>]+")
+
+
+@dataclass(frozen=True, slots=True)
+class ReportedFailure:
+    """A failed task. `label` is its name, after those of the tasks that started its child run."""
+
+    label: str
+    task: TaskView
+    log_tail: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class RunReport:
+    """The content of a report. `failures` has only the first few failed tasks."""
+
+    run: RunDetailView
+    graph: RunGraphView
+    timeline: RunTimelineView
+    resources: RunResourcesView
+    failures: Sequence[ReportedFailure]
+    created_at: datetime
+
+
+def render_report(report: RunReport) -> str:
+    """Return the HTML document for a report."""
+    files = load_static_files()
+    style = "\n".join(files[name].decode() for name in ("app.css", "charts.css", "report.css"))
+    failed = sum(report.graph.counts.get(state, 0) for state in (TaskState.FAILED, TaskState.EXPIRED))
+    context = {
+        "report": report,
+        "run": report.run,
+        "tags": [tag for tag in report.run.tags if not _RESUME_TAG.fullmatch(tag)],
+        "style": Markup(style),  # noqa: S704 - our own files
+        "style_hash": base64.b64encode(hashlib.sha256(style.encode()).digest()).decode(),
+        "icons": Markup(files["icons.svg"].decode()),  # noqa: S704
+        "graph": render_graph(_redact_view(report.graph), None),
+        "timeline": render_timeline(_redact_view(report.timeline), None),
+        "resources": render_resources(_redact_view(report.resources), None),
+        "omitted_failures": max(0, failed - len(report.failures)),
+        "version": version("warrener"),
+        "shareable": _make_shareable,
+    }
+    return render_template("report.html", context, inline_icons=True)
+
+
+def _redact_view(view: V) -> V:
+    """Redact every string in a view. The name of a map item can contain a URL, for example."""
+
+    def redact(value: Any) -> Any:
+        if isinstance(value, dict):
+            return {key: redact(item) for key, item in value.items()}
+        if isinstance(value, list):
+            return [redact(item) for item in value]
+        return _redact(value) if isinstance(value, str) else value
+
+    return view.model_validate(redact(view.model_dump(mode="json")))
+
+
+def _redact(text: str) -> str:
+    """Hide the password and the query of every URL, because the query of a signed URL is a credential too."""
+    return _URL_QUERY.sub(r"\1***", redact_passwords(text))
+
+
+def _make_shareable(value: Json) -> str:
+    """Return a value as text of bounded length, without control characters or credentials in URLs."""
+    text = _redact(strip_control_characters(value if isinstance(value, str) else dump_json_unicode(value)))
+    return text if len(text) <= _MAX_TEXT_CHARS else f"{text[:_MAX_TEXT_CHARS]}… ({len(text):,} characters)"
