@@ -90,7 +90,7 @@ class CriticalPathFinder:
         yield 0.0, "waiting"
 
     def _find_last_task(self) -> int | None:
-        """Return the task that ended last, or else the unfinished task that is running, or else queued, or else deferred."""
+        """Return the task that ended last or, if some are unfinished, a running, queued or deferred one."""
         last_s = max(self._ends_s, default=NO_END)
         if last_s == NO_END:
             return None

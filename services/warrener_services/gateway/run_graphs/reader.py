@@ -42,6 +42,7 @@ class _CachedRun:
     key: tuple[str, int, bool] | None = None
     snapshot: RunSnapshot = field(default_factory=lambda: RunSnapshot(TaskGrouping()))
     needs: Sequence[int] | None = None
+    resources: RunResourcesView | None = None
     timelines: LRUCache[tuple[TimelineScope, float], RunTimelineView] = field(
         default_factory=lambda: LRUCache(_TIMELINES_PER_RUN)
     )
@@ -112,13 +113,15 @@ class RunGraphReader:
             return view
 
     async def get_resources(self, run: RunRow) -> RunResourcesView:
-        """Return the resources that each group of a run used and requested. This reads every task's report."""
+        """Return the resources that each group of a run used and requested. Any change rereads all reports."""
         async with self._open(run) as cached:
             snapshot = await self._refresh(run, cached)
-        reports: list[tuple[int, str, float | None]] = []
-        for _, numbers in iter_blocks(snapshot.members):
-            reports += await self._store.read(partial(_list_usage, run.id, numbers))
-        return await asyncio.to_thread(build_resources_view, run.id, snapshot, reports)
+            if cached.resources is None:
+                reports: list[tuple[int, str, float | None]] = []
+                for _, numbers in iter_blocks(snapshot.members):
+                    reports += await self._store.read(partial(_list_usage, run.id, numbers))
+                cached.resources = await asyncio.to_thread(build_resources_view, run.id, snapshot, reports)
+            return cached.resources
 
     @asynccontextmanager
     async def _open(self, run: RunRow) -> AsyncIterator[_CachedRun]:
@@ -130,7 +133,7 @@ class RunGraphReader:
             restores = await self._store.read(lambda tx: tx.graphs.get_restore_number())
             if cached.key != (key := (get_revision(run), restores, run.tasks > 0)):
                 cached.snapshot = RunSnapshot(await self._load_grouping(run))
-                cached.key, cached.needs = key, None
+                cached.key, cached.needs, cached.resources = key, None, None
                 cached.timelines.clear()
             yield cached
 
@@ -148,6 +151,7 @@ class RunGraphReader:
         old = cached.snapshot
         cached.snapshot = await self._store.read(lambda tx: refresh_snapshot(tx, run, old, with_times=with_times))
         if cached.snapshot is not old:
+            cached.resources = None
             cached.timelines.clear()
         return cached.snapshot
 

@@ -26,7 +26,8 @@ MAX_WIDTH = 1_108
 _MIN_BOX_WIDTH, _MAX_BOX_WIDTH = 168, 216
 _TASK_HEIGHT, _GROUP_HEIGHT = 54, 84
 _PADDING = 12
-_COLUMN_GAP, _LABELLED_COLUMN_GAP = 38, 92
+_COLUMN_GAP, _MIN_LABELLED_GAP, _MAX_LABELLED_GAP = 38, 60, 92
+_LABEL_MARGIN = 11
 _NAME_FONT, _SMALL_FONT, _LABEL_FONT = 13, 12, 11
 _CORNER_RADIUS = 10
 _MIN_SEGMENT_WIDTH = 3
@@ -98,6 +99,12 @@ def _get_box_width(graph: RunGraphView) -> int:
     return min(max(math.ceil(widest) + 2 * _PADDING, _MIN_BOX_WIDTH), _MAX_BOX_WIDTH)
 
 
+def _get_column_gap(graph: RunGraphView) -> int:
+    """Return the distance between columns that leaves room for the labels of edges."""
+    widest = max((estimate_width(_get_label(edge), _LABEL_FONT) for edge in graph.edges), default=0)
+    return min(max(round(widest) + _LABEL_MARGIN, _MIN_LABELLED_GAP), _MAX_LABELLED_GAP) if widest else _COLUMN_GAP
+
+
 def lay_out_graph(graph: RunGraphView) -> GraphLayout:
     """Place the groups and edges of a graph. The result does not depend on states, counts or times."""
     indexes = {group.name: index for index, group in enumerate(graph.groups)}
@@ -108,7 +115,7 @@ def lay_out_graph(graph: RunGraphView) -> GraphLayout:
         tuple(_GROUP_HEIGHT if _has_bar(group) else _TASK_HEIGHT for group in graph.groups),
         tuple(edges),
         box_width=_get_box_width(graph),
-        column_gap=_LABELLED_COLUMN_GAP if any(edge.is_separate for edge in edges) else _COLUMN_GAP,
+        column_gap=_get_column_gap(graph),
         max_width=MAX_WIDTH,
     )
 
@@ -214,12 +221,12 @@ def _describe(graph: RunGraphView, group: TaskGroupView, look: str) -> str:
 def _iter_edges(edges: Sequence[GroupEdgeView], routes: Sequence[Sequence[Point]]) -> Iterator[_Edge]:
     labelled: set[tuple[str, str]] = set()
     for edge, route in zip(edges, routes, strict=True):
-        label, label_at = shorten(_get_label(edge), _LABELLED_COLUMN_GAP - 14, _LABEL_FONT), None
+        label, label_at = shorten(_get_label(edge), _MAX_LABELLED_GAP - _LABEL_MARGIN, _LABEL_FONT), None
         if label and (edge.downstream, label) not in labelled:  # Several edges into one box share their label.
             labelled.add((edge.downstream, label))
             # The label goes in the middle of the last step between two columns, or else of the longest straight line.
             steps = [*pairwise(route)]
-            wide = [step for step in steps if _LABELLED_COLUMN_GAP <= step[1][0] - step[0][0] < _MIN_BOX_WIDTH]
+            wide = [step for step in steps if _MIN_LABELLED_GAP <= step[1][0] - step[0][0] < _MIN_BOX_WIDTH]
             (x1, y1), (x2, y2) = wide[-1] if wide else max(steps, key=lambda step: abs(step[1][0] - step[0][0]))
             label_at = round((x1 + x2) / 2) - 2, round((y1 + y2) / 2)
         yield _Edge(edge, _format_outline(route), label, label_at)
