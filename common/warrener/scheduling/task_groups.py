@@ -251,8 +251,8 @@ def _merge_similar(tasks: Sequence[GroupableTask], level: Sequence[_Part], width
         by_key = defaultdict[Hashable, list[_Part]](list)
         for part in level:
             task = tasks[part.positions[0]]
-            is_kept = keep_maps and (task.is_map or part.label is not None)
-            by_key[part.positions[0] if is_kept else get_key(task.name)].append(part)
+            stays_apart = keep_maps and (task.is_map or part.label is not None)
+            by_key[part.positions[0] if stays_apart else get_key(task.name)].append(part)
         return [_join(parts) for parts in by_key.values()]
 
     merged = merge_by(lambda name: _NUMBER.sub("#", name), keep_maps=True)
@@ -263,8 +263,8 @@ def _merge_similar(tasks: Sequence[GroupableTask], level: Sequence[_Part], width
     if len(merged) <= width:
         return merged
     merged.sort(key=lambda part: -len(part.positions))
-    kept = [part for part in merged[: width - 1] if len(part.positions) > 1]
-    return [*kept, _join(merged[len(kept) :])]
+    largest = [part for part in merged[: width - 1] if len(part.positions) > 1]
+    return [*largest, _join(merged[len(largest) :])]
 
 
 def _build_edges(

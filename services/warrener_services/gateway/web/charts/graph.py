@@ -61,7 +61,7 @@ _BAR_ORDER = (
 
 
 class _Box(NamedTuple):
-    """A group as it is drawn. `look` is its state or `cached`, and `bar` has the state, x and width of each segment."""
+    """A group as it is drawn. `appearance` is its state or `cached`. `bar` has each segment's state, x and width."""
 
     group: TaskGroupView
     path: str
@@ -69,7 +69,7 @@ class _Box(NamedTuple):
     y: float
     height: int
     name: str
-    look: str
+    appearance: str
     note: str
     progress: str
     failures: str
@@ -144,10 +144,10 @@ def render_graph(graph: RunGraphView, base_path: str | None) -> Markup:
 
 def _build_box(graph: RunGraphView, group: TaskGroupView, at: Point, width: int) -> _Box:
     inner_width = width - 2 * _PADDING
-    look = "cached" if group.cached == group.size and group.state is TaskState.SUCCEEDED else group.state.value
+    appearance = "cached" if group.cached == group.size and group.state is TaskState.SUCCEEDED else group.state.value
     failed = group.counts.get(TaskState.FAILED, 0) + group.counts.get(TaskState.EXPIRED, 0)
     failures = f"{failed:,} failed" if failed else ""
-    room = inner_width - 22 - estimate_width(look, _SMALL_FONT)
+    room = inner_width - 22 - estimate_width(appearance, _SMALL_FONT)
     return _Box(
         group=group,
         path=build_tasks_path(graph.run, group.name, None if group.has_items else group.task),
@@ -155,12 +155,12 @@ def _build_box(graph: RunGraphView, group: TaskGroupView, at: Point, width: int)
         y=at[1],
         height=_GROUP_HEIGHT if _has_bar(group) else _TASK_HEIGHT,
         name=shorten(group.task or group.name, inner_width, _NAME_FONT),
-        look=look,
+        appearance=appearance,
         note=_choose_fitting(_list_notes(group), room),
         progress=_choose_fitting(_list_progress_texts(group), inner_width - estimate_width(failures, _SMALL_FONT)),
         failures=failures,
         bar=[*_iter_bar_segments(group, inner_width)],
-        description=_describe(graph, group, look),
+        description=_describe(graph, group, appearance),
     )
 
 
@@ -198,9 +198,9 @@ def _iter_bar_segments(group: TaskGroupView, width: float) -> Iterator[tuple[str
         left += segment
 
 
-def _describe(graph: RunGraphView, group: TaskGroupView, look: str) -> str:
+def _describe(graph: RunGraphView, group: TaskGroupView, appearance: str) -> str:
     """Return everything about a group as text, for its tooltip and for screen readers."""
-    lines = [f"{group.task or group.name}: {look.replace('_', ' ')}"]
+    lines = [f"{group.task or group.name}: {appearance.replace('_', ' ')}"]
     if group.size > 1:
         counts = [f"{number:,} {state.replace('_', ' ')}" for state, number in group.counts.items()]
         counts += [

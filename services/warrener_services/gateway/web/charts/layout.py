@@ -9,7 +9,7 @@ Transactions on Systems, Man, and Cybernetics 11(2), 1981):
 3. Each node is moved as close to its neighbours as the order and the spacing of its layer allow.
 
 If the layers do not fit side by side, they wrap like the words of a text. An extra layer of waypoints is inserted at
-each break, and its edges are led back below the row in parallel lanes. Unconnected parts are placed next to each other.
+each break, and its edges are led back below the row in parallel tracks. Unconnected parts are placed next to each other.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ Point = tuple[float, float]
 _BOX_GAP, _WAYPOINT_GAP, _PART_GAP = 16, 12, 28
 """The vertical distances between boxes, next to waypoints, and between rows or unconnected parts, in pixels."""
 _MAX_COLUMN_GAP = 104
-_LANE, _MAX_LANES_WIDTH = 7, 35
-"""The distance between the lanes that lead to the next row, and the space for all of them."""
+_TRACK, _MAX_TRACKS_WIDTH = 7, 35
+"""The distance between the tracks that lead to the next row, and the space for all of them."""
 _STUB = 16
-"""The horizontal distance between a box and the nearest lane."""
+"""The horizontal distance between a box and the nearest track."""
 _SWEEPS = 8
 _WAYPOINT_WEIGHT = 0.001
 """How much a waypoint resists being pushed aside, compared to a box."""
@@ -143,14 +143,14 @@ def _lay_out_part(
     columns = _assign_columns([*heights], [*edges.values()])
     count = per_row = max(columns.values()) + 1
     if count * (box_width + column_gap) - column_gap > max_width:
-        fitting = (max_width - 2 * (_STUB + _MAX_LANES_WIDTH) + column_gap) // (box_width + column_gap)
+        fitting = (max_width - 2 * (_STUB + _MAX_TRACKS_WIDTH) + column_gap) // (box_width + column_gap)
         per_row = -(-count // -(-count // fitting))  # This gives the same number of rows, with more even lengths.
     # Each row takes `per_row + 1` layers, of which the last is the break.
     nodes = {box: _Node(column + column // per_row, heights[box]) for box, column in columns.items()}
     chains = _connect(nodes, edges)
     layers = _order_layers([*nodes.values()])
     breaks = layers[per_row :: per_row + 1]
-    margin = max((_STUB + _get_lane(waypoints) * len(waypoints) for waypoints in breaks), default=0)
+    margin = max((_STUB + _get_track(waypoints) * len(waypoints) for waypoints in breaks), default=0)
     gap = min(_MAX_COLUMN_GAP, (max_width - 2 * margin - per_row * box_width) // max(1, per_row - 1))
     width = 2 * margin + per_row * (box_width + gap) - gap
     top = 0.0
@@ -164,7 +164,7 @@ def _lay_out_part(
         top = bottom
         if first + per_row < len(layers):
             waypoints = layers[first + per_row]
-            top += 2 * _PART_GAP + _get_lane(waypoints) * (len(waypoints) - 1)
+            top += 2 * _PART_GAP + _get_track(waypoints) * (len(waypoints) - 1)
             for waypoint in waypoints:
                 waypoint.y = bottom + _PART_GAP
     routes = {index: _trace(chain, layers, margin, width) for index, chain in chains.items()}
@@ -173,9 +173,9 @@ def _lay_out_part(
     )
 
 
-def _get_lane(waypoints: Sequence[_Node]) -> float:
-    """Return the distance between the lanes of a break."""
-    return min(_LANE, _MAX_LANES_WIDTH / len(waypoints))
+def _get_track(waypoints: Sequence[_Node]) -> float:
+    """Return the distance between the tracks of a break."""
+    return min(_TRACK, _MAX_TRACKS_WIDTH / len(waypoints))
 
 
 def _trace(chain: Sequence[_Node], layers: Sequence[Sequence[_Node]], margin: float, width: float) -> list[Point]:
@@ -185,9 +185,9 @@ def _trace(chain: Sequence[_Node], layers: Sequence[Sequence[_Node]], margin: fl
         if node.points:
             route += node.points
             continue
-        # The topmost edge takes the outermost lane on the right and the innermost on the left, so that none cross.
-        lane = _get_lane(layers[node.layer])
-        inner, outer = lane * node.order, lane * (len(layers[node.layer]) - 1 - node.order)
+        # The topmost edge takes the outermost track on the right and the innermost on the left, so that none cross.
+        track = _get_track(layers[node.layer])
+        inner, outer = track * node.order, track * (len(layers[node.layer]) - 1 - node.order)
         right, left, y = width - margin + _STUB + outer, margin - _STUB - inner, node.y + outer
         route += [(right, route[-1][1]), (right, y), (left, y), (left, following.y)]
     return [*route, chain[-1].points[0]]

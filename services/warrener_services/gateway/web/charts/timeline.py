@@ -31,7 +31,7 @@ class _Shape(NamedTuple):
 
     x: float
     width: float
-    look: str = ""
+    appearance: str = ""
     title: str = ""
 
 
@@ -46,7 +46,7 @@ class _Band(NamedTuple):
 class _Row(NamedTuple):
     view: TimelineRowView
     path: str
-    look: str
+    appearance: str
     bars: Sequence[_Shape]
     band: _Band | None
     critical: _Shape | None
@@ -155,20 +155,24 @@ def _iter_sections(timeline: RunTimelineView, axis: TimeAxis) -> Iterator[tuple[
             yield shape, _build_path(timeline.run, timeline.group, (start_s, end_s))
 
 
-def _build_shape(axis: TimeAxis, span: TimeSpanView, look: str = "", title: str = "", min_width: float = 0) -> _Shape:
+def _build_shape(
+    axis: TimeAxis, span: TimeSpanView, appearance: str = "", title: str = "", min_width: float = 0
+) -> _Shape:
     left = axis.locate(span.start_s)
     width = max(axis.locate(span.end_s) - left, min_width)
-    return _Shape(round(min(left, 100 - width), 2), round(width, 2), look, title)
+    return _Shape(round(min(left, 100 - width), 2), round(width, 2), appearance, title)
 
 
 def _build_bar(axis: TimeAxis, bar: TimelineBarView, *, min_width: float, has_attempts: bool = False) -> _Shape:
-    look, title = str(bar.phase), f"{bar.phase.capitalize()}: {format_time(bar.end_s - bar.start_s)}"
+    appearance, title = str(bar.phase), f"{bar.phase.capitalize()}: {format_time(bar.end_s - bar.start_s)}"
     if bar.state is not None:
-        look = "failed" if bar.state is TaskState.FAILED else "stopped" if bar.state in _STOPPED_STATES else look
+        appearance = (
+            "failed" if bar.state is TaskState.FAILED else "stopped" if bar.state in _STOPPED_STATES else appearance
+        )
         title += f" ({bar.state.replace('_', ' ')})"
     if has_attempts and bar.attempt is not None:
         title = f"Attempt {bar.attempt}. {title}"
-    return _build_shape(axis, bar, look, title, min_width if bar.phase == "running" else 0)
+    return _build_shape(axis, bar, appearance, title, min_width if bar.phase == "running" else 0)
 
 
 def _build_row(timeline: RunTimelineView, row: TimelineRowView, axis: TimeAxis) -> _Row:
@@ -186,7 +190,7 @@ def _build_row(timeline: RunTimelineView, row: TimelineRowView, axis: TimeAxis) 
     return _Row(
         view=row,
         path=path,
-        look="cached" if row.is_cached else row.state.value,
+        appearance="cached" if row.is_cached else row.state.value,
         bars=[_build_bar(axis, bar, min_width=_MIN_BAR_PERCENT, has_attempts=attempts > 1) for bar in row.bars],
         band=None if row.band is None else _build_band(row.band, edges),
         critical=_build_shape(axis, critical) if critical and critical.end_s > window.start_s else None,
