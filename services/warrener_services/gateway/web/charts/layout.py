@@ -9,7 +9,7 @@ Transactions on Systems, Man, and Cybernetics 11(2), 1981):
 3. Each node is moved as close to its neighbours as the order and the spacing of its layer allow.
 
 If the layers do not fit side by side, they wrap like the words of a text. An extra layer of waypoints is inserted at
-each break, and its edges are led back below the row in parallel tracks. Unconnected parts are placed next to each other.
+each break, and its edges are led back below the row in parallel tracks. Unconnected parts are placed side by side.
 """
 
 from __future__ import annotations
