@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from urllib.parse import parse_qsl, urlsplit
 
 import httpx
 from bs4 import BeautifulSoup
@@ -15,6 +16,7 @@ from tests.support.servers.embedded import start_embedded
 from tests.support.servers.process import HOST, find_free_port
 from tests.support.waiting import wait_until
 from warrener import Worker
+from warrener.api.login import LoginUrlView
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import GatewayUnavailableError
@@ -46,6 +48,19 @@ class UiServer:
 def build_ui_settings(port: int, public_url: str = "") -> dict[str, Any]:
     """Return the settings with which a gateway serves browsers on `port`, behind a proxy at `public_url` if given."""
     return {"ui_listen": f"http://{HOST}:{port}", "public_url": public_url}
+
+
+def post_login_code(login: LoginUrlView) -> str:
+    """Log in without a browser, and return the value of the `Cookie` header for the new session."""
+    address = urlsplit(login.url)
+    response = httpx.post(
+        f"{login.base_url.rstrip('/')}/login",
+        json=dict(parse_qsl(address.fragment)),
+        headers={"Origin": f"{address.scheme}://{address.netloc}"},
+        timeout=120,
+        trust_env=False,
+    )
+    return response.raise_for_status().headers["set-cookie"].partition(";")[0]
 
 
 @asynccontextmanager
