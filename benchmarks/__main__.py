@@ -42,6 +42,7 @@ _MAKESPAN_HELP = "Replay each FILE, an execution in WfFormat, and compare its ma
 _FILES = 10_000
 _RUNS = 50
 _VICTIMS = ("schedulers", "workers")
+_UI_PARTS = ("paint", "latency", "list", "viewers")
 
 _MAX_RUNS_PER_S = 1000
 
@@ -140,11 +141,24 @@ async def _run_cache(options: argparse.Namespace, directory: Path) -> None:
     _print_metrics(options, {"on": "fleet", **metrics})
 
 
+async def _run_ui(options: argparse.Namespace, directory: Path) -> None:
+    """Measure the web UI in Chromium: first paint, live updates, the list of 1,000,000 runs, and 50 viewers."""
+    from benchmarks.ui import PARTS, UiOptions
+
+    sizes = UiOptions(options.on, options.tasks or 100_000, options.runs, options.seconds or 30)
+    directory.chmod(0o755)  # The PostgreSQL user must be able to reach its data directory.
+    for part in dict.fromkeys(options.part):
+        async with asyncio.timeout(max(options.timeout, 900)):
+            async for metrics in PARTS[part](sizes, directory / part):
+                _print_metrics(options, {"part": part, **metrics})
+
+
 _STANDALONE_BENCHMARKS: Mapping[str, Any] = {
     "place": _run_placement,
     "decide": _run_dispatch_cost,
     "locality": _run_locality,
     "cache": _run_cache,
+    "ui": _run_ui,
 }
 """These import their modules lazily, so that the other benchmarks also run on commits that lack these features."""
 
@@ -207,11 +221,12 @@ def _parse_options() -> argparse.Namespace:
         type=int,
         default=0,
         help="the maximum number of tasks (default 20,000; waiting and large 100,000; facebook 10,000; submit 3,000;"
-        " jobs 1,000); transfer: the number of small files (default 10,000); overlap: the number of runs (default 50)",
+        " jobs 1,000); transfer: the number of small files (default 10,000); overlap: the number of runs (default 50);"
+        " ui: the tasks of the large runs (default 100,000)",
     )
     parser.add_argument(
         "--seconds", "--step-seconds", type=float, default=0,
-        help="the duration of facebook (default 60; 600 is the full test), or of one step of ramp (default 30)",
+        help="the duration of facebook (default 60; 600 is the full test), or of one step of ramp or ui (default 30)",
     )  # fmt: skip
     parser.add_argument("--slots", type=int, default=32, help="makespan: the number of concurrent tasks (default 32)")
     parser.add_argument(
@@ -221,9 +236,15 @@ def _parse_options() -> argparse.Namespace:
     )  # fmt: skip
     parser.add_argument("--repeats", type=int, default=1, help="cache: the number of repeats with new keys (default 1)")
     parser.add_argument("--kill", nargs="+", choices=_VICTIMS, default=[], help="cache: kill one of these per repeat")
+    parser.add_argument(
+        "--part", nargs="+", choices=_UI_PARTS, default=_UI_PARTS, help="ui: what to measure (default all)"
+    )
+    parser.add_argument("--runs", type=int, default=1_000_000, help="ui: the runs in the list (default 1,000,000)")
     parser.add_argument("--minutes", type=float, default=60, help="soak: the duration (default 60)")
     parser.add_argument("--rate", type=float, default=20, help="soak: runs per second (default 20)")
-    parser.add_argument("--timeout", type=float, default=300, help="abort after this many seconds (default 300)")
+    parser.add_argument(
+        "--timeout", type=float, default=300, help="abort after this many seconds (default 300; ui 900)"
+    )
     parser.set_defaults(missed=False)
     return _validate_options(parser)
 
@@ -236,6 +257,8 @@ def _validate_options(parser: argparse.ArgumentParser) -> argparse.Namespace:
         parser.error(f"--minutes must be positive, and --rate must be positive and at most {_MAX_RUNS_PER_S}")
     if options.clients < 1 or (options.plain and options.by == "amqp"):
         parser.error("--clients must be at least 1, and --plain requires --by rest")
+    if options.name == "ui" and (0 < options.tasks < 100 or options.runs < 100):
+        parser.error("ui needs --tasks and --runs of at least 100")
     if min(options.slots, options.repeats) < 1 or not 0 < options.bound < float("inf"):
         parser.error("--slots and --repeats must be at least 1, and --bound must be positive")
     return options

@@ -1,0 +1,373 @@
+"""The `ui` benchmark: how fast pages appear and update in Chromium, and what viewers cost the server.
+
+Each part has an installation of its own, in other processes than the browser and the viewers. Its data is written
+before the services start.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from itertools import product
+from pathlib import Path
+from random import Random
+from statistics import median
+from typing import Any
+from urllib.parse import urlencode, urlsplit
+
+from playwright.async_api import Page, expect
+
+from benchmarks.installation import SLOTS
+from benchmarks.metrics import get_cpu_s, percentile
+from tests.support.browser import BrowserProblems, launch_browser, log_in, open_page
+from tests.support.sample_data.enormous import (
+    OWNERS,
+    RARE,
+    WORKFLOWS,
+    Outcome,
+    Shape,
+    write_large_run,
+    write_run_history,
+)
+from tests.support.servers.installation import LocalInstallation
+from tests.support.servers.process import ManagedProcess, find_free_port
+from tests.support.waiting import wait_until
+from tests.support.web_ui import UiServer, build_ui_settings, connect_to_ui_server, post_login_code
+from warrener.api.runs import RunDetailView
+from warrener.config.settings import Settings
+from warrener.db.base import Store
+from warrener.db.store import open_store
+
+Metrics = Mapping[str, object]
+
+_ROOT = Path(__file__).parents[1]
+_SMALL_RUN_TASKS = 1_000
+_VIEWS = ("graph", "timeline", "tasks")
+_REPEATS = 5
+_VIEWERS = 50
+_STEADY_TASKS_PER_S = 200
+_MAX_STATE_CHANGES = 50
+"""All tasks must be on the first page of the task table."""
+
+_READ_PAINT = """async () => {
+    const paint = await new Promise((resolve) => {
+        new PerformanceObserver((list) => list.getEntriesByName("first-contentful-paint").forEach(resolve))
+            .observe({type: "paint", buffered: true});
+    });
+    const [navigation] = performance.getEntriesByType("navigation");
+    return {
+        // A browser may paint the top of a page before it has parsed the rest.
+        paintMs: Math.max(paint.startTime, navigation.domInteractive),
+        serverMs: navigation.responseStart - navigation.requestStart,
+        bytes: navigation.encodedBodySize,
+    };
+}"""
+
+_RECORD_APPEARANCES = """([selector, pattern]) => {
+    window.appearances = {};
+    new MutationObserver(() => {
+        for (const element of document.querySelectorAll(selector)) {
+            const key = element.textContent.match(pattern)?.[1];
+            if (key) window.appearances[key] ??= Date.now();
+        }
+    }).observe(document.body, {subtree: true, childList: true, attributes: true, characterData: true});
+}"""
+
+
+@dataclass(frozen=True, slots=True)
+class UiOptions:
+    """The sizes of the benchmark.
+
+    Attributes:
+        mode: `embedded` or `fleet`.
+        tasks: The number of tasks of the large runs.
+        runs: The number of runs in the history.
+        seconds: About how long each latency, and the CPU time of viewers, is sampled.
+    """
+
+    mode: str
+    tasks: int
+    runs: int
+    seconds: float
+
+
+async def _measure_paint(options: UiOptions, directory: Path) -> AsyncIterator[Metrics]:
+    """Time the first paint of each view of finished and half-finished runs, on the first visit and on later ones."""
+    runs: dict[tuple[int, Shape, Outcome], str] = {}
+    shapes: Sequence[Shape] = ("map", "graph")
+    outcomes: Sequence[Outcome] = ("succeeded", "running")
+
+    async def write(store: Store) -> None:
+        sizes = sorted({min(_SMALL_RUN_TASKS, options.tasks), options.tasks})
+        for key in [(20, shapes[0], outcomes[1]), *product(sizes, shapes, outcomes)]:
+            runs[key] = await write_large_run(store, *key)
+
+    async with _start_server(options.mode, directory, write) as (server, _), _open_page(server) as page:
+        (_key, warm_up), *measured = runs.items()
+        for view in _VIEWS:  # The gateway compiles the templates, and the browser caches the static files.
+            await page.goto(f"runs/{warm_up}?view={view}")
+        for ((tasks, shape, outcome), run), view in product(measured, _VIEWS):
+            loads = []
+            for _number in range(1 + _REPEATS):
+                await page.goto("runs")  # Coming from another origin, Chromium would start a new process.
+                await page.goto(f"runs/{run}?view={view}")
+                loads.append(await page.evaluate(_READ_PAINT))
+            first_ms, again_ms = round(loads[0]["paintMs"]), round(median(load["paintMs"] for load in loads[1:]))
+            size_bytes, goal_ms = max(load["bytes"] for load in loads), 300 if tasks <= _SMALL_RUN_TASKS else 500
+            yield {
+                "tasks": tasks, "shape": shape, "state": outcome, "view": view,
+                "first_ms": first_ms, "again_ms": again_ms, "first_server_ms": round(loads[0]["serverMs"]),
+                "compressed_bytes": size_bytes,
+                "goal": f"first_ms and again_ms <= {goal_ms}, compressed_bytes <= 25000",
+                "met": max(first_ms, again_ms) <= goal_ms and size_bytes <= 25_000,
+            }  # fmt: skip
+
+
+async def _measure_latency(options: UiOptions, directory: Path) -> AsyncIterator[Metrics]:
+    """Time how long a state change, and a line that a job prints, take to appear in an open page."""
+    async with _start_server(options.mode, directory) as (server, _), _open_page(server) as page:
+        for event, measure, goal_ms in (("state", _time_state_changes, 1000), ("log", _time_log_lines, 500)):
+            delays_ms = await measure(server, page, options.seconds)
+            p95_ms = round(percentile(delays_ms, 95))
+            yield {
+                "event": event, "samples": len(delays_ms), "p50_ms": round(percentile(delays_ms, 50)), "p95_ms": p95_ms,
+                "goal": f"p95_ms <= {goal_ms}", "met": p95_ms <= goal_ms,
+            }  # fmt: skip
+
+
+async def _time_state_changes(server: UiServer, page: Page, seconds: float) -> list[float]:
+    """Return the milliseconds from the end of each task in a chain until the task table shows it as succeeded."""
+    rng, count = Random(0), max(2, min(_MAX_STATE_CHANGES - 1, round(seconds / 0.7)))
+    tasks: dict[str, Any] = {"step-0": {"approve": {"timeout": "1h"}, "call": _build_sleep_call(0)}}
+    for n in range(1, count + 1):  # The durations vary, so that the changes do not fall into step with the updates.
+        tasks[f"step-{n}"] = {"needs": [f"step-{n - 1}"], "call": _build_sleep_call(rng.uniform(0.2, 1.2))}
+    run = await server.client.submit({"workflow": "chain", "tasks": tasks})
+    await _wait_for_run(server, run.id, lambda status: status.state == "running")
+    await _open_live_page(page, f"runs/{run.id}?view=tasks")
+    await page.evaluate(_RECORD_APPEARANCES, ['tr:has(.state-succeeded) a[href*="/tasks/"]', r"(step-\d+)"])
+    await server.client.approve(run.id, "step-0")
+    await _wait_for_run(server, run.id, lambda status: status.is_finished)
+    appearances = await _wait_for_appearances(page, lambda found: len(found) > count)
+    return [
+        appearances[task.name] - 1000 * task.finished_at.timestamp()
+        for task in (await server.client.list_tasks(run.id)).tasks
+        if task.finished_at
+    ]
+
+
+async def _time_log_lines(server: UiServer, page: Page, seconds: float) -> list[float]:
+    """Return the milliseconds from each line that a job prints until the log viewer shows it."""
+    script = "while true; do date +printed=%s%3N.; sleep $((50 + RANDOM % 500))e-3; done"
+    run = await server.client.submit({"workflow": "logger", "tasks": {"print": {"shell": script}}})
+    await _wait_for_run(server, run.id, lambda status: "running" in status.counts)
+    await _open_live_page(page, f"runs/{run.id}/tasks/print")
+    await page.evaluate(_RECORD_APPEARANCES, [".log-line", r"printed=(\d+)\."])
+    start_ms = time.time() * 1000
+    end_ms = start_ms + seconds * 1000
+    await asyncio.sleep(seconds)
+    appearances = await _wait_for_appearances(page, lambda found: any(int(key) > end_ms for key in found))
+    await run.cancel()
+    await _wait_for_run(server, run.id, lambda status: status.is_finished)
+    return [shown_ms - int(key) for key, shown_ms in appearances.items() if int(key) > start_ms]
+
+
+async def _measure_list(options: UiOptions, directory: Path) -> AsyncIterator[Metrics]:
+    """Time the page of runs with many filters, including those that match almost nothing."""
+    started = _start_server(options.mode, directory, lambda store: write_run_history(store, options.runs))
+    async with started as (server, _):
+        await server.fetch("/runs")
+        queries = _build_filters()
+        middle = await server.client.list_runs(until=timedelta(days=180), limit=1)
+        queries += [f"before={run.id}" for run in middle.runs]
+        times_ms = {query: [await _time_page(server, f"/runs?{query}") for _ in range(_REPEATS)] for query in queries}
+    medians_ms = {query: round(median(values)) for query, values in times_ms.items()}
+    slowest = max(medians_ms, key=medians_ms.__getitem__)
+    yield {
+        "runs": options.runs, "filters": len(queries), "slowest_filter": slowest, "slowest_ms": medians_ms[slowest],
+        "slowest_first_ms": round(max(values[0] for values in times_ms.values())), "ms": medians_ms,
+        "goal": "slowest_ms <= 100", "met": medians_ms[slowest] <= 100,
+    }  # fmt: skip
+
+
+def _build_filters() -> list[str]:
+    old = f"{datetime.now(UTC) - timedelta(days=300):%Y-%m-%dT%H:%M:%SZ}"
+    owners = [f"owner={name}" for name in (OWNERS[0], RARE, "nobody")]
+    workflows = [f"workflow={name}" for name in (WORKFLOWS[0], RARE, "nothing")]
+    states = ["state=succeeded", "state=failed", "state=cancelled", "state=running", "state=failed&state=cancelled"]
+    searches = ["tag=nightly", f"tag={RARE}", "param=region=north", f"param=region={RARE}", "output=exit_code=7"]
+    periods = ["since=1d", f"since={old}", f"until={old}"]
+    pairs = [
+        *product(states[:3], [owners[1], workflows[0], searches[0], periods[2]]),
+        *product(owners[:2], workflows[:2]),
+        *product([owners[1], workflows[1], searches[1], searches[3]], periods[1:]),
+        (states[1], owners[0], workflows[0], searches[0], searches[2], periods[1]),
+    ]
+    return ["", *owners, *workflows, *states, *searches, *periods, *map("&".join, pairs)]
+
+
+async def _time_page(server: UiServer, path: str) -> float:
+    started_s = time.perf_counter()
+    (await server.http.get(path)).raise_for_status()
+    return (time.perf_counter() - started_s) * 1000
+
+
+async def _measure_viewers(options: UiOptions, directory: Path) -> AsyncIterator[Metrics]:
+    """Compare a busy run with and without 50 viewers, who are spread over its views.
+
+    The throughput is that of a map of calls that do nothing. In embedded mode, the gateway shares its process with the
+    other services. Its share of a core is therefore the additional CPU time at a fixed rate of about 200 tasks a
+    second. In a fleet, it is the gateway's whole CPU time at full speed, if that is more.
+    """
+    async with _start_server(options.mode, directory) as (server, pid):
+        cookie = await asyncio.to_thread(post_login_code, await server.client.create_login_url())
+
+        async def measure_at_full_speed(tasks: int, viewers: int) -> tuple[float, float]:
+            """Return the tasks per second, and the process's share of a core."""
+            run = await _submit_map(server, tasks, {"function": "bench.noop"})
+            started_s, cpu_s = time.monotonic(), get_cpu_s(pid)
+            async with _view(server, cookie, run, viewers):
+                status = await _wait_for_run(server, run, lambda status: status.is_finished)
+                share = (get_cpu_s(pid) - cpu_s) / (time.monotonic() - started_s)
+            assert status.finished_at is not None
+            return tasks / (status.finished_at - status.accepted_at).total_seconds(), share
+
+        await measure_at_full_speed(max(10, options.tasks // 50), len(_VIEWS))
+        order = (0, _VIEWERS, _VIEWERS, 0)  # This order cancels out a steady drift, as from a growing database.
+        results = [await measure_at_full_speed(options.tasks // 2, viewers) for viewers in order]
+        plain_per_s, viewed_per_s = (results[0][0] + results[3][0]) / 2, (results[1][0] + results[2][0]) / 2
+
+        items = max(options.tasks, round(_STEADY_TASKS_PER_S * (2 * options.seconds + 120)))  # It must not end early.
+        run = await _submit_map(server, items, _build_sleep_call(SLOTS / _STEADY_TASKS_PER_S))
+        await asyncio.sleep(options.seconds / 8)
+        shares = []
+        for viewers in order:
+            async with _view(server, cookie, run, viewers):
+                cpu_s = get_cpu_s(pid)
+                await asyncio.sleep(options.seconds / 4)
+                shares.append((get_cpu_s(pid) - cpu_s) / (options.seconds / 4))
+        if (await server.client.get_status(run, max_tasks=0)).is_finished:
+            raise SystemExit("the run ended before the measurement did; raise --tasks")
+    share = (shares[1] + shares[2] - shares[0] - shares[3]) / 2
+    if options.mode == "fleet":
+        share = max(share, (results[1][1] + results[2][1]) / 2)
+    ratio = round(viewed_per_s / plain_per_s, 3)
+    yield {
+        "viewers": _VIEWERS, "tasks_per_s": round(plain_per_s), "viewed_tasks_per_s": round(viewed_per_s),
+        "ratio": ratio, "core_share": round(share, 3),
+        "goal": "core_share <= 0.1, ratio >= 0.95", "met": share <= 0.1 and ratio >= 0.95,
+    }  # fmt: skip
+
+
+async def _submit_map(server: UiServer, items: int, call: Mapping[str, Any]) -> str:
+    task = {"for_each": {"over": [*range(items)], "max_items": items}, "call": call}
+    return (await server.client.submit({"workflow": "busy", "tasks": {"each": task}})).id
+
+
+@asynccontextmanager
+async def _view(server: UiServer, cookie: str, run: str, viewers: int) -> AsyncIterator[None]:
+    """Keep event streams of a run's page open. They are read without parsing, to leave the CPU to the server."""
+    address = urlsplit(server.url)
+
+    async def follow(view: str, connected: asyncio.Event) -> None:
+        reader, writer = await asyncio.open_connection(address.hostname, address.port)
+        try:
+            request = f"GET /live?{urlencode({'page': f'/runs/{run}?view={view}'})} HTTP/1.1"
+            headers = f"Host: {address.netloc}\r\nCookie: {cookie}\r\nAccept: text/event-stream"
+            writer.write(f"{request}\r\n{headers}\r\n\r\n".encode())
+            if b" 200 " not in (status := await reader.readline()):
+                raise RuntimeError(f"the gateway has rejected a viewer: {status.decode()}")
+            await reader.readuntil(b"data-live")
+            connected.set()
+            while await reader.read(1 << 20):
+                pass
+            raise RuntimeError("the gateway has closed the stream of a viewer")
+        finally:
+            writer.close()
+
+    async with asyncio.TaskGroup() as group:
+        events = [asyncio.Event() for _ in range(viewers)]
+        streams = [group.create_task(follow(_VIEWS[n % len(_VIEWS)], event)) for n, event in enumerate(events)]
+        for event in events:
+            await event.wait()
+        yield
+        for stream in streams:
+            stream.cancel()
+
+
+PARTS: Mapping[str, Callable[[UiOptions, Path], AsyncIterator[Metrics]]] = {
+    "paint": _measure_paint,
+    "latency": _measure_latency,
+    "list": _measure_list,
+    "viewers": _measure_viewers,
+}
+
+
+def _build_sleep_call(seconds: float) -> dict[str, Any]:
+    return {"function": "bench.held", "args": {"requested_ns": 0, "starts": os.devnull, "seconds": seconds}}
+
+
+async def _wait_for_run(server: UiServer, run: str, condition: Callable[[RunDetailView], bool]) -> RunDetailView:
+    status: RunDetailView = await wait_until(
+        lambda: server.client.get_status(run, max_tasks=0), condition, timeout_s=600, interval_s=0.5
+    )
+    if status.state == "failed":
+        raise SystemExit(f"the run {run} failed, so the results would be invalid")
+    return status
+
+
+async def _wait_for_appearances(page: Page, condition: Callable[[Mapping[str, float]], bool]) -> Mapping[str, float]:
+    found: Mapping[str, float] = await wait_until(lambda: page.evaluate("appearances"), condition, interval_s=0.5)
+    return found
+
+
+async def _open_live_page(page: Page, path: str) -> None:
+    await page.goto(path)
+    await expect(page.locator("#connection")).to_have_attribute("data-state", "live")
+
+
+@asynccontextmanager
+async def _open_page(server: UiServer) -> AsyncIterator[Page]:
+    problems = BrowserProblems()
+    async with launch_browser() as browser, open_page(browser, server.url, problems) as page:
+        await log_in(page, server.client, "/runs")
+        yield page
+    if problems.unexpected:
+        raise SystemExit("\n".join(["the browser reported problems, so the results are invalid:", *problems.seen]))
+
+
+@asynccontextmanager
+async def _start_server(
+    mode: str, directory: Path, write: Callable[[Store], Awaitable[None]] | None = None
+) -> AsyncIterator[tuple[UiServer, int]]:
+    """Let `write` fill a new database, and start the services. Yield a connection, and the gateway's process ID."""
+    settings = Settings.read(state=directory / "state", **build_ui_settings(find_free_port()))
+    variables = {"WARRENER_SLOTS": str(SLOTS), "WARRENER_UI_LISTEN": settings.ui_listen, "PYTHONPATH": str(_ROOT)}
+    async with AsyncExitStack() as stack:
+        fleet = LocalInstallation(directory, settings=variables) if mode == "fleet" else None
+        if fleet is not None:
+            await asyncio.to_thread(stack.enter_context, fleet)
+        async with open_store(fleet.store_url if fleet else settings.store_url) as store:
+            await store.migrate(shards=settings.shards)
+            if write is not None:
+                await write(store)
+                if fleet is not None:  # PostgreSQL would have collected statistics while the data accumulated.
+                    await store.transact(lambda tx: tx._connection.exec_driver_sql("ANALYZE"))  # noqa: SLF001
+        if fleet is not None:
+            fleet.start("scheduler", "job_submission", "gateway")
+            fleet.run("bench", [sys.executable, "-m", "benchmarks.app"])
+            pid = fleet.pid("gateway")
+        else:
+            variables |= {"WARRENER_STATE": str(settings.state), "WARRENER_LOAD_THROTTLE": "false"}
+            command = [sys.executable, "-m", "warrener_services.cli", "up", "--app", "benchmarks.app"]
+            up = ManagedProcess.start("warrener up", command, log=directory / "up.log", env=variables, cwd=directory)
+            stack.callback(up.stop)
+            pid = up.pid
+        server = await stack.enter_async_context(connect_to_ui_server(settings))
+        await wait_until(server.client.list_workers, lambda workers: len(workers) >= 2, timeout_s=120, interval_s=0.2)
+        yield server, pid
