@@ -90,6 +90,11 @@ def get_task_state(task: TaskView) -> tuple[str, str]:
     return state, format_label(state)
 
 
+def is_tolerated(task: TaskView) -> bool:
+    """Return whether a task's failure was allowed or handled. That of a map item is decided by its map instead."""
+    return bool(task.excused) and "[" not in task.name
+
+
 def format_task_note(task: TaskView) -> str:
     """Return one line with the progress of a task or its items, or with the reason why it ended."""
     if task.items is not None and task.state in (TaskState.DEFERRED, TaskState.SUCCEEDED):

@@ -166,4 +166,5 @@ def get_environment() -> Environment:
         audit_action=format_audit_action,
         reference_path=formatting.build_reference_path,
     )
+    environment.tests.update(tolerated=formatting.is_tolerated)
     return environment

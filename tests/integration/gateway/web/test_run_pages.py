@@ -149,6 +149,21 @@ async def test_waiting_runs_maps_and_child_runs(ui_server: UiServer):
     assert "Wrong branch." in get_text(await fetch(f"/runs/{run}"), "#run-notices")
 
 
+async def test_unfinished_run_shows_a_failed_item_but_not_a_tolerated_failure(ui_server: UiServer):
+    tasks = {
+        "optional": {"argv": ["false"], "allow_failure": True},
+        "each": {"for_each": ["a"], "argv": ["false"]},
+    }
+    run = (await ui_server.client.submit(GATED | {"tasks": GATED["tasks"] | tasks})).id
+    await wait_until(
+        lambda: ui_server.client.list_tasks(run, state=["failed"]),
+        lambda page: {"optional", "each[a]"} <= {task.name for task in page.tasks},
+    )
+    page = await ui_server.fetch(f"/runs/{run}?view=tasks")
+    assert get_text(page, ".notice.tone-danger .notice-title") == "each[a] failed"
+    assert list_texts(page, "#task-rows tr:has(.badge) [data-row-link]") == ["optional"]
+
+
 async def test_attempts_and_cache_hits(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     flaky = {"shell": "echo try {{ attempt }}; test {{ attempt }} = 2", "retry": {"count": 1, "delay": "0s"}}
@@ -167,6 +182,25 @@ async def test_attempts_and_cache_hits(ui_server: UiServer):
     await wait_for_run(client, second, "succeeded")
     page = await fetch(build_task_path(second, "stable"))
     assert (get_text(page, ".page-title .state"), get_link(page, "#task-facts a")) == ("Cached", f"/runs/{first}")
+
+
+async def test_pages_say_that_no_scheduler_is_running(ui_server: UiServer, monkeypatch: pytest.MonkeyPatch):
+    run = await create_gated_run(ui_server.client)
+    paths = ("/runs", f"/runs/{run}", build_task_path(run, "review"))
+    for has_scheduler in (True, False):
+        monkeypatch.setattr(GatewayContext, "has_scheduler", has_scheduler)
+        for path in paths:
+            notices = (await ui_server.fetch(path)).select("#interruption, #scheduler-notice .notice")
+            assert len(notices) == (not has_scheduler), path
+
+
+@pytest.mark.slow
+async def test_archived_run_says_how_to_restore_it(sample: UiServer, sample_server):
+    run = sample_server.runs["archived"]
+    for path in (f"/runs/{run}", build_task_path(run, "load")):
+        page = await sample.fetch(path)
+        assert (get_text(page, "h1"), get_text(page, ".page-title .state")) == ("daily-sales", "Succeeded")
+        assert get_text(page, ".empty code") == f"warrener admin archive restore {run}"
 
 
 async def test_errors_are_pages_and_short_ids_redirect(ui_server: UiServer):

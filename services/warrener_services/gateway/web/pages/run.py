@@ -28,6 +28,7 @@ from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.web.charts.graph import render_graph
 from warrener_services.gateway.web.charts.resources import render_resources
 from warrener_services.gateway.web.charts.timeline import render_timeline
+from warrener_services.gateway.web.formatting import is_tolerated
 from warrener_services.gateway.web.live import is_live_render
 from warrener_services.gateway.web.log_viewer import load_log_tail
 from warrener_services.gateway.web.rendering import get_base_path, render
@@ -140,7 +141,7 @@ async def _load_failure(
         run_id, name, label = run.failure.run, run.failure.task, run.failure.label
     elif run.state != RunState.SUCCEEDED and any(graph.counts.get(state) for state in _FAILED_STATES):
         query = tasks.ListTasksRequest(state=_FAILED_STATES, sort="state", limit=10)
-        failed = [task for task in (await tasks.list_tasks(run.id, query, gateway)).tasks if not task.excused]
+        failed = [task for task in (await tasks.list_tasks(run.id, query, gateway)).tasks if not is_tolerated(task)]
         # A map has no log of its own.
         name = next((task.name for task in sorted(failed, key=lambda task: task.items is not None)), "")
         run_id, label = run.id, name

@@ -101,6 +101,7 @@ async def show_runs(request: Request, gateway: GatewayDep, before: str = "") -> 
         problems=problems,
         filters=filters,
         is_first_page=not before,
+        has_scheduler=gateway.has_scheduler,
         state_tabs=_STATE_TABS,
         bulk_states=_BULK_STATES,
     )
