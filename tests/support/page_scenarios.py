@@ -7,6 +7,10 @@ from typing import Any
 from bs4 import Tag
 
 from tests.support.waiting import wait_until
+from tests.support.web_ui import UiServer
+from warrener.broker.base import Message
+from warrener.broker.factory import open_broker
+from warrener.broker.topology import REPORTS_EXCHANGE
 from warrener.client.async_client import AsyncClient
 
 MARKUP = "<x-hostile>"
@@ -27,6 +31,18 @@ GATED: dict[str, Any] = {
     },
 }
 """A run of this workflow stays unfinished, without using a worker, until its task is approved."""
+SCHEDULED: dict[str, Any] = {
+    "workflow": "report",
+    "params": {
+        "day": {"type": "string", "pattern": r"\d{4}-\d\d-\d\d"},
+        "copies": {"type": "integer", "min": 1, "max": 9, "default": 1, "description": MARKUP},
+        "format": {"choices": ["pdf", "html"], "default": "pdf"},
+        "regions": {"type": "list", "default": ["north"]},
+    },
+    "schedule": {"cron": "30 2 1 * *", "zone": "Asia/Tokyo", "params": {"day": "{{ previous | date }}"}},
+    "tasks": GATED["tasks"],
+}
+"""The runs of this monthly workflow stay unfinished, and so do its backfills."""
 
 
 async def wait_for_run(client: AsyncClient, run: str, state: str) -> None:
@@ -46,6 +62,15 @@ async def create_gated_run(client: AsyncClient, **options: Any) -> str:
     run = await client.submit(GATED, **options)
     await wait_until(lambda: client.list_tasks(run.id, state=["deferred"]), lambda page: page.tasks)
     return run.id
+
+
+async def create_dead_letters(server: UiServer, count: int) -> list[int]:
+    """Send malformed submissions to the scheduler, and return the IDs of their dead letters, newest first."""
+    async with open_broker(server.settings.broker, name="test") as broker:
+        for number in range(count):
+            await broker.publish(Message(REPORTS_EXCHANGE, "submissions", "submit/1", MARKUP.encode(), f"m{number}"))
+    letters = await wait_until(server.client.list_dead_letters, lambda letters: len(letters) == count)
+    return [letter.id for letter in letters]
 
 
 def get_text(page: Tag, selector: str) -> str:

@@ -55,13 +55,21 @@ PAGES = {
     "task-waiting": "/runs/{waits-for-worker}/tasks/predict",
     "workflows": "/workflows",
     "workflow": "/workflows/daily-sales",
+    "workflow-backfills": "/workflows/daily-sales?view=backfills",
+    "workflow-start": "/workflows/satellite-ingest/start",
+    "workflow-backfill": "/workflows/daily-sales/backfill?from=2024-03-01&to=2024-03-31",
     "workers": "/workers",
+    "workers-failures": "/workers?view=failures",
     "worker": "/workers/job-node-01",
     "queues": "/queues",
+    "queue": "/queues/job",
     "limit": "/limits/warehouse-writers",
     "datasets": "/datasets",
+    "dataset": "/datasets/sales",
     "alerts": "/alerts",
+    "alert": "/alerts/1",
     "dead-letters": "/dead-letters",
+    "dead-letter": "/dead-letters/1",
 }
 """The path of each page by name. `{NAME}` stands for the ID of a sample run."""
 

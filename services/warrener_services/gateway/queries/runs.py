@@ -170,6 +170,12 @@ def build_run_view(run: RunRow, *, resume_pending: bool = False, failure: RunFai
     return RunView.from_row(run, task_count=run.tasks, resume_pending=resume_pending, failure=failure)
 
 
+def load_run_views(tx: Transaction, ids: Collection[str]) -> dict[str, RunView]:
+    """Return the summaries of some runs by ID, without those that have been archived."""
+    rows = tx.runs.load([RunId(run) for run in ids]).values()
+    return {view.id: view for view in build_views(rows, build_run_view)}
+
+
 def build_failure_view(tx: Transaction, run: RunRow) -> RunFailureView | None:
     """Return why a run has failed, or `None` if it has not."""
     failure = tx.monitoring.find_failure(run.id) if run.state == RunState.FAILED else None

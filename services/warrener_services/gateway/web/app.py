@@ -20,13 +20,19 @@ from warrener_services.gateway.request_errors import (
 )
 from warrener_services.gateway.routes.dependencies import get_caller
 from warrener_services.gateway.web import live, login, static_files
-from warrener_services.gateway.web.pages import run, runs, task
+from warrener_services.gateway.web.pages import alerts, datasets, overview, queues, run, runs, task, workers, workflows
 from warrener_services.gateway.web.rendering import render_error
 
 _PAGE_ROUTERS: Sequence[APIRouter] = (
+    overview.router,
     runs.router,  # Its paths such as `/runs/cancel` take precedence over `/runs/{run}`.
     run.router,
     task.router,
+    workflows.router,
+    datasets.router,
+    workers.router,
+    queues.router,
+    alerts.router,
 )
 
 

@@ -12,11 +12,18 @@ from urllib.parse import quote
 
 from markupsafe import Markup
 
+from warrener.api.admin import LimitView, WorkerView
+from warrener.api.alerts import AlertView
 from warrener.api.links import build_run_path, build_task_path
+from warrener.api.runs import RunView
 from warrener.api.tasks import ReferenceView, TaskView
+from warrener.api.workflows import RecentRunView
 from warrener.client.run_progress import format_map_progress, get_display_state
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.task_states import LEASED_STATES, DeferredWaitType, TaskState
+from warrener.core.timezones import get_timezone
+from warrener.scheduling.alerts import get_alert_kind_info
+from warrener.scheduling.limits import MAX_LIMIT_VALUE
 
 STATE_ORDER = (
     TaskState.SUCCEEDED,
@@ -73,10 +80,36 @@ def build_reference_path(reference: ReferenceView) -> str:
             return build_run_path(reference.name)
         case "task":
             return build_task_path(reference.run or "", reference.name)
-        case "limit" | "worker" | "workflow":
-            return f"/{reference.type}s/{quote_segment(reference.name)}"
-        case "queue" | "dataset":
-            return f"/{reference.type}s"
+        case _:
+            return build_page_path(reference.type, reference.name)
+
+
+def build_page_path(kind: str, name: str) -> str:
+    """Return the path of the page of a `workflow`, `dataset`, `worker`, `queue` or `limit`."""
+    return f"/{kind}s/{quote_segment(name)}"
+
+
+def get_run_duration_s(run: RunView | RecentRunView) -> float:
+    """Return the time from a run's submission to its end, or 0 if it is unfinished."""
+    return 0 if run.finished_at is None else max(0, (run.finished_at - run.accepted_at).total_seconds())
+
+
+def count_used_slots(worker: WorkerView) -> int:
+    """Return how many of a worker's slots are occupied. Its `tasks`, if set, are more recent than its heartbeat."""
+    # Only a worker that takes tasks reports its idle slots as free.
+    reported = worker.slots - worker.free - worker.withheld if worker.state == "up" and worker.attempts else 0
+    assigned = sum(task.slots for task in worker.tasks or ())
+    return min(worker.slots, max(reported, assigned, 0 if worker.state == "gone" else worker.attempts))
+
+
+def is_unbounded(limit: LimitView) -> bool:
+    """Return whether a limit restricts only the rate of task starts."""
+    return limit.maximum == MAX_LIMIT_VALUE
+
+
+def format_alert_title(alert: AlertView) -> str:
+    """Return the heading of an alert, such as `Task failed`."""
+    return capitalize(get_alert_kind_info(alert.kind).singular)
 
 
 def get_task_state(task: TaskView) -> tuple[str, str]:
@@ -155,6 +188,11 @@ def format_iso_time(moment: datetime) -> str:
 def format_utc_time(moment: datetime) -> str:
     """Format a time for browsers without JavaScript, which cannot convert it to their own time zone."""
     return f"{moment.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def format_zone_time(moment: datetime, zone: str) -> str:
+    """Format a time of a schedule in the schedule's own time zone, such as `Mon 2026-03-02 02:30`."""
+    return f"{moment.astimezone(get_timezone(zone)):%a %Y-%m-%d %H:%M}"
 
 
 def quote_segment(text: str) -> str:

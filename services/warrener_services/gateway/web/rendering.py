@@ -38,7 +38,16 @@ class NavigationItem:
     key: str
 
 
-NAVIGATION = (NavigationItem("Runs", "/runs", "runs", "r"),)
+NAVIGATION = (
+    NavigationItem("Overview", "/", "overview", "o"),
+    NavigationItem("Runs", "/runs", "runs", "r"),
+    NavigationItem("Workflows", "/workflows", "workflow", "w"),
+    NavigationItem("Datasets", "/datasets", "dataset", "d"),
+    NavigationItem("Workers", "/workers", "worker", "k"),
+    NavigationItem("Queues", "/queues", "queue", "q"),
+    NavigationItem("Alerts", "/alerts", "alert", "a"),
+    NavigationItem("Dead letters", "/dead-letters", "letter", "l"),
+)
 """The links in the sidebar. A template selects its own with `{% set section = "Runs" %}`."""
 
 # These are context variables because imported macros, which Jinja caches, cannot see the variables of a template.
@@ -123,6 +132,10 @@ def _build_task_url(run: str, task: str, /, **query: Any) -> str:
     return build_url(build_task_path(run, task), **query)
 
 
+def _build_page_url(kind: str, name: str, /, **query: Any) -> str:
+    return build_url(formatting.build_page_path(kind, name), **query)
+
+
 @cache
 def get_environment() -> Environment:
     """Return the Jinja environment, which compiles each template when it is first used."""
@@ -141,6 +154,7 @@ def get_environment() -> Environment:
         icon_url=_build_icon_url,
         run_url=_build_run_url,
         task_url=_build_task_url,
+        page_url=_build_page_url,
         navigation=NAVIGATION,
         split_bar=formatting.split_bar,
         state_order=formatting.STATE_ORDER,
@@ -165,6 +179,10 @@ def get_environment() -> Environment:
         task_note=formatting.format_task_note,
         audit_action=format_audit_action,
         reference_path=formatting.build_reference_path,
+        zone_time=formatting.format_zone_time,
+        run_duration=formatting.get_run_duration_s,
+        used_slots=formatting.count_used_slots,
+        alert_title=formatting.format_alert_title,
     )
-    environment.tests.update(tolerated=formatting.is_tolerated)
+    environment.tests.update(tolerated=formatting.is_tolerated, unbounded=formatting.is_unbounded)
     return environment

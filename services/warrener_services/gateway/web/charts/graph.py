@@ -229,10 +229,10 @@ def _iter_edges(edges: Sequence[GroupEdgeView], routes: Sequence[Sequence[Point]
             wide = [step for step in steps if _MIN_LABELLED_GAP <= step[1][0] - step[0][0] < _MIN_BOX_WIDTH]
             (x1, y1), (x2, y2) = wide[-1] if wide else max(steps, key=lambda step: abs(step[1][0] - step[0][0]))
             label_at = round((x1 + x2) / 2) - 2, round((y1 + y2) / 2)
-        yield _Edge(edge, _format_outline(route), label, label_at)
+        yield _Edge(edge, format_outline(route), label, label_at)
 
 
-def _format_outline(route: Sequence[Point]) -> str:
+def format_outline(route: Sequence[Point]) -> str:
     """Return the SVG path of a route. The corners next to its vertical lines are rounded."""
     points = [(round(x, 1), round(y, 1)) for x, y in route]
     commands = ["M{:g} {:g}".format(*points[0])]

@@ -12,7 +12,6 @@ from datetime import datetime
 from typing import Any, Literal
 
 from fastapi import APIRouter, Request, Response
-from fastapi.responses import RedirectResponse
 
 from warrener.api.runs import BulkCommandRequest, BulkCommandResult
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
@@ -22,7 +21,7 @@ from warrener_services.gateway.request_errors import MalformedRequestError, pars
 from warrener_services.gateway.routes import runs
 from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.routes.runs import ListRunsRequest
-from warrener_services.gateway.web.rendering import get_base_path, render
+from warrener_services.gateway.web.rendering import render
 
 router = APIRouter()
 
@@ -74,12 +73,6 @@ class RunFilters:
         """Return the CLI command that lists the same runs."""
         options = [word for name, texts in self.values.items() for text in texts for word in (f"--{name}", text)]
         return shlex.join(["warrener", "runs", *options])
-
-
-@router.get("/")
-async def open_first_page(request: Request) -> Response:
-    """Redirect to the list of runs."""
-    return RedirectResponse(f"{get_base_path(request)}/runs")
 
 
 @router.get("/runs")

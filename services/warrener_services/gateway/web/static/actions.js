@@ -17,6 +17,7 @@
  * - `data-type`: `number`, `boolean`, `json`, or `list` for one string on each line. The default follows from `type`.
  * - `data-in="query"`: send the field in the query string. A DELETE request sends all of its fields there.
  * - `data-send-empty`: send the field even if it is empty.
+ * - `data-problem-key`: how the API's problems with this field begin, such as `params.day`. They appear next to it.
  * - `data-label`: the name of the field in messages, and of the item in the results of `data-each`.
  *
  * `<button data-dialog="ID">` opens a dialog, and `<button data-dialog-close>` closes the one that it is in.
@@ -241,7 +242,25 @@ async function sendAll(requests, onProgress) {
 
 function clearResult(form) {
   form.querySelector(".action-result")?.remove();
+  for (const problem of form.querySelectorAll(".field-problem")) problem.remove();
   for (const field of form.elements) field.removeAttribute("aria-invalid");
+}
+
+/** Show each problem next to the field that it is about, inside the field's label, and return the other problems. */
+function showFieldProblems(form, problems) {
+  const fields = [...form.querySelectorAll("[data-problem-key]")];
+  const others = problems.filter((problem) => {
+    const isAbout = ({ dataset: { problemKey } }) =>
+      problem.startsWith(problemKey) && ":.[".includes(problem[problemKey.length]);
+    const field = fields.find(isAbout);
+    if (!field) return true;
+    const text = problem.replace(`${field.dataset.problemKey}: `, "");
+    field.setAttribute("aria-invalid", "true");
+    field.after(createElement("small", { class: "field-problem", role: "alert" }, text));
+    return false;
+  });
+  form.querySelector("[aria-invalid]")?.focus();
+  return others;
 }
 
 function showResult(form, state, summary, items = []) {
@@ -338,7 +357,8 @@ async function submit(form, submitter) {
   const outcomes = await sendAll(requests, (count) => {
     if (progress) progress.firstChild.textContent = `${count} of ${requests.length} sent.`;
   });
-  const [{ state, messages, body }] = outcomes;
+  const [{ state, body, messages: allMessages }] = outcomes;
+  const messages = state === "error" ? showFieldProblems(form, allMessages) : allMessages;
   if (each) showItemResults(form, requests, outcomes);
   else if (messages.length === 1) showResult(form, state, messages[0]);
   else if (messages.length) showResult(form, state, `The request has ${messages.length} problems:`, messages);

@@ -1,11 +1,12 @@
 /** The behaviour of the components in `components.html`: clickable rows, selection, filters and copy buttons. */
 
 import { announce, createElement } from "./actions.js";
+import { getPreference, setPreference } from "./preferences.js";
 
 // Rows
 
 document.addEventListener("click", (event) => {
-  const link = event.target.closest("tr")?.querySelector("[data-row-link]");
+  const link = event.target.closest("tr, .rows > li")?.querySelector("[data-row-link]");
   const isOnControl = event.target.closest("a, button, input, label, summary, dialog");
   if (!link || isOnControl || !getSelection().isCollapsed) return;
   if (event.ctrlKey || event.metaKey) open(link.href, "_blank", "noopener");
@@ -64,6 +65,30 @@ document.addEventListener("formdata", ({ target, formData }) => {
   const entries = [...formData];
   for (const [name] of entries) formData.delete(name);
   for (const [name, value] of entries) if (value !== "") formData.append(name, value);
+});
+
+// Forms
+
+/** Put the name that the user last gave into the fields `by`. As their default value, it survives a reset. */
+function fillNames() {
+  const name = getPreference("name", "");
+  if (name) for (const field of document.querySelectorAll("input[name=by]")) field.defaultValue = name;
+}
+
+document.addEventListener("change", ({ target }) => {
+  if (!target.matches("input[name=by]")) return;
+  setPreference("name", target.value.trim());
+  fillNames();
+});
+
+document.addEventListener("warrener:updated", fillNames);
+fillNames();
+
+// A preview no longer shows what would happen once the form that it is `data-preview-of` has been edited.
+document.addEventListener("input", ({ target }) => {
+  for (const preview of document.querySelectorAll("[data-preview-of]")) {
+    if (target.closest("form")?.getAttribute("id") === preview.getAttribute("data-preview-of")) preview.inert = true;
+  }
 });
 
 // Copying

@@ -1,0 +1,78 @@
+"""The lists of alerts and of dead letters, and the page of each."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from fastapi import APIRouter, Query, Request, Response
+
+from warrener.core.field_types import SanitizeForStorage
+from warrener.scheduling.alerts import Severity
+from warrener_services.gateway.routes import alerts, dead_letters
+from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.web.rendering import render
+
+router = APIRouter()
+
+_PAGE_SIZE = 50
+_LISTED_REASONS = 10
+_BeforeParam = Annotated[int | None, Query(ge=1, le=2**62)]
+
+
+@router.get("/alerts")
+async def show_alerts(
+    request: Request,
+    gateway: GatewayDep,
+    *,
+    view: Literal["open", "all"] = "open",
+    severity: Severity | Literal[""] = "",
+    before: _BeforeParam = None,
+) -> Response:
+    """Show a page of alerts, newest first. By default, it has those that are neither resolved nor acknowledged."""
+    query = alerts.ListAlertsRequest(
+        open_only=view == "open", severity=[severity] if severity else [], before=before, limit=_PAGE_SIZE + 1
+    )
+    found = await alerts.list_alerts(query, gateway)
+    return render(
+        request,
+        "alerts.html",
+        alerts=found[:_PAGE_SIZE],
+        has_more=len(found) > _PAGE_SIZE,
+        is_first_page=before is None,
+        view=view,
+        severity=severity,
+    )
+
+
+@router.get("/alerts/{alert_id}")
+async def show_alert(request: Request, alert_id: alerts.AlertIdParam, gateway: GatewayDep) -> Response:
+    """Show an alert with its cause and its log excerpt."""
+    return render(request, "alert.html", alert=await alerts.get_alert(alert_id, gateway))
+
+
+@router.get("/dead-letters")
+async def show_dead_letters(
+    request: Request,
+    gateway: GatewayDep,
+    reason: Annotated[str, SanitizeForStorage] = "",
+    before: _BeforeParam = None,
+) -> Response:
+    """Show the most frequent reasons, and a page of all dead letters or of those with one reason."""
+    found = await dead_letters.list_dead_letters(gateway, _PAGE_SIZE + 1, reason or None, before)
+    return render(
+        request,
+        "dead_letters.html",
+        reasons=await dead_letters.list_dead_letter_reasons(gateway, _LISTED_REASONS),
+        dead_letters=found[:_PAGE_SIZE],
+        has_more=len(found) > _PAGE_SIZE,
+        is_first_page=before is None,
+        reason=reason,
+    )
+
+
+@router.get("/dead-letters/{dead_letter_id}")
+async def show_dead_letter(
+    request: Request, dead_letter_id: dead_letters.DeadLetterIdParam, gateway: GatewayDep
+) -> Response:
+    """Show a dead letter with its headers and its body."""
+    return render(request, "dead_letter.html", letter=await dead_letters.get_dead_letter(dead_letter_id, gateway))

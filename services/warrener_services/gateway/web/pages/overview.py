@@ -1,0 +1,59 @@
+"""The first page: what has failed, what waits, what is running, and whether the installation is healthy."""
+
+from __future__ import annotations
+
+from fastapi import APIRouter, Request, Response
+
+from warrener.api.runs import RunView
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener_services.gateway.routes import alerts, monitoring, runs
+from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.web.rendering import render
+
+router = APIRouter()
+
+_UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STATES]
+_EXAMINED_RUNS = 20
+"""How many of the newest unfinished runs, and of the latest finished ones, are read."""
+_LISTED_ALERTS = 4
+
+
+@router.get("/")
+async def show_overview(request: Request, gateway: GatewayDep) -> Response:
+    """Show the overview or, if there are no runs at all, how to start one."""
+    overview = await monitoring.get_overview(gateway)
+    query = runs.ListRunsRequest(state=_UNFINISHED_STATES, progress=True, wait_reason=True, limit=_EXAMINED_RUNS)
+    unfinished = _omit_children((await runs.list_runs(query, gateway)).runs)
+    # With `until`, runs are sorted by their end, and unfinished ones are left out.
+    query = runs.ListRunsRequest(until=gateway.clock.now(), limit=_EXAMINED_RUNS)
+    finished = _omit_children((await runs.list_runs(query, gateway)).runs)
+    open_alerts = await alerts.list_alerts(alerts.ListAlertsRequest(open_only=True), gateway)
+    return render(
+        request,
+        "overview.html",
+        overview=overview,
+        running=[run for run in unfinished if not _is_waiting(run)],
+        waiting=sorted(filter(_is_waiting, unfinished), key=lambda run: not _is_stuck(run)),
+        has_more_unfinished=sum(overview.unfinished.values()) > _EXAMINED_RUNS,
+        finished=finished,
+        backlog=[queue for queue in await monitoring.list_queues(gateway) if queue.ready],
+        alerts=sorted(open_alerts, key=lambda alert: alert.severity.rank)[:_LISTED_ALERTS],
+        unfinished_states=_UNFINISHED_STATES,
+        has_scheduler=gateway.has_scheduler,
+    )
+
+
+def _omit_children(listed: list[RunView]) -> list[RunView]:
+    """Leave out the child runs whose parents are listed, because a parent's row covers them."""
+    ids = {run.id for run in listed}
+    return [run for run in listed if run.parent not in ids]
+
+
+def _is_stuck(run: RunView) -> bool:
+    return run.wait_reason is not None and run.wait_reason.is_stuck
+
+
+def _is_waiting(run: RunView) -> bool:
+    """Return whether a run needs something to happen, as opposed to working through its tasks."""
+    is_working = run.progress is not None and run.progress.running > 0
+    return _is_stuck(run) or run.paused_at is not None or (run.wait_reason is not None and not is_working)

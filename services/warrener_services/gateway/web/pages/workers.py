@@ -1,0 +1,94 @@
+"""The list of workers with the failures by host, the Serf members and the pools, and a worker's page."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Annotated, Literal
+
+from fastapi import APIRouter, Query, Request, Response
+
+from warrener.api.admin import WorkerView
+from warrener.core.errors import NotFoundError
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.queries.workers import add_worker_tasks
+from warrener_services.gateway.routes import cluster_status, monitoring
+from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.web.formatting import count_used_slots
+from warrener_services.gateway.web.rendering import render
+
+router = APIRouter(prefix="/workers")
+
+PAGE_SIZE = 50
+_STATE_ORDER = ("silent", "quarantined", "draining", "up", "drained", "gone")
+"""The order of workers in lists. Those that need attention come first."""
+
+
+@router.get("")
+async def show_workers(
+    request: Request,
+    gateway: GatewayDep,
+    *,
+    view: Literal["workers", "failures", "members", "pools"] = "workers",
+    search: str = "",
+    state: str = "",
+    offset: Annotated[int, Query(ge=0)] = 0,
+) -> Response:
+    """Show a summary of all workers, and a page of one tab. `search` is part of a name, a host, a queue or a label."""
+    workers, text = await cluster_status.list_workers(gateway), search.strip().lower()
+    members = [member for member in await cluster_status.list_members(gateway) if not member.is_query_only]
+    pools, failures = await cluster_status.list_pools(gateway), await monitoring.list_host_failures(gateway)
+    matching: Sequence[object]
+    rows: Sequence[object] | None = None
+    if view == "workers":
+        matching = found = [worker for worker in workers if state in ("", worker.state) and _matches(worker, text)]
+        rows = await load_worker_page(gateway, found, offset)
+    elif view == "members":
+        members.sort(key=lambda member: (member.status != "failed", member.name))
+        matching = members
+    else:
+        matching = failures.hosts if view == "failures" else pools
+    states = Counter[str](worker.state for worker in workers)
+    serving = [worker for worker in workers if worker.state in ("up", "draining")]
+    return render(
+        request,
+        "workers.html",
+        view=view,
+        search=search,
+        state=state,
+        rows=matching[offset : offset + PAGE_SIZE] if rows is None else rows,
+        total=len(matching),
+        offset=offset,
+        page_size=PAGE_SIZE,
+        states={name: states[name] for name in _STATE_ORDER if states[name]},
+        slots=sum(worker.slots for worker in serving),
+        used_slots=sum(count_used_slots(worker) for worker in serving),
+        host_count=len({worker.host for worker in workers if worker.state != "gone"}),
+        members=members,
+        pools=pools,
+        failures=failures,
+    )
+
+
+@router.get("/{name}")
+async def show_worker(request: Request, name: str, gateway: GatewayDep) -> Response:
+    """Show a worker. Tasks link to workers that stopped long ago, so an unknown worker also has a page."""
+    worker = None
+    with suppress(NotFoundError):
+        worker = await cluster_status.get_worker(name, gateway)
+    hosts = (await monitoring.list_host_failures(gateway)).hosts
+    failures = next((host for host in hosts if name in host.workers or (worker and host.host == worker.host)), None)
+    return render(request, "worker.html", name=name, worker=worker, failures=failures, page_size=PAGE_SIZE)
+
+
+async def load_worker_page(gateway: GatewayContext, workers: Sequence[WorkerView], offset: int = 0) -> list[WorkerView]:
+    """Sort workers, and return one page of them with their tasks."""
+    ordered = sorted(workers, key=lambda worker: (_STATE_ORDER.index(worker.state), worker.host, worker.name))
+    return await gateway.read(lambda tx: add_worker_tasks(tx, ordered[offset : offset + PAGE_SIZE]))
+
+
+def _matches(worker: WorkerView, text: str) -> bool:
+    labels = worker.attributes.labels if worker.attributes else {}
+    names = (worker.name, worker.host, *worker.task_queues, *(f"{key}={value}" for key, value in labels.items()))
+    return any(text in name.lower() for name in names)

@@ -1,0 +1,102 @@
+"""The list of workflows, a workflow's page, and the forms that start a run or a backfill."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from fastapi import APIRouter, Path, Request, Response
+
+from warrener.api.schedules import MAX_UNCONFIRMED_RUNS, BackfillRequest
+from warrener.core.errors import InvalidWorkflowError
+from warrener.core.field_types import SanitizeForStorage, UtcDatetime
+from warrener.db.rows.schedules import build_schedule_name
+from warrener_services.gateway.request_errors import MalformedRequestError, parse_query
+from warrener_services.gateway.routes import runs, schedules, workflows
+from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
+from warrener_services.gateway.web.rendering import render
+
+router = APIRouter(prefix="/workflows")
+
+_NameParam = Annotated[str, Path(max_length=200), SanitizeForStorage]
+_LISTED_RUNS = 30
+_BACKFILL_FIELDS = ("from", "to", "parallel", "newest_first")
+_BACKFILL_MODES = ("failed", "force")
+"""The values of the query parameter `mode`. Each is the name of a flag of `BackfillRequest`."""
+
+
+@router.get("")
+async def show_workflows(
+    request: Request, project: ProjectDep, gateway: GatewayDep, search: str = "", after: str = ""
+) -> Response:
+    """Show a page of the workflows whose names contain `search`."""
+    page = await workflows.list_workflows(project, gateway, search.strip(), after)
+    return render(request, "workflows.html", page=page, search=search, is_first_page=not after)
+
+
+@router.get("/{name}")
+async def show_workflow(
+    request: Request,
+    name: _NameParam,
+    project: ProjectDep,
+    gateway: GatewayDep,
+    *,
+    view: Literal["runs", "history", "backfills", "versions", "definition"] = "runs",
+    before: UtcDatetime | None = None,
+) -> Response:
+    """Show a workflow with its schedule and one of its tabs. `before` pages through the schedule's history."""
+    workflow = await workflows.get_workflow(name, project, gateway)
+    is_listed = view == "runs"
+    query = runs.ListRunsRequest(workflow=name, limit=_LISTED_RUNS, progress=is_listed, wait_reason=is_listed)
+    history = None
+    if view == "history" and workflow.deployment:
+        history = await schedules.list_occurrences(build_schedule_name(project, name), gateway, before)
+    return render(
+        request,
+        "workflow.html",
+        workflow=workflow,
+        view=view,
+        page=await runs.list_runs(query, gateway),
+        bar_count=_LISTED_RUNS,
+        history=history,
+        is_first_page=before is None,
+        has_scheduler=gateway.has_scheduler,
+    )
+
+
+@router.get("/{name}/start")
+async def show_start_form(
+    request: Request, name: _NameParam, project: ProjectDep, gateway: GatewayDep, source_run: str | None = None
+) -> Response:
+    """Show the form that starts a run. With `source_run`, it has that run's definition and parameter values."""
+    workflow = await workflows.get_workflow(name, project, gateway, source_run)
+    return render(request, "start_run.html", workflow=workflow, is_copy=source_run is not None)
+
+
+@router.get("/{name}/backfill")
+async def show_backfill_form(request: Request, name: _NameParam, project: ProjectDep, gateway: GatewayDep) -> Response:
+    """Show the form for a backfill and, once it has been filled in, the runs that the backfill would start."""
+    schedule_name = build_schedule_name(project, name)
+    schedule = (await workflows.get_workflow(name, project, gateway)).deployment
+    given = {field: text for field in _BACKFILL_FIELDS if (text := request.query_params.get(field, "").strip())}
+    mode = request.query_params.get("mode", "")
+    options, preview, problems = None, None, tuple[str, ...]()
+    if given:
+        flags = {flag: flag == mode for flag in _BACKFILL_MODES}
+        try:
+            options = parse_query(BackfillRequest, {**given, **flags, "dry_run": True})
+            preview = await schedules.create_backfill(schedule_name, options, gateway)
+        except (MalformedRequestError, InvalidWorkflowError) as error:
+            problems = tuple(error.problems)
+    return render(
+        request,
+        "backfill.html",
+        status_code=422 if problems else 200,
+        name=name,
+        schedule=schedule,
+        given=given,
+        mode=mode,
+        options=options,
+        preview=preview,
+        problems=problems,
+        max_unconfirmed_runs=MAX_UNCONFIRMED_RUNS,
+    )

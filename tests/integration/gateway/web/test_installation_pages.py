@@ -1,0 +1,227 @@
+"""The HTML of the pages that look across runs. `tests/browser/test_installation_actions.py` tests their buttons."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+from bs4 import BeautifulSoup
+
+from tests.support.page_scenarios import (
+    MARKUP,
+    SCHEDULED,
+    create_dead_letters,
+    create_failed_run,
+    create_gated_run,
+    get_link,
+    get_text,
+    list_texts,
+    wait_for_run,
+)
+from tests.support.sample_data.server import SampleServer
+from tests.support.waiting import wait_until
+from tests.support.web_ui import UiServer
+from warrener.api.admin import GossipMemberView, WorkerPoolView
+from warrener.api.links import build_task_path
+from warrener.workflows.loader import parse_yaml
+from warrener_services.gateway.routes import cluster_status
+from warrener_services.gateway.web.rendering import NAVIGATION
+
+
+async def click(server: UiServer, page: BeautifulSoup, selector: str) -> BeautifulSoup:
+    return await server.fetch(get_link(page, selector))
+
+
+def has(selector: str) -> Callable[[BeautifulSoup], object]:
+    return lambda page: page.select(selector)
+
+
+async def test_new_installation_explains_itself_and_its_example_runs(ui_server: UiServer):
+    fetch = ui_server.fetch
+    for item in NAVIGATION:
+        assert get_text(await fetch(item.path), ".sidebar [aria-current]") == item.label
+    assert len({item.key for item in NAVIGATION}) == len(NAVIGATION)
+    for path in ("/workflows", "/datasets", "/datasets/sales", "/alerts", "/dead-letters", "/workers/old", "/queues/x"):
+        assert (await fetch(path)).select(".empty p + p"), path
+    for view in ("failures", "members", "pools"):
+        assert (await fetch(f"/workers?view={view}")).select(".empty p + p"), view
+    for path in ("/workflows/x", "/workflows/x/start", "/limits/x", "/alerts/1", "/dead-letters/1"):
+        await fetch(path, status=404)
+
+    example, _ = parse_yaml((await fetch("/")).select("#first-steps pre")[0].get_text(), "hello.yaml")
+    run = await ui_server.client.submit(example)
+    await wait_for_run(ui_server.client, run.id, "succeeded")
+    page = await fetch("/")
+    assert not page.select("#first-steps")
+    assert get_link(page, "#finished .row-aside a") == f"/runs/{run.id}?view=timeline"
+    assert get_text(await fetch("/workflows"), "#workflow-hello .fill") == "Not deployed"
+
+
+async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiServer):
+    client, fetch = ui_server.client, ui_server.fetch
+    _, failed = await create_failed_run(client), await create_failed_run(client)
+    gated = await create_gated_run(client)
+    await client.set_limit("licence", 1)
+    await client.hold_limit("licence", 3_600, reason=MARKUP)
+    limited = await client.submit({"workflow": "cad", "tasks": {"draw": {"limits": ["licence"], "argv": ["true"]}}})
+    overview = await wait_until(lambda: fetch("/"), has("#backlog"))
+
+    assert list_texts(overview, ".stat-value")[:3] == ["2", "2", "1"]
+    assert get_text(overview, "#failures .badge") == "2 runs"
+    assert get_link(overview, "#failures .note-task") == build_task_path(failed, "transform")
+    assert [row["id"] for row in overview.select("#waiting li")] == [f"run-{limited.id}", f"run-{gated}"]
+
+    limit = await click(ui_server, overview, "#waiting .chip")
+    assert get_text(limit, "#holders .row-text") == MARKUP
+    assert get_link(limit, "#waiters [data-row-link]") == build_task_path(limited.id, "draw")
+    assert "cad" in get_text(limit, "#waiters .row-text")
+    assert "licence" in get_text(await click(ui_server, overview, "#backlog [data-row-link]"), ".notice p")
+    assert get_text(await fetch("/queues?search=LICEN"), "#limits .capacity") == "1/1"
+
+    hosts = await fetch("/workers?view=failures")
+    assert get_text(hosts, "#worker-view .progress") == "2"
+    worker = await click(ui_server, hosts, "#worker-view [data-row-link]")
+    assert get_link(worker, "#failures [data-row-link]") == build_task_path(failed, "transform")
+
+    alerts = await wait_until(lambda: fetch("/alerts?severity=error"), has("#alert-rows tr"))
+    assert "transform" in get_text(await click(ui_server, alerts, "#alert-rows [data-row-link]"), "#alert-text")
+    assert not (await fetch("/alerts?severity=critical")).select("#alert-rows")
+
+    (letter,) = await create_dead_letters(ui_server, 1)
+    page = await click(ui_server, await fetch("/dead-letters"), f"#letter-{letter} [data-row-link]")
+    assert get_text(page, "pre") == MARKUP
+
+
+async def test_targets_show_their_pauses_but_not_their_configuration(ui_server: UiServer):
+    await ui_server.client.apply_targets(
+        {"targets": {"hpc": {"max": {"cpus": 8}, "init": ["export KEY=hunter2"]}}}, after=0
+    )
+    (
+        await ui_server.http.put("/api/v1/suspensions/target/hpc", json={"by": "ada", "reason": MARKUP})
+    ).raise_for_status()
+    page = await ui_server.fetch("/queues")
+    assert list_texts(page, "#target-hpc :is(.state, .name)") == ["Paused", "hpc", "cpus 8"]
+    assert get_text(page, "#pauses") == f"ada has paused the target hpc: {MARKUP}"
+    assert "hunter2" not in str(page)
+
+
+async def test_workflow_shows_its_schedule_and_previews_a_backfill(ui_server: UiServer):
+    client, fetch = ui_server.client, ui_server.fetch
+    await client.deploy(SCHEDULED | {"description": "First"}, owner="ada")
+    await client.deploy(SCHEDULED, owner="ada")
+    run = await client.trigger("report", {"copies": 7})
+    await wait_for_run(client, run.id, "running")
+    assert "Asia/Tokyo" in get_text(await fetch("/workflows?search=PORT"), "#workflow-report .fill")
+    assert not (await fetch("/workflows?search=other")).select("#workflow-report")
+
+    page = await fetch("/workflows/report")
+    assert [text[-8:] for text in list_texts(page, "#next-times li > :first-child")] == ["01 02:30"] * 5
+    assert get_link(page, "#run-rows [data-row-link]") == get_link(page, ".run-bars a") == f"/runs/{run.id}"
+    page = await fetch("/workflows/report?view=versions")
+    assert list_texts(page, "#workflow-view td:first-child") == ["Version 2 Current", "Version 1"]
+    assert get_link(await fetch("/workflows/report?view=history"), "#workflow-view a") == f"/runs/{run.id}"
+    assert "Asia/Tokyo" in get_text(await fetch("/workflows/report?view=definition"), "pre")
+
+    for query, value in (("", ""), (f"?source_run={run.id}", "7")):
+        page = await fetch(f"/workflows/report/start{query}")
+        (field,) = page.select("[name='param_texts.copies']")
+        assert (field["value"], field["placeholder"]) == (value, "1")
+        assert not page.select("x-hostile")
+
+    page = await fetch("/workflows/report/backfill?from=2024-01-01&to=2024-02-29")
+    assert list_texts(page, "#backfill-preview li") == ["Mon 2024-01-01 02:30", "Thu 2024-02-01 02:30"]
+    page = await fetch("/workflows/report/backfill?from=2024-01-01&to=2024-02-29&mode=failed")
+    assert get_text(page, ".empty-title") == "Nothing to run"
+    for query in ("from=2024-01-02&to=2024-01-03", "from=2024-01-02", "from=2024-01-02&to=2024-03-01&parallel=0"):
+        page = await fetch(f"/workflows/report/backfill?{query}", status=422)
+        assert page.select(".notice")
+        assert page.select("[name=from]")[0]["value"] == "2024-01-02"
+    assert not (await fetch("/workflows/report?view=backfills")).select("#workflow-view table")
+
+
+async def test_dataset_shows_what_made_it_and_what_it_was_made_from(ui_server: UiServer):
+    client, fetch = ui_server.client, ui_server.fetch
+    task = {"awaits": [{"dataset": "raw/monday"}], "argv": ["true"], "produces": ["clean/monday"]}
+    run = await client.submit({"workflow": "tidy", "tasks": {"scrub": task}})
+    awaited = await click(ui_server, await wait_until(lambda: fetch("/"), has("#waiting .chip")), "#waiting .chip")
+    assert get_text(awaited, "h1") == "raw/monday"
+    await client.announce("raw/monday", uri="javascript:alert(1)")
+    await wait_for_run(client, run.id, "succeeded")
+
+    datasets = await wait_until(lambda: fetch("/datasets"), has("#dataset-clean .plain-link"))
+    page = await click(ui_server, datasets, "#dataset-clean [data-row-link]")
+    assert get_link(page, "#made-by a") == build_task_path(run.id, "scrub")
+    assert list_texts(page, ".graph-name") == ["raw/monday", "tidy", "clean/monday"]
+    page = await click(ui_server, page, ".graph-box")
+    assert list_texts(page, ".graph-name") == ["raw/monday", "tidy", "clean/monday"]
+    assert get_text(page, ".is-current .graph-name") == "raw/monday"
+    assert not page.select("[href^=javascript]")
+
+
+async def test_lists_of_a_large_fleet_are_bounded_and_start_with_problems(
+    ui_server: UiServer, monkeypatch: pytest.MonkeyPatch
+):
+    real = (await wait_until(ui_server.client.list_workers))[0]
+    fleet = [real.model_copy(update={"name": f"w{n:05}", "host": f"h{n:05}", "state": "up"}) for n in range(10_000)]
+    fleet[-1] = fleet[-1].model_copy(update={"state": "silent"})
+
+    async def list_fleet(_: object) -> object:
+        return fleet
+
+    async def list_members(_: object) -> object:
+        since = real.last_heartbeat_at
+        statuses = ["alive"] * 99 + ["failed"]
+        return [
+            GossipMemberView(name=f"h{n}", status=status, since=since, workers=["w"])
+            for n, status in enumerate(statuses)
+        ]
+
+    async def list_pools(_: object) -> object:
+        sizes = {"minimum": 0, "maximum": 9, "desired": 3, "running": 2}
+        return [
+            WorkerPoolView(name="cloud", host="h0", error="no quota", last_heartbeat_at=real.last_heartbeat_at, **sizes)
+        ]
+
+    for name, route in (("list_workers", list_fleet), ("list_members", list_members), ("list_pools", list_pools)):
+        monkeypatch.setattr(cluster_status, name, route)
+    members = list_texts(await ui_server.fetch("/workers?view=members"), "#worker-view .state")
+    assert members == ["Failed"] + ["Alive"] * 49
+    assert get_text(await ui_server.fetch("/workers?view=pools"), "#worker-view .fill") == "No quota"
+    page = await ui_server.fetch("/workers")
+    names = list_texts(page, "#worker-rows [data-row-link]")
+    assert (len(names), names[:2]) == (50, ["w09999", "w00000"])
+    assert list_texts(await click(ui_server, page, "[rel=next]"), "#worker-rows [data-row-link]")[0] == "w00049"
+    for query, name in (("search=H01234", "w01234"), ("state=silent", "w09999")):
+        assert get_text(await ui_server.fetch(f"/workers?{query}"), "#worker-rows [data-row-link]") == name
+    assert len((await ui_server.fetch(f"/queues/{real.task_queues[0]}")).select("#worker-rows tr")) == 50
+
+
+@pytest.mark.slow
+async def test_each_question_is_answered_within_two_clicks(sample: UiServer, sample_server: SampleServer):
+    runs, overview = sample_server.runs, await sample.fetch("/")
+
+    async def walk(first: str, second: str = "") -> BeautifulSoup:
+        page = await click(sample, overview, first)
+        return await click(sample, page, second) if second else page
+
+    # Why does it wait?
+    page = await walk("#waiting .note-task.tone-warning:-soup-contains(predict)")
+    assert "GPU" in get_text(page, "#task-notices .notice")
+    # What failed last night?
+    page = await walk(f"#failure-{runs['failed']} .note-task")
+    assert "KeyError" in get_text(page, "#task-notices")
+    # Which host fails jobs?
+    page = await walk(".sidebar [href='/workers']", ".tabs [href$=failures]")
+    worst = (await sample.http.get("/api/v1/host-failures")).json()["hosts"][0]
+    assert list_texts(page, "#worker-view [data-row-link]")[0] == worst["host"]
+    # Who holds this limit?
+    page = await walk(".sidebar [href='/queues']", "#limit-warehouse-writers a")
+    assert {link["href"] for link in page.select("#holders .row-text a")} == {
+        f"/runs/{runs[name]}" for name in ("holds-limit", "paused")
+    }
+    # What made this dataset?
+    page = await walk(".sidebar [href='/datasets']", "#dataset-models [data-row-link]")
+    assert get_link(page, "#made-by a") == build_task_path(runs["map"], "choose")
+    # Where did the time go?
+    page = await walk(f"#failure-{runs['failed']} [data-row-link]", ".tabs [href$=timeline]")
+    assert page.select(".timeline-summary")
