@@ -39,6 +39,9 @@ if TYPE_CHECKING:
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell makes its background jobs ignore SIGINT. Every process that a test interrupts would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+    # The same applies to SIGHUP under `nohup`. An empty handler still protects this process, but is not inherited.
+    signal.signal(signal.SIGHUP, lambda *_: None)
 
 # Code that logs in a test without configuring logging prints plain tracebacks. Rendering them with all local variables
 # takes seconds.
