@@ -31,7 +31,7 @@ from warrener_services.gateway.middleware.request_limits import (
     EventStreamLimiter,
     RejectedRequestLogger,
 )
-from warrener_services.gateway.middleware.sessions import SessionCredentials, SessionManager
+from warrener_services.gateway.middleware.sessions import SessionBinding, SessionCredentials, SessionManager
 
 OLD, NEW = "o" * 32, "n" * 32
 URL = "http://localhost"
@@ -172,11 +172,21 @@ async def test_sessions_and_codes_end_with_the_token_that_created_them(fleet: Fl
 
 async def test_session_belongs_to_the_local_user_who_logged_in(fleet: Fleet) -> None:
     manager = SessionManager(fleet.context, [])
-    session = await manager.log_in((await manager.create_login_code(""))[0], 1000, None)
+    session = await manager.log_in((await manager.create_login_code(""))[0], SessionBinding(URL, 1000), None)
     assert session is not None
     for user in (1000, 1001, 0, None):
-        found = await manager.find(SessionCredentials(session.credentials.secret, user))
+        found = await manager.find(SessionCredentials(session.credentials.secret, SessionBinding(URL, user)))
         assert (found is not None) == (user == 1000)
+
+
+async def test_stolen_cookie_does_not_work_at_another_name_of_the_gateway(fleet: Fleet) -> None:
+    gateway, cookies = fleet.add_gateway(), {}
+    for host in ("127.0.0.1:17000", "localhost:17000"):
+        response = await gateway.post("/login", json={"code": await create_code(gateway)}, headers={"Host": host})
+        cookies[host] = response.headers["Set-Cookie"].partition(";")[0].split("=")
+    for host, (name, _) in cookies.items():
+        for login_host, (_, secret) in cookies.items():
+            assert await is_logged_in(gateway, {"Host": host, "Cookie": f"{name}={secret}"}) == (host == login_host)
 
 
 async def test_requests_cost_one_read_in_five_seconds_and_one_write_a_minute(fleet: Fleet) -> None:

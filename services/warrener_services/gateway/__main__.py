@@ -95,7 +95,8 @@ def _create_browser_access(
     # A proxy can also reach a Unix socket, where it needs a session if the gateway has a token.
     is_reachable = ui_socket is not None or not settings.listen_url.startswith("unix:") or bool(settings.public_url)
     serves_ui = is_reachable and settings.ui_listen != "off"
-    return BrowserAccess(address, SessionManager(gateway, tokens.accepted) if serves_ui else None)
+    link_address = "" if settings.public_url else address.listener_url
+    return BrowserAccess(address, SessionManager(gateway, tokens.accepted, link_address) if serves_ui else None)
 
 
 if __name__ == "__main__":

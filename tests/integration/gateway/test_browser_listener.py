@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.browser_sessions import NAVIGATION, make_browser, open_session
+from tests.support.browser_sessions import NAVIGATION, create_code, make_browser, open_session
 from tests.support.gateway import TOKEN, WORKFLOW, make_settings, run_gateway
 from tests.support.servers.process import find_free_port
 from tests.support.waiting import wait_until
@@ -53,6 +53,19 @@ def test_port_that_was_taken_is_given_up_for_good(settings: Settings) -> None:
     with occupy(first):
         second = get_ui_url(settings)
     assert first != second == get_ui_url(settings) == find_ui_url(settings)
+
+
+async def test_code_for_a_port_that_was_taken_does_not_work_at_the_new_port(settings: Settings) -> None:
+    async with run_gateway(settings) as client:
+        codes = [await create_code(client), await create_code(client)]
+
+    async def log_in_at_next_server(code: str) -> int:
+        async with run_gateway(settings), make_browser(str(find_ui_url(settings))) as browser:
+            return (await browser.post("/login", json={"code": code})).status_code
+
+    assert await log_in_at_next_server(codes[0]) == 204
+    with occupy(find_ui_url(settings)):
+        assert await log_in_at_next_server(codes[1]) == 403
 
 
 @pytest.mark.parametrize("content", ["", "80", "x", "-1"])

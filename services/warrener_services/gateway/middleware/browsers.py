@@ -19,7 +19,12 @@ from urllib.parse import quote, urlsplit
 from warrener.api.base import API_PREFIX
 from warrener.runtime.sockets import find_local_peer_user
 from warrener_services.gateway.middleware.auth import get_header
-from warrener_services.gateway.middleware.sessions import SESSION_LIFETIME, SessionCredentials, SessionManager
+from warrener_services.gateway.middleware.sessions import (
+    SESSION_LIFETIME,
+    SessionBinding,
+    SessionCredentials,
+    SessionManager,
+)
 
 BROWSER_ACCESS_SCOPE_KEY = "warrener.browser_access"
 """The entry of a request's ASGI scope that holds the gateway's `BrowserAccess`."""
@@ -111,12 +116,16 @@ class UiAddress:
             return None
         return find_local_peer_user(scope["client"], scope["server"])
 
+    def find_binding(self, scope: Mapping[str, Any]) -> SessionBinding:
+        """Return where a request has come from."""
+        return SessionBinding(self._get_browser_address(scope), self.find_local_user(scope))
+
     def read_credentials(self, scope: Mapping[str, Any]) -> SessionCredentials | None:
         """Return the session credentials of a request, or `None` if it has no session cookie."""
         # The other programs on a host set cookies too, so a malformed cookie must not hide ours.
         header = b";".join(value for name, value in scope["headers"] if name == b"cookie").decode("latin-1")
         found = re.search(rf"(?:^|;) *{self._get_cookie_name(scope)}=([0-9a-f]{{64}}) *(?:;|$)", header)
-        return None if found is None else SessionCredentials(found[1], self.find_local_user(scope))
+        return None if found is None else SessionCredentials(found[1], self.find_binding(scope))
 
     def format_cookie(self, scope: Mapping[str, Any], credentials: SessionCredentials | None) -> str:
         """Return the `Set-Cookie` header that stores a session's credentials, or with `None` deletes them."""
@@ -128,9 +137,12 @@ class UiAddress:
     def _uses_tls(self) -> bool:
         return self.public_url.startswith("https:")
 
+    def _get_browser_address(self, scope: Mapping[str, Any]) -> str:
+        return self.public_url or get_header(scope, b"host")
+
     def _get_cookie_name(self, scope: Mapping[str, Any]) -> str:
         """Return a name that identifies the installation, because the installations on a host share their cookies."""
-        address = self.public_url or get_header(scope, b"host")
+        address = self._get_browser_address(scope)
         return f"warrener_session_{hashlib.sha256(address.encode()).hexdigest()[:8]}"
 
 

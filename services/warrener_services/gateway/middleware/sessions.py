@@ -3,12 +3,16 @@
 A client that has the gateway's token, or may use its Unix socket, creates a login code. A browser exchanges the code
 for a session. Both are database rows, so they work with every gateway and survive restarts.
 
-The key of a row is an HMAC of the secret that the browser holds. Two more inputs restrict where the secret works:
+The key of a row is an HMAC of the secret that the browser holds. More inputs restrict where the secret works:
 
 * The HMAC's key is the token with which the code was created. When that token is no longer accepted, no gateway can
   find the code or its session.
+* A code's HMAC covers the address of the gateway's port for browsers. If another user has taken that port, an old link
+  hands its code to that user, who must not be able to use it at the port to which the gateway has moved.
 * A session's HMAC covers the local user who owns the browser's connection, if that is known. Browsers send a cookie to
   every port of a host, including those of other users, who therefore must not be able to use it.
+* It also covers the address at which the browser has logged in. Otherwise, such a user could make the victim's own
+  browser use the cookie at another name of the gateway, after serving a script there: `localhost` is also `::1`.
 """
 
 from __future__ import annotations
@@ -43,26 +47,39 @@ _CSRF_SEED = slice(32, None)
 
 
 @dataclass(frozen=True, slots=True)
+class SessionBinding:
+    """Where a request has come from. A session works only with the binding that its login had.
+
+    Attributes:
+        address: The address at which the browser reaches the gateway.
+        local_user: The ID of the user on this host who owns the connection, or `None` if that is unknown.
+    """
+
+    address: str
+    local_user: int | None
+
+
+@dataclass(frozen=True, slots=True)
 class SessionCredentials:
     """What a request presents as proof of its session.
 
     Attributes:
         secret: The value of the cookie, as 64 hexadecimal digits. Its second half determines the CSRF tokens.
-        local_user: The ID of the user on this host who owns the connection, or `None` if that is unknown.
+        binding: Where the request has come from.
     """
 
     secret: str = field(repr=False)
-    local_user: int | None
+    binding: SessionBinding
 
     @classmethod
-    def generate(cls, local_user: int | None, previous: SessionCredentials | None = None) -> SessionCredentials:
+    def generate(cls, binding: SessionBinding, previous: SessionCredentials | None = None) -> SessionCredentials:
         """Return new credentials. They accept the CSRF tokens of `previous`, which a browser's other tabs still use."""
         csrf_seed = secrets.token_hex(16) if previous is None else previous.secret[_CSRF_SEED]
-        return cls(secrets.token_hex(16) + csrf_seed, local_user)
+        return cls(secrets.token_hex(16) + csrf_seed, binding)
 
     def compute_digest(self, token: str) -> str:
         """Return the key of the session's row, if the session belongs to this gateway token."""
-        return _compute_hmac(token, f"session:{self.local_user}:{self.secret}").hex()
+        return _compute_hmac(token, f"session:{self.binding.local_user}:{self.secret}:{self.binding.address}").hex()
 
     def create_csrf_token(self) -> str:
         """Return a CSRF token for the session.
@@ -98,9 +115,15 @@ class Session:
 class SessionManager:
     """Creates, finds and ends sessions. Every coroutine raises `UnavailableError` if it cannot use the database."""
 
-    def __init__(self, gateway: GatewayContext, tokens: Sequence[str]) -> None:
-        """Create a manager for a gateway that accepts these tokens. A gateway on a Unix socket may have none."""
-        self._gateway, self._tokens = gateway, tokens or [""]
+    def __init__(self, gateway: GatewayContext, tokens: Sequence[str], link_address: str = "") -> None:
+        """Create a manager.
+
+        Args:
+            gateway: The gateway.
+            tokens: The tokens that it accepts. A gateway on a Unix socket may have none.
+            link_address: The address in its login links, if that is its own port for browsers, which may change.
+        """
+        self._gateway, self._tokens, self._link_address = gateway, tokens or [""], link_address
         self._cache: LRUCache[SessionCredentials, Session] = LRUCache(_MAX_CACHED_SESSIONS)
         self._unknown_lookups = ConcurrentRequestLimiter(requests=_MAX_UNKNOWN_LOOKUPS)
 
@@ -114,7 +137,7 @@ class SessionManager:
         This also deletes the rows that have expired. No row is added without a new code, so they cannot accumulate.
         """
         code, now = secrets.token_hex(16), self.now()
-        row = LoginCodeRow(_compute_code_digest(token, code), now + LOGIN_CODE_LIFETIME)
+        row = LoginCodeRow(self._compute_code_digest(token, code), now + LOGIN_CODE_LIFETIME)
 
         def write(tx: Transaction) -> None:
             tx.sessions.delete_expired(now)
@@ -123,12 +146,12 @@ class SessionManager:
         await self._gateway.write(write)
         return code, row.expires_at
 
-    async def log_in(self, code: str, local_user: int | None, current: Session | None) -> Session | None:
+    async def log_in(self, code: str, binding: SessionBinding, current: Session | None) -> Session | None:
         """Exchange a login code for a session.
 
         Args:
             code: The code, which this call uses up.
-            local_user: See `SessionCredentials`.
+            binding: Where the request has come from.
             current: The session that the browser already has, which the new one replaces. It stays in the cache, for
                 the requests that other tabs have sent before the new cookie has arrived.
 
@@ -136,12 +159,12 @@ class SessionManager:
             The session, or `None` if the code is unknown, used or expired.
         """
         now = self.now()
-        tokens = {_compute_code_digest(token, code): token for token in self._tokens}
+        tokens = {self._compute_code_digest(token, code): token for token in self._tokens}
         # Anybody can send a code, so a wrong one must not occupy the database's writer.
         found = await self._gateway.read(lambda tx: tx.sessions.find_code(tokens))
         if found is None or found.expires_at <= now:
             return None
-        credentials = SessionCredentials.generate(local_user, current.credentials if current else None)
+        credentials = SessionCredentials.generate(binding, current.credentials if current else None)
         digest = credentials.compute_digest(tokens[found.digest])
         row = SessionRow(digest, now + SESSION_LIFETIME, now + SESSION_IDLE_TIMEOUT)
 
@@ -193,9 +216,8 @@ class SessionManager:
         await self._gateway.write(lambda tx: tx.sessions.delete(session.row.digest))
         self._cache.pop(session.credentials, None)
 
-
-def _compute_code_digest(token: str, code: str) -> str:
-    return _compute_hmac(token, f"code:{code}").hex()
+    def _compute_code_digest(self, token: str, code: str) -> str:
+        return _compute_hmac(token, f"code:{self._link_address}\n{code}").hex()
 
 
 def _compute_hmac(key: str, message: str) -> bytes:

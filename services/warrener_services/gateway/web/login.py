@@ -64,10 +64,10 @@ async def get_login_page(request: Request, next_path: Annotated[str, Query(alias
 async def log_in(body: LoginRequest, request: Request) -> Response:
     """Exchange a login code for a session cookie. The request guard has checked that our own page has sent it."""
     browsers: BrowserAccess = request.scope[BROWSER_ACCESS_SCOPE_KEY]
-    local_user, session = browsers.address.find_local_user(request.scope), None
+    binding, session = browsers.address.find_binding(request.scope), None
     try:
         if browsers.sessions is not None:
-            session = await browsers.sessions.log_in(body.code, local_user, request.scope[SESSION_SCOPE_KEY])
+            session = await browsers.sessions.log_in(body.code, binding, request.scope[SESSION_SCOPE_KEY])
     except UnavailableError:  # Its message may name the database, and this client is anonymous.
         problem = "The server cannot use its database at the moment. Try again."
         return JSONResponse({"problems": [problem]}, HTTPStatus.SERVICE_UNAVAILABLE)
