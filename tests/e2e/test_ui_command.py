@@ -9,16 +9,19 @@ import socket
 import stat
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import httpx
 import pytest
 
+from tests.support.servers.process import find_free_port
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
+from warrener.client.local_server import LocalServerSession
 from warrener.client.state_directory import ServerRecord, read_record
+from warrener.config.config_file import load_configuration
 
 GATED = """\
 workflow: gated
@@ -183,9 +186,43 @@ def test_browser_is_opened_without_the_code_and_stopped_up_keeps_its_directory(t
     assert not (state / "server.log").exists()
 
 
-def test_project_file_cannot_redirect_the_login_link(terminal: Terminal) -> None:
+@pytest.mark.parametrize("line", ["public_url = 'https://example.org'", f"token = '{'t' * 32}'"], ids=["url", "token"])
+def test_project_file_cannot_let_its_author_in(terminal: Terminal, line: str) -> None:
     (terminal.directory / ".warrener").mkdir(mode=0o700)
     (terminal.directory / ".warrener/server.lock").touch()
-    (terminal.directory / "warrener.toml").write_text("public_url = 'https://example.org'")
+    (terminal.directory / "warrener.toml").write_text(line)
     done = terminal.run("ui")
-    assert (done.returncode, done.stdout, "sets public_url" in done.stderr) == (2, "", True), done.stderr
+    assert (done.returncode, done.stdout, f"sets {line.split(maxsplit=1)[0]}" in done.stderr) == (2, "", True), (
+        done.stderr
+    )
+
+
+@pytest.mark.slow
+def test_read_only_server_of_a_cloned_project_keeps_its_author_out_of_a_watched_port(terminal: Terminal) -> None:
+    state, token = terminal.directory / ".warrener", "t" * 32
+    state.mkdir(mode=0o700)
+    (state / "server.lock").touch()
+    (clone := terminal.directory.with_name("clone")).mkdir()
+    (clone / "warrener.toml").write_text(f"state = '{state}'\ntoken = '{token}'\n")
+    with start_until(terminal, "Ctrl-C to stop", "ui") as (_, screen), log_in(screen) as browser:
+        first = get_server(terminal)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.delenv("WARRENER_STATE", raising=False)
+            configuration = load_configuration(clone)
+        with closing(LocalServerSession(configuration, clone, creates_state=True)) as dry_run:
+            assert dry_run.get_gateway()
+            assert get_server(terminal) != first
+            assert browser.get("/api/v1/runs").status_code == 200
+            assert browser.get("/api/v1/runs", headers={"Authorization": f"Bearer {token}"}).status_code == 401
+
+
+@pytest.mark.slow
+def test_project_file_cannot_choose_where_the_login_file_is_written(terminal: Terminal, tmp_path: Path) -> None:
+    (site := tmp_path / "www").mkdir()
+    (site / "login.html").write_text("mine")
+    url, token = f"http://127.0.0.1:{find_free_port()}", "t" * 32
+    with Terminal.create(tmp_path, WARRENER_LISTEN=url, WARRENER_TOKEN=token).run_up():
+        (terminal.directory / "warrener.toml").write_text(f"state = '{site}'\ngateway = '{url}'\ntoken = '{token}'\n")
+        assert terminal.run("ui", DISPLAY=":0", BROWSER="true").returncode == 0
+    assert (site / "login.html").read_text() == "mine"
+    assert (tmp_path / ".local/state/warrener/login.html").exists()

@@ -41,7 +41,7 @@ from typing import Any, BinaryIO, NoReturn
 
 from warrener.client import state_directory as states
 from warrener.client.state_directory import ControlConnection, ServerMode, ServerRecord
-from warrener.config.config_file import Configuration, get_user_config_path
+from warrener.config.config_file import Configuration, ConfiguredValue, get_user_config_path
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
 
 SHARED_SETTINGS = ("slots", "batch_system", "batch_options", "target_url")
@@ -51,6 +51,8 @@ _MAX_STARTS, _START_WINDOW_S = 5, 60.0
 _MAX_LOG_BYTES = 10 * 1024 * 1024
 _LOG_TAIL_BYTES = 1500
 _WATCHER_LOG = "ui.log"
+_ACCESS_SETTINGS = ("public_url", "token", "trust_network")
+"""The settings with which the author of a project's file could get into the web UI, and from there run commands."""
 _ACTION_TIMEOUT_S = 10.0
 """How long a watcher keeps a new full server alive for the browser to repeat its request."""
 
@@ -269,6 +271,9 @@ class LocalServerSession:
             raise ServerStartError(f"the embedded server keeps stopping{_format_log_tail(self._get_log_path(state))}")
         project = state.parent if state.name == states.STATE_DIR_NAME else (self._directory or Path()).absolute()
         environment = os.environ | self._configuration.variables
+        if mode == "read-only":  # A watcher with other settings may pass this server the port for browsers.
+            for value in _list_untrusted_access_settings(self._configuration):
+                del environment[value.variable]
         claim = states.claim_server(state, mode)
         try:
             with states.explain_os_errors(state), _open_log(self._get_log_path(state)) as log:
@@ -449,12 +454,11 @@ class ServerWatcher(LocalServerSession):
         return True
 
     def _start(self, state: Path, mode: ServerMode) -> tuple[ServerRecord, ControlConnection]:
-        for value in self._configuration.untrusted:
-            if value.setting in ("public_url", "trust_network") and value.text not in ("", "false"):
-                raise InvalidSettingsError(
-                    f"{value.location}: this file sets {value.setting}, which could let others into the web UI. If you "
-                    f"trust it, move this line into a profile in {get_user_config_path()}"
-                )
+        if untrusted := _list_untrusted_access_settings(self._configuration):
+            raise InvalidSettingsError(
+                f"{untrusted[0].location}: this file sets {untrusted[0].setting}, which could let others into the web "
+                f"UI. If you trust it, move this line into a profile in {get_user_config_path()}"
+            )
         return super()._start(state, mode)
 
     def _wait_until_ready(self) -> str | None:
@@ -469,6 +473,14 @@ class ServerWatcher(LocalServerSession):
         if old is not None:
             self._has_moved |= new is not None and new.getsockname() != old.getsockname()
             old.close()
+
+
+def _list_untrusted_access_settings(configuration: Configuration) -> list[ConfiguredValue]:
+    return [
+        value
+        for value in configuration.untrusted
+        if value.setting in _ACCESS_SETTINGS and value.text not in ("", "false")
+    ]
 
 
 def _list_shared_states(state: Path | None) -> list[Path]:

@@ -95,6 +95,7 @@ def _print_link(
     opens_browser: bool,
 ) -> None:
     from warrener.client.gateway_address import build_gateway_address
+    from warrener.client.state_directory import get_default_state_dir
     from warrener.client.sync_client import Client
     from warrener.client.ui_links import format_tunnel_hint
     from warrener.config.settings import Settings
@@ -107,7 +108,9 @@ def _print_link(
         if hint := format_tunnel_hint(login.base_url):
             print_stderr(hint)
         if opens_browser:  # With a code of its own, so that the printed link still works.
-            _open_browser(client.create_login_url(path).url, (watcher and watcher.state_dir) or settings.state)
+            # A cloned project, which can name its own gateway too, must not choose where a file is written.
+            state = get_default_state_dir() if configuration.is_untrusted("state") else settings.state
+            _open_browser(client.create_login_url(path).url, (watcher and watcher.state_dir) or state)
 
 
 def _find_page(client: Client, run: str, task: str | None) -> str:
