@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from random import Random
+from unittest import mock
 
 import httpx
 import pytest
@@ -27,6 +28,7 @@ from warrener.config.settings import Settings
 from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError, StoreUnavailableError
 from warrener.runtime.broker_watchdog import BrokerWatchdog, BrokerWatchdogConfig
 from warrener.runtime.health import HealthChecker, HealthReport, open_health_socket, serve_health
+from warrener.runtime.metrics import export_metrics
 
 QUICK = BrokerWatchdogConfig(interval_s=0.02, lost_after_s=0.1, max_failures=3)
 
@@ -165,6 +167,15 @@ async def test_health_is_503_with_reason_while_live_is_200(tmp_path: Path) -> No
         assert (await client.head("/live")).content == b""
         assert (await client.get("/elsewhere")).status_code == 404
         assert (await client.post("/health")).status_code == 405
+
+
+async def test_flood_of_scrapes_collects_the_metrics_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("warrener.runtime.health._CACHE_TTL_S", 3600)
+    source = mock.AsyncMock(return_value=[])
+    with export_metrics(source):
+        async with start_health_endpoint(Settings(state=tmp_path)) as client:
+            responses = await asyncio.gather(*(client.get("/metrics") for _ in range(10)))
+    assert ({response.status_code for response in responses}, source.await_count) == ({200}, 1)
 
 
 async def test_malformed_requests_do_not_break_endpoint(tmp_path: Path) -> None:

@@ -102,6 +102,7 @@ class HealthChecker:
         self._probe_age_s = probe_age_s
         self._up_since = datetime.now(UTC)
         self._cache: TtlCache[dict[str, DependencyHealth]] = TtlCache(lambda _: _CACHE_TTL_S)
+        self._scrapes: TtlCache[bytes] = TtlCache(lambda _: _CACHE_TTL_S)
 
     async def get_report(self) -> HealthReport:
         """Check all dependencies and return the report. Concurrent callers share one round of checks."""
@@ -116,6 +117,10 @@ class HealthChecker:
             probe_age_s=self._probe_age_s(),
             dependencies=dependencies,
         )
+
+    async def scrape_metrics(self) -> bytes:
+        """Return the metrics of the process. Anybody may ask for them, so they are collected at most once a second."""
+        return await self._scrapes(metrics.scrape_metrics)
 
     async def collect_metrics(self) -> list[Sample]:
         """Check all dependencies, and return the results as metrics."""
@@ -237,7 +242,7 @@ async def _route_request(health: HealthChecker, line: list[str]) -> _Response:
         case "/live":
             return _Response(200, b'{"live":true}\n')
         case "/metrics":
-            return _Response(200, await metrics.scrape_metrics(), metrics.CONTENT_TYPE)
+            return _Response(200, await health.scrape_metrics(), metrics.CONTENT_TYPE)
         case _:
             return _Response(404, b'{"problems":["unknown path; use /health, /live or /metrics"]}\n')
 
