@@ -116,6 +116,20 @@ async def test_child_run_links_to_its_parent_and_map_items_share_a_name(
     assert "service.name: Str(lab)" in collector.log.read_text()
 
 
+async def test_key_of_a_map_item_is_redacted(
+    harness: SchedulerHarness, call_worker: FakeWorker, collector: TraceCollector
+) -> None:
+    async with trace(harness):
+        items = {"over": ["https://example.org/a?sig=hunter2"], "key": "item"}
+        submit_run(harness, {"m": call(for_each=items)})
+        harness.advance(seconds=1)
+        finish_call(harness, call_worker, harness.last_dispatch().task_name)
+        harness.advance(seconds=1)
+
+    item, _ = await wait_for_spans(collector, 2)
+    assert item.attributes["cicd.pipeline.task.name"] == "m[https://example.org/a?***"
+
+
 async def test_sampler_selects_whole_runs_and_tells_their_jobs(
     harness: SchedulerHarness, worker: FakeWorker, collector: TraceCollector, monkeypatch: pytest.MonkeyPatch
 ) -> None:

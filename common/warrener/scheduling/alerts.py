@@ -269,8 +269,11 @@ _SECRET_MARKERS = (
     "ghr_", "glpat-", "xox", "eyj",
 )  # fmt: skip
 """Any text that `_SECRET_PATTERN` matches contains one of these. Most texts have none, and skip the slower search."""
-_URL_QUERY_PATTERN = re.compile(r'(://[^\s?"]{1,500}+\?)[^\s"]++')
+_URL_QUERY_PATTERN = re.compile(r'(://[^\s?"]{1,2000}+\?)[^\s"]++')
 """Matches the query of a URL, which may be a signature that grants access."""
+_SECRET_NAME_PATTERN = re.compile(
+    r"passw(?:or)?d|passphrase|secret|token|credential|webhook|(?:api|access|auth|private)[_-]?key", re.IGNORECASE
+)
 _REDACTION = "***"
 
 
@@ -295,6 +298,16 @@ def _redact_match(found: re.Match[str]) -> str:
     return f"{prefix or ''}{_REDACTION}"
 
 
+def redact_for_sharing(text: str) -> str:
+    """Redact a text that leaves the installation: like `redact_secrets`, and also the query of every URL."""
+    return _URL_QUERY_PATTERN.sub(rf"\1{_REDACTION}", redact_secrets(text))
+
+
+def hide_secret_param(name: str, value: Json) -> Json:
+    """Return the value of a parameter, or `***` if its name suggests a secret."""
+    return _REDACTION if _SECRET_NAME_PATTERN.search(name) else value
+
+
 def summarize_params(params: Mapping[str, Json]) -> dict[str, str]:
     """Return the first parameters of a run as short lines of text, without anything that looks like a secret.
 
@@ -307,12 +320,10 @@ def summarize_params(params: Mapping[str, Json]) -> dict[str, str]:
 
 
 def _summarize_param(name: str, value: Json) -> str:
-    if redact_secrets(probe := f"{name}=value") != probe:
-        return _REDACTION
+    value = hide_secret_param(name, value)
     text = value if isinstance(value, str) else dump_json_unicode(value)
     # The text is shortened to its final length only after redaction, which needs to see where a secret ends.
-    text = redact_secrets(to_single_line(text, 10 * MAX_PARAM_LENGTH))
-    return to_single_line(_URL_QUERY_PATTERN.sub(rf"\1{_REDACTION}", text), MAX_PARAM_LENGTH)
+    return to_single_line(redact_for_sharing(to_single_line(text, 10 * MAX_PARAM_LENGTH)), MAX_PARAM_LENGTH)
 
 
 def _take_tail(text: str) -> str:

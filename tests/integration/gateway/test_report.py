@@ -49,11 +49,12 @@ async def test_report_is_self_contained_and_safe_with_hostile_text(
     client: AsyncClient, store: Store, settings: Settings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     params = {"text": HOSTILE, "db": "postgresql://ada:hunter2@db/x", "urls": ["https://s3.example.org/a?sig=hunter2"]}
+    params |= {"api_token": "hunter2", "options": {"password": "hunter2"}, "db_password": "secret://db"}
     item = "get[https://ada:hunter2@example.org/a?sig=hunter2]"
     changes = simulate_run({f"m[{HOSTILE}]": [], item: [], "last": [item]}, params=json.dumps(params))
     (run,), failed = changes.runs.new, changes.tasks.new[2]
     run.state, failed.state, failed.message = RunState.FAILED, TaskState.FAILED, f"it broke {HOSTILE}"
-    changes.attempts.logs = [LogChunkRow(run.id, 2, 1, "stderr", 0, f"the last line\x1b[0m {HOSTILE}\n")]
+    changes.attempts.logs = [LogChunkRow(run.id, 2, 1, "stderr", 0, f"TOKEN=hunter2\nthe last line\x1b[0m {HOSTILE}\n")]
     await store.transact(lambda tx: tx.write(changes))
     monkeypatch.chdir(tmp_path)
     assert (await _report(settings, "last")).exit_code == 0
@@ -63,6 +64,7 @@ async def test_report_is_self_contained_and_safe_with_hostile_text(
     assert all(reference.startswith("#") and f'id="{reference[1:]}"' in html for reference in document.references)
     assert "url(" not in html
     assert "hunter2" not in html
+    assert "secret://db" in document.text
     for text in (f"it broke {HOSTILE}", f"the last line {HOSTILE}", f"m[{HOSTILE}]", "ada:***@db/x", "Critical path"):
         assert text in document.text
     assert (await _report(settings, run.id, "-o", "-")).stdout.lstrip().startswith("<!doctype html>")

@@ -158,11 +158,12 @@ def test_same_subject_and_kind_form_one_incident() -> None:
     assert raised.incident == resolved.incident != Alert(AlertKind.MEMBER_LEFT, "host-1", "").incident
 
 
-@given(st.integers(0, 1_200), st.integers(0, 30), st.sampled_from(range(4)))
+@given(st.integers(0, 1_200), st.integers(0, 30), st.sampled_from(range(5)))
 def test_parameter_summary_is_bounded_and_has_no_secret_wherever_it_is_cut(padding: int, count: int, kind: int) -> None:
     secret, text = "Q" * 40, "a" * padding
     params = [
         {"api_key": f"{text} {secret}"},
+        {"chat_webhook": f"https://example.org/{secret}", "private_key": secret, "credentials": [secret]},
         {"database": f"{text} postgresql://ada:{secret}@host/name"},
         {"options": {"note": text, "password": f"two {secret}"}},
         {"source": f"{text} https://example.org/a?sig={secret}"},

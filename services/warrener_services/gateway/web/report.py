@@ -19,8 +19,9 @@ from warrener.api.runs import RunDetailView
 from warrener.api.tasks import TaskView
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.json_utils import Json, dump_json_unicode
-from warrener.core.redaction import redact_passwords
+from warrener.core.redaction import is_secret_reference
 from warrener.core.task_states import TaskState
+from warrener.scheduling.alerts import hide_secret_param, redact_for_sharing
 from warrener_services.gateway.web.charts.graph import render_graph
 from warrener_services.gateway.web.charts.resources import render_resources
 from warrener_services.gateway.web.charts.timeline import render_timeline
@@ -32,7 +33,6 @@ V = TypeVar("V", bound=ResponseModel)
 _MAX_TEXT_CHARS = 2_000
 _RESUME_TAG = re.compile(r"(dir|work):[0-9a-f]{16}")
 """The tags by which `warrener run` finds a run again. They mean nothing to a reader."""
-_URL_QUERY = re.compile(r"(://[^\s?\"'<>]{1,2000}+\?)[^\s\"'<>]+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +65,7 @@ def render_report(report: RunReport) -> str:
         "report": report,
         "run": report.run,
         "tags": [tag for tag in report.run.tags if not _RESUME_TAG.fullmatch(tag)],
+        "params": {name: _format_param(name, value) for name, value in report.run.params.items()},
         "style": Markup(style),  # noqa: S704 - our own files
         "style_hash": base64.b64encode(hashlib.sha256(style.encode()).digest()).decode(),
         "icons": Markup(files["icons.svg"].decode()),  # noqa: S704
@@ -86,17 +87,18 @@ def _redact_view(view: V) -> V:
             return {key: redact(item) for key, item in value.items()}
         if isinstance(value, list):
             return [redact(item) for item in value]
-        return _redact(value) if isinstance(value, str) else value
+        return redact_for_sharing(value) if isinstance(value, str) else value
 
     return view.model_validate(redact(view.model_dump(mode="json")))
 
 
-def _redact(text: str) -> str:
-    """Hide the password and the query of every URL, because the query of a signed URL is a credential too."""
-    return _URL_QUERY.sub(r"\1***", redact_passwords(text))
+def _format_param(name: str, value: Json) -> str:
+    if isinstance(value, str) and is_secret_reference(value):
+        return value
+    return _make_shareable(hide_secret_param(name, value))
 
 
 def _make_shareable(value: Json) -> str:
-    """Return a value as text of bounded length, without control characters or credentials in URLs."""
-    text = _redact(strip_control_characters(value if isinstance(value, str) else dump_json_unicode(value)))
+    """Return a value as text of bounded length, without control characters or what looks like a secret."""
+    text = redact_for_sharing(strip_control_characters(value if isinstance(value, str) else dump_json_unicode(value)))
     return text if len(text) <= _MAX_TEXT_CHARS else f"{text[:_MAX_TEXT_CHARS]}… ({len(text):,} characters)"

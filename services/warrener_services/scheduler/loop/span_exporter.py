@@ -34,6 +34,7 @@ from warrener.core.run_states import RunState
 from warrener.core.task_queues import remove_account
 from warrener.core.trace_ids import compute_attempt_span_id, compute_run_span_id, compute_trace_id
 from warrener.db.tables import to_microseconds
+from warrener.scheduling.alerts import redact_for_sharing
 from warrener_services.scheduler.tick.activity import AttemptEnding, EndedAttempt, EndedRun, TickActivity
 
 log = structlog.get_logger(__name__)
@@ -144,7 +145,7 @@ class RunSpanExporter:
         attributes: dict[str, str | int | float | None] = {
             "cicd.pipeline.name": row.workflow,
             "cicd.pipeline.run.id": row.run,
-            "cicd.pipeline.task.name": row.name,
+            "cicd.pipeline.task.name": redact_for_sharing(row.name),  # The key of a map item can be a signed URL.
             "cicd.pipeline.task.run.result": _ATTEMPT_RESULTS[ending],
             "cicd.worker.name": worker,
             "error.type": str(cause) if has_failed and cause else None,
