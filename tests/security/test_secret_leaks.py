@@ -1,14 +1,17 @@
-"""Secrets do not leak into code packages or provenance exports."""
+"""Secrets do not leak into code packages, provenance exports or the display of dead letters."""
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
 from warrener.core.errors import InvalidRequestError
+from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.fs.code_package import build_package, list_package_files
 from warrener_plugins.provenance.collector import SecretNameRedactor
+from warrener_services.gateway.routes.dead_letters import build_dead_letter_detail
 
 
 @pytest.mark.parametrize("secret", [".env", ".ssh/id_ed25519", "state/dispatch.key", "private/token"])
@@ -41,3 +44,18 @@ def test_provenance_redacts_secret_wherever_it_appears(params: dict[str, object]
 def test_secret_like_task_or_parameter_name_in_definition_is_not_redacted() -> None:
     definition = {"params": {"token": {"type": "string"}}, "tasks": {"get-token": {"job": {"argv": ["curl"]}}}}
     assert SecretNameRedactor().redact_value(definition) == definition
+
+
+@pytest.mark.parametrize(
+    ("kind", "body"),
+    [
+        ("reports/1", '{"worker":"shown","reports":[{"token":"hunter2"},{"token": "hunter2'),
+        ("dispatch/1", '{"task_name":"shown","code_address":{"signature":"hunter2","run_signature":"hunter2"}}'),
+        ("submit/1", '{"workflow":{"notify":["https://shown.example.org/hooks/hunter2"]}}'),
+        ("submit/1", r'{"workflow":"notify: https://example.org?key=hunter2\nworkflow: shown"}'),
+    ],
+)
+def test_dead_letter_is_displayed_without_credentials(kind: str, body: str) -> None:
+    row = DeadLetterRow(1, "m1", "malformed", "exchange", "key", kind, body.encode(), {}, datetime.now(UTC))
+    shown = build_dead_letter_detail(row).body
+    assert ("shown" in shown.replace("(not shown)", ""), "hunter2" in shown) == (True, False)

@@ -97,3 +97,9 @@ def test_value_of_any_type_survives_its_text(value: Any) -> None:
 )
 def test_schedule_is_described_in_words(schedule: Any, words: str) -> None:
     assert describe_schedule(serialize_schedule({"schedule": schedule})) == words
+
+
+def test_deployed_definition_does_not_show_the_path_of_a_webhook(harness: EventsHarness) -> None:
+    harness.deploy_workflow("nightly", notify="https://example.org/secret-path")
+    shown = harness.client.get_schedule("nightly").model_dump_json()
+    assert ("https://example.org/hidden-" in shown, "secret-path" in shown) == (True, False)

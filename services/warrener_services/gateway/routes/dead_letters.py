@@ -7,6 +7,7 @@ an address from its headers.
 
 from __future__ import annotations
 
+import re
 from typing import Annotated
 
 from fastapi import APIRouter, Path, Query
@@ -28,6 +29,10 @@ from warrener_services.gateway.routes.dependencies import GatewayDep
 
 _MAX_BODY_PREVIEW_BYTES = 64 * 1024
 _SECRET_HEADERS = frozenset({"signature"})
+# The body is searched instead of parsed, because it may be malformed or cut off.
+_SECRET_FIELD_PATTERN = re.compile(r'("(?:token|instance_token|signature|run_signature)"\s{0,9}:\s{0,9}")[^"]+')
+_URL_PATH_PATTERN = re.compile(r'(https?://[^\s"/?]{1,300}+[/?])[^\s"\\]+')
+_HIDDEN = "(not shown)"
 _SUBMISSION_KINDS = frozenset({"submit", "cancel"})
 _SHARD_KINDS = frozenset({"claims", "reports", "logs"})
 _CONTROL_ROUTING_KEYS = {"heartbeat": "heartbeat", "members": "member", "wake": "wake"}
@@ -66,9 +71,12 @@ def build_dead_letter_view(message: DeadLetterRow) -> DeadLetterView:
 
 
 def build_dead_letter_detail(message: DeadLetterRow) -> DeadLetterDetailView:
-    """Build the detail view of a dead letter, hiding signatures with which a reader could impersonate the sender."""
-    headers = {name: "(not shown)" if name in _SECRET_HEADERS else value for name, value in message.headers.items()}
+    """Build the detail view of a dead letter, hiding what would let a reader impersonate the sender."""
+    headers = {name: _HIDDEN if name in _SECRET_HEADERS else value for name, value in message.headers.items()}
     body = message.body[:_MAX_BODY_PREVIEW_BYTES].decode(errors="replace")
+    body = _SECRET_FIELD_PATTERN.sub(rf"\1{_HIDDEN}", body)
+    if message.kind.partition("/")[0] == "submit":  # Its workflow can name webhooks, whose paths are their credentials.
+        body = _URL_PATH_PATTERN.sub(rf"\1{_HIDDEN}", body)
     return DeadLetterDetailView(**build_dead_letter_view(message).model_dump(), headers=headers, body=body)
 
 

@@ -29,6 +29,7 @@ from warrener.core.field_types import MAX_DATETIME, SanitizeForStorage, UtcDatet
 from warrener.core.validation_messages import format_name
 from warrener.db.base import Transaction
 from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
+from warrener.workflows.spec.notify import hide_webhook_paths
 from warrener.workflows.spec.schedule import get_schedule_label
 from warrener_services.gateway import backfills, deployments
 from warrener_services.gateway.context import GatewayContext
@@ -77,8 +78,9 @@ async def get_schedule(name: ScheduleNameDep, gateway: GatewayDep, count: _PageS
     row = await gateway.read(lambda tx: deployments.get_deployment(tx, name))
     view = await asyncio.to_thread(build_schedule_view, row, gateway.clock.now(), count)
     definition = await gateway.read(lambda tx: deployments.load_deployed_definition(tx, row.deployed))
+    shown = hide_webhook_paths(definition) if isinstance(definition, dict) else None
     return ScheduleDetailView(
-        **dict(view), definition=definition, **await gateway.read(lambda tx: load_schedule_details(tx, row))
+        **dict(view), definition=shown, **await gateway.read(lambda tx: load_schedule_details(tx, row))
     )
 
 
