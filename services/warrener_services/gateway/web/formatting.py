@@ -201,5 +201,13 @@ def quote_segment(text: str) -> str:
 
 
 def quote_argument(value: object) -> str:
-    """Quote an argument of a shell command."""
-    return shlex.quote(str(value))
+    """Quote an argument of a shell command that the user may paste into a terminal.
+
+    A terminal takes a pasted control character for a key, such as Ctrl-C, whatever quotes surround it. Text with such
+    characters is therefore written with escapes, as `$'…'`.
+    """
+    text = str(value)
+    if text.isprintable():
+        return shlex.quote(text)
+    characters = map(chr, text.encode(errors="replace"))
+    return "$'" + "".join(c if c.isascii() and c.isalnum() else f"\\x{ord(c):02x}" for c in characters) + "'"

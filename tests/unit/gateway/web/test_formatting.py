@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener_services.gateway.web import formatting
 from warrener_services.gateway.web.pages.run import list_overrides
+from warrener_services.gateway.web.pages.runs import RunFilters
 from warrener_services.gateway.web.static_files import load_static_files
 
 NOW = datetime(2026, 3, 4, tzinfo=UTC)
@@ -77,3 +79,11 @@ def test_override_ends_when_its_task_is_rerun_in_full():
     ]
     run = RunDetailView(id="r", workflow="w", owner="o", key="k", state="running", accepted_at=NOW, audit_log=log)
     assert list_overrides(run) == [log[1], log[3]]
+
+
+def test_command_from_a_link_has_no_control_characters_and_keeps_its_arguments():
+    tags = ["it's plain", "\x03touch pwned\n", "\x1b[201~'; echo é\\", "\u202eabc"]
+    command = RunFilters({"tag": tags}).format_command()
+    assert command.isprintable()
+    printed = subprocess.run(["bash", "-c", rf"printf '%s\0' {command}"], capture_output=True, check=True).stdout
+    assert printed.decode().split("\0")[3::2] == tags

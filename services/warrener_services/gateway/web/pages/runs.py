@@ -5,7 +5,6 @@ The query parameters are those of `GET /runs`. In addition, `since` and `until` 
 
 from __future__ import annotations
 
-import shlex
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -21,6 +20,7 @@ from warrener_services.gateway.request_errors import MalformedRequestError, pars
 from warrener_services.gateway.routes import runs
 from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.routes.runs import ListRunsRequest
+from warrener_services.gateway.web.formatting import quote_argument
 from warrener_services.gateway.web.rendering import render
 
 router = APIRouter()
@@ -72,7 +72,7 @@ class RunFilters:
     def format_command(self) -> str:
         """Return the CLI command that lists the same runs."""
         options = [word for name, texts in self.values.items() for text in texts for word in (f"--{name}", text)]
-        return shlex.join(["warrener", "runs", *options])
+        return " ".join(map(quote_argument, ["warrener", "runs", *options]))
 
 
 @router.get("/runs")
