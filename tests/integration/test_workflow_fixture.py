@@ -243,5 +243,7 @@ def test_fixture_is_available_in_another_project(pytester):
     )
     result = pytester.runpytest_subprocess("-W", "error", "-p", "no:asyncio", "-p", "no:cacheprovider")
     result.assert_outcomes(passed=3, failed=1)
-    result.stdout.fnmatch_lines(["*OSError: no route", "*direct cause*", "*Task load* failed: OSError: no route"])
+    result.stdout.fnmatch_lines(
+        ["*OSError: no route", "*direct cause*", "*Task load* failed after 3 attempts: OSError: no route"]
+    )
     assert not [*Path(pytester.path).glob(".warrener")]
