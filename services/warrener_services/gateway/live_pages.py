@@ -8,6 +8,10 @@ one that is new or has fallen behind gets the whole regions.
 A new viewer waits for a render that began after it arrived. It therefore neither misses a change that was made after
 its first HTML, nor sees an older state than that HTML has.
 
+The interval of a page follows from the CPU time of its recent renders. The first render does not count, because it may
+import modules, compile templates and fill caches. Time spent waiting adds at most `_MAX_REST_S`, because it is often a
+wait for a core that is running jobs.
+
 The events are `update` (see `Snapshot`), `heartbeat`, and `stopped`, which follows the final state at shutdown.
 """
 
@@ -27,8 +31,10 @@ from warrener_services.gateway.long_polling import ANY_RUN, RunChangeWaiter, Run
 
 MIN_INTERVAL_S = 0.4
 """The minimum time between the starts of two renders of a page."""
+MAX_INTERVAL_S = 5.0
+"""The longest time for which the shares delay a render, unless that would take more than `MAX_TOTAL_SHARE`."""
 MAX_PAGE_SHARE = 0.05
-"""The maximum fraction of a core for the renders of one page."""
+"""The fraction of a core for the renders of one page."""
 MAX_RUN_SHARE = 0.07
 """The same limit for all pages of one run together, such as its views and its tasks."""
 MAX_TOTAL_SHARE = 0.25
@@ -37,15 +43,14 @@ IDLE_SHARE = 0.005
 """The fraction for a page that gets no events. Events can be lost, and only runs and tasks have them."""
 MIN_IDLE_INTERVAL_S = 1.0
 MAX_IDLE_INTERVAL_S = 10.0
+MAX_LIVE_AGE_S = MAX_IDLE_INTERVAL_S + 2
+"""The age of a snapshot from which heartbeats say `is_delayed`, so that the browser does not call the page live."""
 HEARTBEAT_INTERVAL_S = 5.0
 
 _MAX_CONCURRENT_RENDERS = 2
 _COST_SAMPLES = 5
-_WAIT_WEIGHT = 0.2
-"""How much the time counts that a render spends waiting.
-
-It cannot be free, because the database may be working. But it is often a wait for a core that is running jobs.
-"""
+_REST_FACTOR, _MAX_REST_S = 3, 1.0
+"""After a render, a page rests for a multiple of the time that it took, because the database may have been working."""
 _MIN_SEARCHED_PIECE_CHARS = 24
 
 Patch = list[str | list[int]]
@@ -137,6 +142,7 @@ class LivePage:
         started_renders: The number of renders that have begun.
         latest_render: The number of the render that produced or confirmed the snapshot.
         is_final: Whether that render began after the gateway was told to stop.
+        rendered_s: The event loop time at which that render ended.
         earliest_render_s: The event loop time before which the page is not rendered again.
     """
 
@@ -149,17 +155,19 @@ class LivePage:
         self.started_renders = 0
         self.latest_render = 0
         self.is_final = False
+        self.rendered_s = -math.inf
         self.earliest_render_s = -math.inf
         self._idle_render_s = -math.inf
         self._registry, self._waiter = registry, waiter
         self._costs_s: deque[float] = deque(maxlen=_COST_SAMPLES)
+        self._durations_s: deque[float] = deque(maxlen=_COST_SAMPLES)
         self._is_stale = True
         self._lock = asyncio.Lock()
         self._round = 0
 
     @property
     def cost_s(self) -> float:
-        """The cost of a render. The higher of the recent measurements include other work of the process."""
+        """The CPU time of a render. The higher of the recent measurements include other work of the process."""
         return min(self._costs_s, default=0.0)
 
     def request_render(self) -> int:
@@ -206,17 +214,19 @@ class LivePage:
             except asyncio.CancelledError:
                 self._is_stale = True  # The viewer has left. The next one repeats the render.
                 raise
+        is_first = self.snapshot is None
         if snapshot != self.snapshot:
             self.changes = b"" if self.snapshot is None else snapshot.encode_changes(self.snapshot)
             self.snapshot = snapshot
             self.version += 1
-        self.latest_render, self.is_final = self.started_renders, is_final
-        elapsed_s, cpu_s = clock() - started_s, self._registry.get_cpu_s() - started_cpu_s
-        self._costs_s.append(max(min(cpu_s, elapsed_s), _WAIT_WEIGHT * elapsed_s))
-        interval_s = max(MIN_INTERVAL_S, self.cost_s / self._registry.compute_share(self.run))
+        self.latest_render, self.is_final, self.rendered_s = self.started_renders, is_final, clock()
+        if not is_first:
+            self._durations_s.append(self.rendered_s - started_s)
+            self._costs_s.append(min(self._registry.get_cpu_s() - started_cpu_s, self._durations_s[-1]))
+        rest_s = min(_REST_FACTOR * min(self._durations_s, default=0.0), _MAX_REST_S)
         idle_interval_s = min(max(MIN_IDLE_INTERVAL_S, self.cost_s / IDLE_SHARE), MAX_IDLE_INTERVAL_S)
-        self.earliest_render_s = started_s + interval_s
-        self._idle_render_s = started_s + max(interval_s, idle_interval_s)
+        self.earliest_render_s = max(started_s + self._registry.compute_interval_s(self), self.rendered_s + rest_s)
+        self._idle_render_s = max(self.earliest_render_s, started_s + idle_interval_s)
 
 
 class LivePageRegistry:
@@ -228,13 +238,17 @@ class LivePageRegistry:
         self.render_slots = asyncio.Semaphore(_MAX_CONCURRENT_RENDERS)
         self._pages: dict[Hashable, tuple[LivePage, ExitStack]] = {}
 
-    def compute_share(self, run: str) -> float:
-        """Return the fraction of a core that each page of a run may currently use."""
-        pages = [page for page, _ in self._pages.values()]
-        share = compute_page_share([page.cost_s for page in pages], MAX_TOTAL_SHARE)
-        if run == ANY_RUN:
-            return share
-        return min(share, compute_page_share([page.cost_s for page in pages if page.run == run], MAX_RUN_SHARE))
+    def compute_interval_s(self, page: LivePage) -> float:
+        """Return the time from the start of a page's latest render to the start of its next one."""
+        now_s = asyncio.get_running_loop().time()
+        pages = [other for other, _ in self._pages.values() if other.viewers or other.earliest_render_s > now_s]
+        costs_s = [other.cost_s for other in pages]
+        share = compute_page_share(costs_s, MAX_TOTAL_SHARE)
+        if page.run != ANY_RUN:
+            run_costs_s = [other.cost_s for other in pages if other.run == page.run]
+            share = min(share, compute_page_share(run_costs_s, MAX_RUN_SHARE))
+        max_interval_s = max(MAX_INTERVAL_S, sum(costs_s) / MAX_TOTAL_SHARE)
+        return min(max(MIN_INTERVAL_S, page.cost_s / share), max_interval_s)
 
     @contextmanager
     def view(self, key: Hashable, run: str = ANY_RUN) -> Iterator[LivePage]:
@@ -251,10 +265,10 @@ class LivePageRegistry:
             self._remove_unused_pages()
 
     def _remove_unused_pages(self) -> None:
-        """Remove the pages without viewers, except those whose pacing must still apply to the next poll."""
+        """Remove the pages without viewers, except those whose cost and pacing must still apply to the next poll."""
         now_s = asyncio.get_running_loop().time()
         for key, (page, resources) in list(self._pages.items()):
-            if not page.viewers and page.earliest_render_s <= now_s:
+            if not page.viewers and page.earliest_render_s + MAX_INTERVAL_S <= now_s:
                 resources.close()
                 del self._pages[key]
 
@@ -279,6 +293,7 @@ async def send_events(page: LivePage, render: Renderer, write: Callable[[bytes],
             return
         elif clock() >= heartbeat_s:
             heartbeat_s = clock() + HEARTBEAT_INTERVAL_S
-            await write(_format_event("heartbeat"))
+            is_delayed = page.snapshot is not None and clock() - page.rendered_s > MAX_LIVE_AGE_S
+            await write(_format_event("heartbeat", json.dumps({"is_delayed": is_delayed}).encode()))
         else:
             await page.advance(render)

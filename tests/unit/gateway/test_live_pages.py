@@ -64,6 +64,7 @@ class Viewer:
     regions: dict[str, str] = field(default_factory=dict)
     events: list[str] = field(default_factory=list)
     size_bytes: int = 0
+    is_delayed: bool = False
     is_reading: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def write(self, event: bytes) -> None:
@@ -71,6 +72,7 @@ class Viewer:
         name, data = (line.partition(": ")[2] for line in event.decode().strip().split("\n"))
         self.events.append(name)
         self.size_bytes += len(event)
+        self.is_delayed = json.loads(data).get("is_delayed", False)
         for key, content in json.loads(data).get("regions", {}).items():
             self.regions[key] = content if isinstance(content, str) else apply_patch(self.regions[key], content)
 
@@ -171,6 +173,48 @@ async def test_waiting_for_the_database_slows_a_page_less_than_using_the_cpu() -
 
 
 @virtual_time
+async def test_slow_first_render_does_not_delay_later_updates() -> None:
+    async with start_gateway() as gateway:
+        viewer = gateway.open(route := Route(cost_s=8), "busy")
+        await asyncio.sleep(8.05)
+        route.cost_s = 0.01
+        await gateway.keep_changing(route, duration_s=1)
+        await asyncio.sleep(0.5)
+        assert viewer.regions["table"] == route.build_html()
+
+
+@virtual_time
+async def test_waiting_for_a_core_is_not_multiplied() -> None:
+    async with start_gateway() as gateway:
+        routes = [Route(cost_s=2) for _ in range(2)]
+        gateway.registry.get_cpu_s = lambda: asyncio.get_running_loop().time() / 100
+        for route in routes:
+            gateway.open(route, "busy")
+        await gateway.keep_changing(*routes, duration_s=60)
+        assert min(route.renders for route in routes) >= 20
+
+
+@virtual_time
+async def test_expensive_page_is_rendered_within_the_maximum_interval() -> None:
+    async with start_gateway() as gateway:
+        gateway.open(route := Route(cost_s=1), "busy")
+        await gateway.keep_changing(route, duration_s=60)
+        assert route.renders == pytest.approx(60 / live_pages.MAX_INTERVAL_S, abs=1)
+
+
+@virtual_time
+async def test_viewer_is_told_when_the_budget_delays_its_page() -> None:
+    async with start_gateway() as gateway:
+        expensive, idle = gateway.open(Route(cost_s=10)), gateway.open(Route(cost_s=0.06))
+        delays = set()
+        for _ in range(80):
+            await asyncio.sleep(1)
+            delays.add(expensive.is_delayed)
+            assert not idle.is_delayed
+        assert delays == {False, True}
+
+
+@virtual_time
 async def test_slow_viewer_skips_to_the_latest_state_and_delays_nobody() -> None:
     async with start_gateway() as gateway:
         route = Route()
@@ -237,7 +281,7 @@ async def test_page_outlives_its_viewers_only_while_it_is_paced() -> None:
     with registry.view("a") as first:
         await first.advance(Route())
     with registry.view("a") as second:
-        await asyncio.sleep(1)
+        await asyncio.sleep(1 + live_pages.MAX_INTERVAL_S)
     with registry.view("a") as third:
         assert first is second is not third
 

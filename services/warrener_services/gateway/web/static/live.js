@@ -57,7 +57,7 @@ export function sleep(milliseconds, signal) {
 
 // The state of the connection
 
-const LABELS = { connecting: "Connecting", live: "Live", polling: "Polling" };
+const LABELS = { connecting: "Connecting", live: "Live", delayed: "Delayed", polling: "Polling" };
 const NOTICES = {
   lost: ["The connection to the server is lost. Reconnecting. If the server has stopped, run ", "warrener ui", "."],
   stopped: ["The server has stopped. To continue, run ", "warrener ui", "."],
@@ -265,7 +265,8 @@ function followStream(signal) {
     }
 
     listen("update", (update) => applyUpdate(update, "live"));
-    listen("heartbeat", () => {
+    listen("heartbeat", (heartbeat) => {
+      if (state === "live" || state === "delayed") setState(heartbeat.is_delayed ? "delayed" : "live");
       if (state === "live") confirmedAt = Date.now();
     });
     listen("stopped", () => {
