@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import json
+from datetime import timedelta
+
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
 from warrener.api.run_graphs import RunGraphView, RunTimelineView
 from warrener.core.errors import NotFoundError
 from warrener.core.ids import RunId
-from warrener.db.changes import ChangeSet, RunCommandChanges
+from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
 from warrener.db.queries.run_graphs import RunGraphQueries
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.task_groups import group_tasks
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.run_admission import build_definition_row
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes.run_graphs import TimelineRequest, get_graph, get_timeline
 from warrener_services.gateway.routes.tasks import ListTasksRequest, list_tasks
@@ -52,8 +57,8 @@ def _run(
     harness.deliver(worker.report(dispatch, seconds=seconds, **outcome))  # type: ignore[arg-type]
 
 
-def _command(harness: SchedulerHarness, run: RunId, action: str) -> None:
-    command = NewRunCommand(run, action, harness.now)
+def _command(harness: SchedulerHarness, run: RunId, action: str, **detail: str) -> None:
+    command = NewRunCommand(run, action, harness.now, None, json.dumps(detail) if detail else None)
     harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
     harness.advance(seconds=1)
 
@@ -176,6 +181,35 @@ async def test_generated_tasks_and_sub_workflows_appear_in_the_graph(
     assert [(group.kind, group.size) for group in graph.groups] == [("call", 1), ("workflow", 1), ("call", 1)]
     assert [(edge.upstream, edge.downstream) for edge in graph.edges] == [("plan", graph.groups[2].name)]
     assert [bar[0] for bar in _list_bars(timeline, "inner")] == ["running"]
+
+
+async def test_graph_shows_a_task_that_was_added_and_removed_between_two_requests(
+    harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
+) -> None:
+    run = submit_run(harness, {"a": call()})
+    await _read(harness, gateway, run)
+    original = harness.get_run(run).digest
+    revised = WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": call(), "b": call(needs=["a"])}})
+    changes = ChangeSet(runs=RunChanges(definitions=[build_definition_row(revised, harness.now)]))
+    harness.transact(lambda tx: tx.write(changes))
+    for digest in (revised.digest, original):
+        _command(harness, run, "change", digest=digest)
+    graph, _ = await _read(harness, gateway, run)
+    assert [(group.name, group.state) for group in graph.groups][1:] == [("b", "skipped")]
+
+
+async def test_graph_recovers_when_a_partly_archived_run_is_restored(
+    harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
+) -> None:
+    run = submit_run(harness, {"a": call(), "b": call(needs=["a"])})
+    for name in ("a", "b"):
+        finish_call(harness, worker, name)
+    shard, before = harness.get_run(run).shard, harness.now + timedelta(days=1)
+    rows = harness.transact(lambda tx: tx.retention.find_expired_rows(shard, before, 1_000))
+    harness.transact(lambda tx: tx.retention.delete_rows(rows[:1], before))
+    assert (await get_graph(run, gateway)).counts["succeeded"] == 1
+    assert harness.transact(lambda tx: tx.retention.restore_run(run, [row.fields for row in rows], harness.now))
+    assert (await _read(harness, gateway, run))[0].counts == {"succeeded": 2}
 
 
 async def test_declared_groups_are_counted_and_listed(harness: SchedulerHarness, gateway: GatewayContext) -> None:

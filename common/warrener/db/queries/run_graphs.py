@@ -8,7 +8,7 @@ of task numbers, so that the gateway can cache their results and repeat them onl
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Hashable, Sequence
 from datetime import datetime
 from functools import cache
 from typing import Any
@@ -39,7 +39,18 @@ from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.map_tasks import VISIBLE_STATE
 from warrener.db.queries.tasks import build_group_index, parse_condition
 from warrener.db.rows.run_graphs import AttemptTimes, GroupStateCount, MapExtent, TaskGroupingRow
-from warrener.db.tables import attempts, maps, needs, restore_points, task_groupings, tasks, to_microseconds, usage
+from warrener.db.tables import (
+    attempts,
+    audit_entries,
+    maps,
+    needs,
+    restore_points,
+    runs,
+    task_groupings,
+    tasks,
+    to_microseconds,
+    usage,
+)
 from warrener.scheduling.joins import ON_EACH, EdgeCondition
 from warrener.scheduling.task_groups import GroupableTask
 from warrener.scheduling.task_policy import parse_policy
@@ -71,6 +82,16 @@ def _has_flag(flag: TaskFlag) -> ColumnElement[bool]:
 
 _STARTED_AT = case((~_has_flag(TaskFlag.CACHE_ATTEMPT), _as_number(tasks.c.started_at)))
 """When the latest attempt started, unless it only checks the cache."""
+_SELECT_MAPS = (
+    select(maps.c.n, VISIBLE_STATE, *maps.c["first", "size", "created"])
+    .join_from(maps, tasks, and_(tasks.c.run == maps.c.run, tasks.c.n == maps.c.n))
+    .where(maps.c.run == bindparam("run"), maps.c.size > 0)
+)
+_SELECT_CACHE_VERSION = select(
+    select(func.max(restore_points.c.number)).scalar_subquery(),
+    select(runs.c.restored_at).where(runs.c.id == bindparam("run")).scalar_subquery(),
+    select(func.count()).where(audit_entries.c.run == bindparam("run")).scalar_subquery(),
+)
 
 
 class RunGraphQueries(BaseQueries):
@@ -117,13 +138,15 @@ class RunGraphQueries(BaseQueries):
 
     def list_maps(self, run: RunId) -> list[MapExtent]:
         """Return the maps of a run that have items."""
-        query = select(maps.c.n, VISIBLE_STATE, *maps.c["first", "size", "created"])
-        query = query.join_from(maps, tasks, and_(tasks.c.run == maps.c.run, tasks.c.n == maps.c.n))
-        return self._fetch_all(MapExtent, query.where(maps.c.run == run, maps.c.size > 0))
+        return self._fetch_all(MapExtent, _SELECT_MAPS, {"run": run})
 
-    def get_restore_number(self) -> int:
-        """Return how often a backup has been restored. Change numbers can be reused after that."""
-        return self._connection.scalar(select(func.max(restore_points.c.number))) or 0
+    def get_cache_version(self, run: RunId) -> Hashable:
+        """Return a value that changes whenever a run may have changed in a way that its row does not show.
+
+        After a backup has been restored, change numbers can be reused. Restoring a run from its archive brings back
+        deleted tasks. Commands can revise a run and then return it to its old definition, with additional tasks.
+        """
+        return tuple(self._connection.execute(_SELECT_CACHE_VERSION, {"run": run}).one())
 
     def find_changed_blocks(self, run: RunId, since: int, block_size: int) -> dict[int, int]:
         """Return the highest change number in each block of task numbers that has changed after `since`.
@@ -131,9 +154,7 @@ class RunGraphQueries(BaseQueries):
         The keys are the task numbers divided by `block_size`. This scans all tasks of the run, but reads only the
         changed ones.
         """
-        block = tasks.c.n // literal_column(str(block_size), Integer)
-        query = select(block, func.max(tasks.c.changed)).where(tasks.c.run == run, tasks.c.changed > since)
-        return self._fetch_dict(query.group_by(block))
+        return self._fetch_dict(_build_select_changed_blocks(block_size), {"run": run, "since": since})
 
     def count_by_group(self, run: RunId, start: int, members: bytes) -> tuple[list[GroupStateCount], int]:
         """Count tasks by group and state.
@@ -179,6 +200,13 @@ class RunGraphQueries(BaseQueries):
 
 def _to_seconds(microseconds: ColumnElement[Any]) -> ColumnElement[float]:
     return cast(microseconds, Double) * literal_column("1e-6", Double)
+
+
+@cache
+def _build_select_changed_blocks(block_size: int) -> Select[Any]:
+    block = tasks.c.n // literal_column(str(block_size), Integer)
+    is_changed = tasks.c.run == bindparam("run"), tasks.c.changed > bindparam("since")
+    return select(block, func.max(tasks.c.changed)).where(*is_changed).group_by(block)
 
 
 @cache

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from array import array
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Hashable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -35,11 +35,11 @@ _TIMELINES_PER_RUN = 4
 
 @dataclass(slots=True)
 class _CachedRun:
-    """What is known about one run. `key` says for which revision of the run and which restore of the database."""
+    """What is known about one run. All of it is discarded when `key` changes."""
 
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     size: int = 0
-    key: tuple[str, int, bool] | None = None
+    key: tuple[str, Hashable, bool] | None = None
     snapshot: RunSnapshot = field(default_factory=lambda: RunSnapshot(TaskGrouping()))
     needs: Sequence[int] | None = None
     resources: RunResourcesView | None = None
@@ -130,8 +130,8 @@ class RunGraphReader:
         cached.size = min(_RUN_OVERHEAD_TASKS + run.tasks, _CAPACITY_TASKS)
         self._runs[run.id] = cached
         async with cached.lock:
-            restores = await self._store.read(lambda tx: tx.graphs.get_restore_number())
-            if cached.key != (key := (get_revision(run), restores, run.tasks > 0)):
+            version = await self._store.read(lambda tx: tx.graphs.get_cache_version(run.id))
+            if cached.key != (key := (get_revision(run), version, run.tasks > 0)):
                 cached.snapshot = RunSnapshot(await self._load_grouping(run))
                 cached.key, cached.needs, cached.resources = key, None, None
                 cached.timelines.clear()
