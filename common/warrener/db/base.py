@@ -35,7 +35,6 @@ from warrener.db.queries.events import EventQueries
 from warrener.db.queries.limits import LimitQueries
 from warrener.db.queries.logs_and_messages import InboxOutboxQueries, LogAndDeadLetterQueries
 from warrener.db.queries.map_tasks import MapTaskQueries
-from warrener.db.queries.metrics import MetricQueries
 from warrener.db.queries.monitoring import MonitoringQueries
 from warrener.db.queries.retention import RunRetentionQueries
 from warrener.db.queries.run_commands import RunCommandQueries
@@ -78,7 +77,6 @@ class Transaction:
         self.email_addresses = EmailAddressQueries(connection)
         self.overdue = OverdueWorkQueries(connection)
         self.monitoring = MonitoringQueries(connection)
-        self.metrics = MetricQueries(connection)
         self.suspensions = SuspensionQueries(connection)
         self.sessions = SessionQueries(connection)
         self.limits = LimitQueries(connection)

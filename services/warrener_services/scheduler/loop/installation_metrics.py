@@ -136,11 +136,11 @@ def read_installation_samples(tx: Transaction, *, epoch: int | None, now: dateti
     shards = tx.shards.list_all()
     if shards[WORKER_TABLE_SHARD].epoch != epoch:
         return []
-    run_counts = tx.metrics.count_unfinished_runs()
+    run_counts = tx.runs.count_unfinished_by_state()
     workers = [worker for worker in tx.workers.list_recent(now) if worker.state != "leaving"]
     return [
         SHARDS.sample(len(shards)),
-        DEAD_LETTERS.sample(tx.metrics.count_dead_letters()),
+        DEAD_LETTERS.sample(tx.diagnostics.count_dead_letters()),
         *(RUNS.sample(run_counts.get(state, 0), state) for state in RunState if state not in FINAL_RUN_STATES),
         *_iter_alert_samples(tx),
         *_iter_queue_samples(tx, workers, now),
@@ -149,7 +149,7 @@ def read_installation_samples(tx: Transaction, *, epoch: int | None, now: dateti
 
 def _iter_alert_samples(tx: Transaction) -> Iterator[Sample]:
     yield from (OPEN_ALERTS.sample(0, kind, info.severity) for kind, info in ALERT_KIND_INFO.items())
-    for kind, severity, number in tx.metrics.count_open_alerts():
+    for kind, severity, number in tx.alerts.count_open():
         # Alerts also arrive in messages, which can name any kind.
         yield OPEN_ALERTS.sample(
             number,
@@ -161,11 +161,12 @@ def _iter_alert_samples(tx: Transaction) -> Iterator[Sample]:
 def _iter_queue_samples(tx: Transaction, workers: Sequence[WorkerRow], now: datetime) -> Iterator[Sample]:
     tasks: Counter[tuple[str, str]] = Counter()
     oldest_s: dict[str, float] = {}
-    for task_queue, number, ready_at in tx.metrics.count_ready_tasks():
+    for _, key, number, ready_at in tx.monitoring.count_ready():
+        task_queue = key.task_queue
         tasks[task_queue, TaskState.READY] += number
         oldest_s[task_queue] = max(oldest_s.get(task_queue, 0.0), (now - (ready_at or now)).total_seconds())
-    for task_queue, task_state, number in tx.metrics.count_in_flight_tasks():
-        tasks[task_queue, task_state] += number
+    for key, task_state, number in tx.monitoring.count_in_flight():
+        tasks[key.task_queue, task_state] += number
     worker_counts: Counter[tuple[str, str]] = Counter()
     slots: Counter[tuple[str, str]] = Counter()
     for worker in workers:
