@@ -40,7 +40,8 @@ MAX_BUFFERED_CHARS = 16 * 1024 * 1024
 """The buffer limit for all attempts together. Above it, each attempt keeps only a short tail."""
 
 _REDUCED_TAIL_CHARS = 32 * 1024
-_MIN_FLUSH_INTERVAL_S = 0.15
+_MIN_FLUSH_INTERVAL_S = 0.25
+"""With a gateway's polling, this still lets a user see a line within half a second."""
 _MAX_FLUSH_INTERVAL_S = 0.5
 _FLUSH_INTERVAL_PER_LOG_S = 0.05
 """Each log in a flush is a message for a scheduler, so the interval grows with their number."""

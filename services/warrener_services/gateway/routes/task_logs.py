@@ -126,18 +126,22 @@ async def get_combined_log_page(
         source, page = await gateway.read(read)
         if page.chunks or not page.open or is_last_read or await request.is_disconnected():
             return page
-        await _wait_for_output(gateway, source, starts, min(deadline_s, clock() + FALLBACK_POLL_S))
+        await _wait_for_output(gateway, source, starts, deadline_s)
 
 
 async def _wait_for_output(
     gateway: GatewayContext, source: LogSource, starts: Mapping[str, int], deadline_s: float
 ) -> None:
-    """Wait until a log extends beyond the offsets, the event loop's time reaches the deadline, or the gateway stops."""
+    """Wait until a log extends beyond the offsets, the event loop's time reaches the deadline, or the gateway stops.
+
+    This also returns after a number of polls, so that the caller can check whether the attempt has ended.
+    """
     clock, watchers = asyncio.get_running_loop().time, gateway.run_watchers
     gateway.log_followers += 1
     try:
-        while clock() < deadline_s:
-            if await watchers.sleep(_POLL_INTERVAL_S * max(1, gateway.log_followers / _FULL_RATE_FOLLOWERS)):
+        for _ in range(round(FALLBACK_POLL_S / _POLL_INTERVAL_S)):
+            interval_s = _POLL_INTERVAL_S * max(1, gateway.log_followers / _FULL_RATE_FOLLOWERS)
+            if await watchers.sleep(min(interval_s, deadline_s - clock())) or clock() >= deadline_s:
                 return
             sizes = await gateway.read(lambda tx: get_log_sizes(tx, source))
             if any(sizes[stream] > start for stream, start in starts.items()):
