@@ -156,6 +156,16 @@ _SELECT_BY_CONCURRENCY_KEY = [
     .limit(LIMIT_PARAMETER)
     for blocked in (False, True, None)
 ]
+_SELECT_BY_ID_RANGE = (
+    select(*_COLUMNS)
+    .where(runs.c.id >= bindparam("first"), runs.c.id <= bindparam("last"))
+    .order_by(runs.c.id)
+    .limit(LIMIT_PARAMETER)
+)
+_SELECT_ANY_CHILD = select(runs.c.parent).where(runs.c.parent == bindparam("run")).limit(1)
+_SELECT_ANNOTATIONS = (
+    select(run_annotations).where(run_annotations.c.run == bindparam("run")).order_by(run_annotations.c.n)
+)
 _HAS_STARTED = select(
     exists().where(
         tasks.c.run == bindparam("run"), tasks.c.attempt > 0, tasks.c.started_at.is_not(None) | (tasks.c.kind == "call")
@@ -304,7 +314,7 @@ class RunQueries(BaseQueries):
 
     def has_children(self, run: RunId) -> bool:
         """Return whether a run has any child runs."""
-        return self._connection.scalar(select(runs.c.parent).where(runs.c.parent == run).limit(1)) is not None
+        return self._connection.scalar(_SELECT_ANY_CHILD, {"run": run}) is not None
 
     def list_active_children(self, run: RunId) -> Sequence[RunId]:
         """Return the child runs of a run that are unfinished or have pending commands."""
@@ -321,13 +331,8 @@ class RunQueries(BaseQueries):
 
     def find_by_prefix(self, prefix: str, limit: int = 3) -> Sequence[RunRow]:
         """Return up to `limit` runs whose ID starts with the prefix, sorted by ID."""
-        return self._fetch_all(
-            _to_run_row,
-            select(*_COLUMNS)
-            .where(runs.c.id >= prefix.ljust(16, "0"), runs.c.id <= prefix.ljust(16, "z"))
-            .order_by(runs.c.id)
-            .limit(limit),
-        )
+        bound = {"first": prefix.ljust(16, "0"), "last": prefix.ljust(16, "z"), "limit": limit}
+        return self._fetch_all(_to_run_row, _SELECT_BY_ID_RANGE, bound)
 
     def get_latest_top_level(self) -> RunRow | None:
         """Return the newest run that is not a child run, or `None` if there is none."""
@@ -337,8 +342,7 @@ class RunQueries(BaseQueries):
 
     def list_annotations(self, run: RunId) -> Sequence[RunTagOrNoteRow]:
         """Return a run's note, followed by its tags."""
-        query = select(run_annotations).where(run_annotations.c.run == run)
-        return self._fetch_all(RunTagOrNoteRow, query.order_by(run_annotations.c.n))
+        return self._fetch_all(RunTagOrNoteRow, _SELECT_ANNOTATIONS, {"run": run})
 
     def search(self, criteria: RunFilter) -> tuple[Sequence[RunRow], str | None]:
         """Scan a bounded number of runs, and return the matches and the `before` cursor for the next search.
