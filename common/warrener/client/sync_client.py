@@ -232,6 +232,7 @@ class Client(_BlockingWrapper[_CombinedClientApi]):
     explain_task = blocking(_CombinedClientApi.explain_task)
     get_log_page = blocking(_CombinedClientApi.get_log_page)
     get_logs = blocking(_CombinedClientApi.get_logs)
+    get_combined_log_page = blocking(_CombinedClientApi.get_combined_log_page)
     get_full_log_page = blocking(_CombinedClientApi.get_full_log_page)
 
     # Administration

@@ -10,6 +10,7 @@ import httpx
 import pytest
 
 from tests.support.databases import make_run_row, make_task_row
+from warrener.client.async_client import AsyncClient
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store, Transaction
@@ -71,16 +72,22 @@ async def test_streams_are_merged_without_overlaps_and_with_their_gaps(task: Run
 
 
 async def test_waiting_request_returns_new_output_and_then_the_end(task: RunningTask) -> None:
-    assert (await task.read(wait=0.01))["chunks"] == []
-    page, _ = await asyncio.gather(task.read(wait=60), task.write(("stderr", 0, "hello", 0)))
+    assert (await task.read(wait_s=0.01))["chunks"] == []
+    page, _ = await asyncio.gather(task.read(wait_s=60), task.write(("stderr", 0, "hello", 0)))
     assert ([chunk["text"] for chunk in page["chunks"]], page["open"]) == (["hello"], True)
 
     ended = make_task_row(task.run, 0, name="a", state=TaskState.SUCCEEDED, attempt=1)
     changes = ChangeSet(tasks=TaskChanges(updated=[ConditionalTaskUpdate(ended, TaskState.RUNNING, 1)]))
     page, _ = await asyncio.gather(
-        task.read(wait=60, stderr_start=page["next_stderr"]), task.store.transact(lambda tx: tx.write(changes))
+        task.read(wait_s=60, stderr_start=page["next_stderr"]), task.store.transact(lambda tx: tx.write(changes))
     )
     assert (page["chunks"], page["open"]) == ([], False)
+
+
+async def test_client_reads_a_log_in_pages(task: RunningTask, client: AsyncClient) -> None:
+    await task.write(("stdout", 0, "one\n", 0), ("stderr", 0, "two\n", 4))
+    for query, texts in (({"wait_s": 60}, ["one\n", "two\n"]), ({"stdout_start": 4}, ["two\n"]), ({"tail": 2}, ["o\n"])):
+        assert [chunk.text for chunk in (await client.get_combined_log_page(task.run, "a", **query)).chunks] == texts
 
 
 async def test_log_says_when_its_worker_has_stopped_sending(task: RunningTask) -> None:

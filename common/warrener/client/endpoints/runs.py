@@ -26,6 +26,7 @@ from warrener.api.runs import (
 )
 from warrener.api.tables import MAX_ROWS, RowList, TableRow, render_fields
 from warrener.api.tasks import (
+    CombinedLogPage,
     DependencyPage,
     DependencyView,
     FullLogPageView,
@@ -654,6 +655,36 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
                 return "".join(chunks)
             chunks += [chunk.text for chunk in page.chunks]
             start = page.next
+
+    async def get_combined_log_page(
+        self,
+        run: str,
+        task: str,
+        *,
+        attempt: int | None = None,
+        stdout_start: int = 0,
+        stderr_start: int = 0,
+        tail: int | None = None,
+        wait_s: float = 0,
+    ) -> CombinedLogPage:
+        """Return a page of a task's stdout and stderr, in the order in which they were printed.
+
+        Args:
+            run: The ID of the run.
+            task: The name of the task.
+            attempt: The number of the attempt. The default is the latest attempt.
+            stdout_start: The `next_stdout` value of the previous page.
+            stderr_start: The `next_stderr` value of the previous page.
+            tail: The number of characters to return from the end of the log instead.
+            wait_s: The maximum time to wait for output in seconds, up to 60.
+
+        Returns:
+            The page. While its `open` field is true, more output may follow.
+        """
+        starts = {"stdout_start": stdout_start, "stderr_start": stderr_start}
+        query = {"attempt": attempt, **starts, "tail": tail, "wait_s": wait_s or None}
+        path = build_path("runs", run, "tasks", task, "logs", "combined")
+        return await self._send(CombinedLogPage, HttpRequest("GET", path, query, timeout_s=TIMEOUT_S + wait_s))
 
     async def get_full_log_page(
         self, run: str, task: str, *, attempt: int | None = None, start: int = 0

@@ -50,7 +50,7 @@ class CombinedLogRequest(RequestModel):
     tail: int | None = Field(
         default=None, ge=1, le=_MAX_TAIL_CHARS, description="Return this many characters from the end instead, at once."
     )
-    wait: float = Field(
+    wait_s: float = Field(
         default=0, ge=0, le=60, allow_inf_nan=False, description="The maximum number of seconds to wait for output."
     )
 
@@ -106,7 +106,7 @@ async def get_combined_log_page(
 ) -> CombinedLogPage:
     """Return one page of stdout and stderr, in the order in which they were printed.
 
-    With `wait`, the response is delayed until there is output, the log is closed, or the time is up. To follow a log,
+    With `wait_s`, the response is delayed until there is output, the log is closed, or the time is up. To follow a log,
     pass the first page's `attempt` and each page's offsets until `open` is false. The text is not filtered, so remove
     control characters before you display it.
     """
@@ -120,7 +120,7 @@ async def get_combined_log_page(
         return source, build_combined_log_page(tx, task, source, starts)
 
     clock = asyncio.get_running_loop().time
-    deadline_s = clock() + (query.wait if query.tail is None else 0)
+    deadline_s = clock() + (query.wait_s if query.tail is None else 0)
     while True:
         is_last_read = clock() >= deadline_s or gateway.run_watchers.closed
         source, page = await gateway.read(read)

@@ -223,7 +223,7 @@ async function fetchPage(previous, wait, signal) {
     ...(attempt && { attempt }),
     stdout_start: previous?.next_stdout ?? 0,
     stderr_start: previous?.next_stderr ?? 0,
-    wait,
+    wait_s: wait,
   });
   const response = await fetch(`${viewer.dataset.logsUrl}/combined?${query}`, {
     signal: AbortSignal.any([signal, AbortSignal.timeout(REQUEST_TIMEOUT_MS)]),
