@@ -67,7 +67,7 @@ def explain_tasks(
             tx.tasks.list_attempts(task.ref) if task.attempt else (),
             explainer.workers,
             explainer.now,
-            crash_count=explainer.crash_counts[task.ref],
+            crash_count=explainer.crash_counts[task.ref] if task.attempt else 0,
             limits=limits,
             progress=progress.get(task.n),
             context=context,

@@ -106,6 +106,8 @@ def build_url(path: str, /, **query: Any) -> str:
         path: An absolute path that is already percent-encoded.
         **query: Query parameters. A list repeats its parameter. `None` and empty strings are omitted.
     """
+    if not query:  # A table has several such links and icons in each row.
+        return _base_path.get() + path
     given = {name: value for name, value in query.items() if value is not None and value != ""}
     encoded = urlencode(given, doseq=True)
     separator = "&" if "?" in path else "?"
