@@ -226,7 +226,7 @@ class LivePage:
         rest_s = min(_REST_FACTOR * min(self._durations_s, default=0.0), _MAX_REST_S)
         idle_interval_s = min(max(MIN_IDLE_INTERVAL_S, self.cost_s / IDLE_SHARE), MAX_IDLE_INTERVAL_S)
         self.earliest_render_s = max(started_s + self._registry.compute_interval_s(self), self.rendered_s + rest_s)
-        self._idle_render_s = max(self.earliest_render_s, started_s + idle_interval_s)
+        self._idle_render_s = max(self.earliest_render_s, self.rendered_s + idle_interval_s)
 
 
 class LivePageRegistry:
