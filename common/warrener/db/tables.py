@@ -173,9 +173,6 @@ IS_FAILED = text("state = 'failed'")
 IS_CANCELLED = text("state = 'cancelled'")
 IS_UNSUCCESSFUL = text("finished_at IS NOT NULL AND state <> 'succeeded'")
 IS_DELAYED = text("(state = 'deferred' OR (state = 'waiting' AND due_at IS NOT NULL))")
-SMALL_RUN_TASKS = 1_000
-"""The number of tasks that a query may read to find one task of a run. Only further tasks are indexed by name."""
-IS_INDEXED_BY_NAME = text(f"n + 0 >= {SMALL_RUN_TASKS}")  # The sum keeps SQLite from using the primary key.
 IS_ACCEPTED = text("state = 'accepted' AND blocked IS NOT TRUE")
 # A finished run that is paused is being reopened in several transactions, and holds its slots during that time.
 IS_CONCURRENT = text("concurrency IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
@@ -435,11 +432,10 @@ tasks = Table(
     _build_partial_index("tasks_due", text("due_at IS NOT NULL"), "due_at"),
     _build_partial_index("tasks_late", HAS_DEADLINE, "deadline_at"),
     _build_partial_index("tasks_in_flight", IS_IN_FLIGHT, "shard"),
-    # The remaining indexes serve monitoring. A task of a small run that succeeds without a delay writes to none.
+    # The remaining indexes serve monitoring. A task that succeeds without a delay writes to none.
     _build_partial_index("tasks_unsuccessful", IS_UNSUCCESSFUL, "run", "state", "cause"),
     _build_partial_index("tasks_failed", IS_FAILED, "finished_at"),
     _build_partial_index("tasks_delayed", IS_DELAYED, "run", "due_at"),
-    _build_partial_index("tasks_named", IS_INDEXED_BY_NAME, "run", "name"),
 )
 
 IS_TAG = text("n > 0")

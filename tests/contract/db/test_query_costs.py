@@ -16,11 +16,12 @@ from tests.support.databases import NOW, POSTGRESQL, SHARDS, insert_tasks, make_
 from warrener.core.ids import new_run_id
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, RunChanges
+from warrener.db.changes import ChangeSet, MapTaskChanges, RunChanges
 from warrener.db.queries import runs
+from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.runs import RunFilter, RunRow, build_annotations
 from warrener.db.rows.tasks import TaskFilter
-from warrener.db.tables import SMALL_RUN_TASKS
+from warrener_services.gateway.queries.runs import get_task
 
 pytestmark = pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 Queries = Mapping[object, Callable[[Transaction], object]]
@@ -115,7 +116,7 @@ async def test_work_for_one_run_does_not_grow_with_its_succeeded_and_waiting_tas
         ]
         await insert_tasks(store, *(make_task_row(run.id, n, **states[n % 2]) for n in numbers))
 
-    await add_tasks(range(SMALL_RUN_TASKS))
+    await add_tasks(range(1_000))
     await insert_tasks(
         store, make_task_row(run.id, 9_000), make_task_row(run.id, 9_001, state=TaskState.FAILED, finished_at=NOW)
     )
@@ -127,7 +128,18 @@ async def test_work_for_one_run_does_not_grow_with_its_succeeded_and_waiting_tas
         "table": lambda tx: tx.tasks.list_sorted(run.id, TaskFilter(limit=5), "state", 1, NOW),
         "attempts": lambda tx: tx.monitoring.list_failed_attempts(NOW, 5),
         "queues": lambda tx: (tx.monitoring.count_ready(), tx.monitoring.count_in_flight()),
-        "name": lambda tx: tx.tasks.get_numbers_by_name(run.id, ["t9000", "absent[1]"]),
+        "name": lambda tx: get_task(tx, run, "t9000").n,
     }
-    assert not await find_growing(store, queries, lambda: add_tasks(range(SMALL_RUN_TASKS, 5_000)))
-    assert await store.read(queries["name"]) == {"t9000": 9_000}
+    await store.read(queries["name"])  # Only the first lookup of a name scans the run.
+    assert not await find_growing(store, queries, lambda: add_tasks(range(1_000, 5_000)))
+    assert await store.read(queries["name"]) == 9_000
+
+
+async def test_repeated_lookup_by_name_finds_the_item_that_has_replaced_another(store: Store) -> None:
+    run: RunRow = make_run_row(state="running", tasks=5_000, unfinished=2_000)
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[run]))))
+    for n in (1, 2):
+        maps = MapTaskChanges(new=[MapTaskRow(run.id, 0, run.shard, first=n, size=1, created=1)])
+        await insert_tasks(store, make_task_row(run.id, n, name="m[0]", parent=0))
+        await store.transact(lambda tx, maps=maps: tx.write(ChangeSet(maps=maps)))
+        assert await store.read(lambda tx: [get_task(tx, run, "m[0]").n for _ in range(2)]) == [n, n]

@@ -86,7 +86,11 @@ async def test_waiting_request_returns_new_output_and_then_the_end(task: Running
 
 async def test_client_reads_a_log_in_pages(task: RunningTask, client: AsyncClient) -> None:
     await task.write(("stdout", 0, "one\n", 0), ("stderr", 0, "two\n", 4))
-    for query, texts in (({"wait_s": 60}, ["one\n", "two\n"]), ({"stdout_start": 4}, ["two\n"]), ({"tail": 2}, ["o\n"])):
+    for query, texts in (
+        ({"wait_s": 60}, ["one\n", "two\n"]),
+        ({"stdout_start": 4}, ["two\n"]),
+        ({"tail": 2}, ["o\n"]),
+    ):
         assert [chunk.text for chunk in (await client.get_combined_log_page(task.run, "a", **query)).chunks] == texts
 
 

@@ -208,7 +208,9 @@ async def test_graph_recovers_when_a_partly_archived_run_is_restored(
     rows = harness.transact(lambda tx: tx.retention.find_expired_rows(shard, before, 1_000))
     harness.transact(lambda tx: tx.retention.delete_rows(rows[:1], before))
     assert (await get_graph(run, gateway)).counts["succeeded"] == 1
-    assert harness.transact(lambda tx: tx.retention.restore_run(run, [{"table": row.table, **row.fields} for row in rows], harness.now))
+    assert harness.transact(
+        lambda tx: tx.retention.restore_run(run, [{"table": row.table, **row.fields} for row in rows], harness.now)
+    )
     assert (await _read(harness, gateway, run))[0].counts == {"succeeded": 2}
 
 

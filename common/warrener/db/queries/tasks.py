@@ -78,10 +78,8 @@ from warrener.db.scheduling_keys import decode_scheduling_key, encode_scheduling
 from warrener.db.tables import (
     IS_DELAYED,
     IS_IN_FLIGHT,
-    IS_INDEXED_BY_NAME,
     IS_READY,
     IS_UNSUCCESSFUL,
-    SMALL_RUN_TASKS,
     attempts,
     build_creation_key,
     get_field_names,
@@ -398,7 +396,7 @@ class TaskQueries(BaseQueries):
         return next((worker for worker, policy in rows if parse_policy(policy).sets_affinity), None)
 
     def get_numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:
-        """Return the task number for each of these names that exists in the run."""
+        """Return the task number for each of these names that exists in the run. This scans all of its tasks."""
         has_items = any("[" in name for name in names)  # Only map items can be replaced, and ticks look up other tasks.
         query = _build_select_by_names(skip_replaced=has_items)
         return self._fetch_dict(query, {"run": run, "names": sorted(names)})
@@ -631,11 +629,10 @@ def _build_select_by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[
 
 @lru_cache
 def _build_select_by_names(*, skip_replaced: bool) -> Executable:
-    """Return a query for the names and numbers of the tasks `:names`. It reads at most `SMALL_RUN_TASKS` others."""
+    """Return a query for the names and numbers of the tasks `:names`."""
     query = select(tasks.c.name, tasks.c.n)
     query = query.where(tasks.c.run == bindparam("run"), tasks.c.name.in_(bindparam("names", expanding=True)))
-    query = query.where(~IS_REPLACED) if skip_replaced else query
-    return union_all(query.where(tasks.c.n < SMALL_RUN_TASKS), query.where(IS_INDEXED_BY_NAME))
+    return query.where(~IS_REPLACED) if skip_replaced else query
 
 
 @lru_cache

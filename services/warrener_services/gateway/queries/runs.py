@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import re
+import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
@@ -12,6 +13,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple, TypeVar
 
 import structlog
+from cachetools import LRUCache
 from pydantic import ValidationError
 
 from warrener.api.runs import (
@@ -64,6 +66,12 @@ _MAX_SUGGESTION_CANDIDATES = 1_000
 _MAX_COUNTED_TASKS = 10_000
 """The number of tasks up to which the progress of a single run is counted task by task."""
 _RUN_ID_PREFIX = re.compile(r"[0-9a-hjkmnp-tv-z]{1,16}")
+_MAX_SCANNED_TASKS = 1_000
+"""The size of a run up to which it is scanned whenever a task is looked up by name."""
+
+_task_numbers: LRUCache[tuple[RunId, str], int] = LRUCache(1_000)
+"""The numbers at which tasks of larger runs were last found. An index on names would slow down every state change."""
+_task_numbers_lock = threading.Lock()  # SQLite's transactions run in threads.
 
 
 def find_run(tx: Transaction, name: str) -> RunRow:
@@ -115,10 +123,26 @@ def find_task(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow]
 
 def get_task(tx: Transaction, run: RunRow, name: str) -> TaskRow:
     """Return a run's task with this name. Raise `NotFoundError` if it does not exist."""
+    if (task := _load_remembered_task(tx, run.id, name)) is not None:
+        return task
     ref = TaskRef(run.id, tx.tasks.get_numbers_by_name(run.id, [name]).get(name, -1))
     if (task := tx.tasks.load([ref]).get(ref)) is None:
         raise _build_unknown_task_error(tx, run, name)
+    if run.tasks > _MAX_SCANNED_TASKS:
+        with _task_numbers_lock:
+            _task_numbers[run.id, name] = task.n
     return task
+
+
+def _load_remembered_task(tx: Transaction, run: RunId, name: str) -> TaskRow | None:
+    """Return the task that an earlier lookup found, if it still has this name and its map has not replaced it."""
+    with _task_numbers_lock:
+        n = _task_numbers.get((run, name))
+    task = None if n is None else tx.tasks.load([TaskRef(run, n)]).get(TaskRef(run, n))
+    if task is None or task.name != name:
+        return None
+    maps = tx.maps.load([] if task.parent is None else [TaskRef(run, task.parent)])
+    return None if any(row.first > task.n for row in maps.values()) else task
 
 
 def check_task_names(tx: Transaction, run: RunRow, names: Sequence[str]) -> None:
