@@ -264,11 +264,11 @@ def test_stopping_gateway_sends_the_final_state_regardless_of_pacing(stop_s: flo
             route = Route(cost_s=0.3)
             viewers = [gateway.open(route) for _ in range(3)]
             await asyncio.sleep(stop_s)
-            route.value = 1
+            route.value, route.renders = 1, 0
             gateway.watchers.close()
             await asyncio.sleep(0.6)
             assert all(task.done() for task in gateway.tasks)
-            assert route.renders == 2
+            assert route.renders == 1
             for viewer in viewers:
                 assert (viewer.events[-1], viewer.regions["table"]) == ("stopped", route.build_html())
 
