@@ -175,7 +175,7 @@ async def test_attempts_and_cache_hits(ui_server: UiServer):
     assert list_texts(page, "#task-attempts .state") == ["Failed", "Succeeded"]
     assert get_text(page, "#log-lines") == "try 2"
     page = await fetch(get_link(page, "#attempt-1 a"))
-    assert (get_text(page, "#log-lines"), get_text(page, "tr.is-current a")) == ("try 1", "Attempt 1")
+    assert (get_text(page, "#log-lines"), get_text(page, "a[aria-current=true]")) == ("try 1", "Attempt 1")
     await fetch(build_task_path(first, "flaky", 3), status=404)
 
     second = (await client.submit(workflow)).id
@@ -199,7 +199,7 @@ async def test_archived_run_says_how_to_restore_it(sample: UiServer, sample_serv
     run = sample_server.runs["archived"]
     for path in (f"/runs/{run}", build_task_path(run, "load")):
         page = await sample.fetch(path)
-        assert (get_text(page, "h1"), get_text(page, ".page-title .state")) == ("daily-sales", "Succeeded")
+        assert (get_text(page, "h1"), get_text(page, ".page-title .state")) == ("daily-sales", "Failed")
         assert get_text(page, ".empty code") == f"warrener admin archive restore {run}"
 
 
