@@ -15,6 +15,9 @@ from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
 
 router = APIRouter(prefix="/runs/{run}", tags=["runs"])
 
+_MAX_WINDOW_S = 1e10
+"""A bound that exceeds the duration of any run."""
+
 
 class TimelineRequest(RequestModel):
     """The part of a run's timeline to return."""
@@ -25,10 +28,13 @@ class TimelineRequest(RequestModel):
     from_s: float | None = Field(
         default=None,
         ge=0,
+        le=_MAX_WINDOW_S,
         allow_inf_nan=False,
         description="The start of the window, in seconds since the run was accepted.",
     )
-    to_s: float | None = Field(default=None, ge=0, allow_inf_nan=False, description="The end of the window.")
+    to_s: float | None = Field(
+        default=None, ge=0, le=_MAX_WINDOW_S, allow_inf_nan=False, description="The end of the window."
+    )
 
 
 @router.get("/graph", summary="Get the graph of a run's task groups")
