@@ -9,14 +9,11 @@ from pydantic import Field
 
 from warrener.api.base import RequestModel
 from warrener.api.run_graphs import RunGraphView, RunResourcesView, RunTimelineView
-from warrener.core.field_types import SanitizeForStorage
+from warrener.core.field_types import MAX_DURATION_S, SanitizeForStorage
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
 
 router = APIRouter(prefix="/runs/{run}", tags=["runs"])
-
-_MAX_WINDOW_S = 1e10
-"""A bound that exceeds the duration of any run."""
 
 
 class TimelineRequest(RequestModel):
@@ -28,12 +25,12 @@ class TimelineRequest(RequestModel):
     from_s: float | None = Field(
         default=None,
         ge=0,
-        le=_MAX_WINDOW_S,
+        le=MAX_DURATION_S,
         allow_inf_nan=False,
         description="The start of the window, in seconds since the run was accepted.",
     )
     to_s: float | None = Field(
-        default=None, ge=0, le=_MAX_WINDOW_S, allow_inf_nan=False, description="The end of the window."
+        default=None, ge=0, le=MAX_DURATION_S, allow_inf_nan=False, description="The end of the window."
     )
 
 
