@@ -13,6 +13,10 @@ from warrener_services.cli.formatting.runs import suggest_next_commands
 from warrener_services.cli.input_parsing import read_params
 
 
+def make_task(name, kind, state):
+    return SimpleNamespace(name=name, kind=kind, state=state, worker="a", message=None, kept_dir=None)
+
+
 def test_label_in_a_list_parameter_is_not_read_as_another_number(tmp_path):
     definition = load_workflow("workflow: w\nparams: {samples: [a], rate: 0.5}\ntasks: {t: {job: {argv: [a]}}}")
     file = tmp_path / "params.yaml"
@@ -27,14 +31,14 @@ def test_label_in_a_list_parameter_is_not_read_as_another_number(tmp_path):
 @pytest.mark.parametrize(("kind", "warns"), [("stage", True), ("job", False)])
 def test_failed_run_warns_that_a_retry_keeps_staged_files(kind, warns):
     tasks = [
-        SimpleNamespace(message=None, name="fetch", kind=kind, state=TaskState.SUCCEEDED, worker="a"),
-        SimpleNamespace(message=None, name="count", kind="job", state=TaskState.FAILED, worker="a"),
+        make_task("fetch", kind, TaskState.SUCCEEDED),
+        make_task("count", "job", TaskState.FAILED),
     ]
     lines = suggest_next_commands(SimpleNamespace(id="r1", state="failed", tasks=tasks))
     assert any("does not stage files again" in line for line in lines) is warns
 
 
 def test_failed_run_explains_how_to_rerun_an_edited_workflow():
-    tasks = [SimpleNamespace(message=None, name="count", kind="job", state=TaskState.FAILED, worker="a")]
+    tasks = [make_task("count", "job", TaskState.FAILED)]
     lines = suggest_next_commands(SimpleNamespace(id="r1", state="failed", tasks=tasks))
     assert lines[-2:] == ["Run it again: warrener rerun r1", "If you have edited the workflow, add --with FILE."]
