@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Literal
 
 from axe_playwright_python.async_playwright import Axe  # type: ignore[import-untyped]
@@ -17,6 +17,7 @@ from playwright.async_api import (
     BrowserContext,
     ConsoleMessage,
     Dialog,
+    Error,
     Page,
     Request,
     Response,
@@ -150,6 +151,10 @@ async def open_page(
     try:
         yield await context.new_page()
     finally:
+        # Closing a context can hang while one of its pages is navigating, as it does after an action.
+        for page in context.pages:
+            with suppress(Error):
+                await page.goto("about:blank")
         await context.close()
 
 
