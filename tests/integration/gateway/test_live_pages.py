@@ -15,10 +15,14 @@ from fastapi import Request
 
 from tests.support.custom_page import CustomPage, serve_custom_page
 from tests.support.gateway import make_http_client, run_gateway
+from tests.support.metrics import Scrape
+from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import NotFoundError
+from warrener.runtime.metrics import scrape_metrics
 from warrener_services.gateway import live_pages
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.metrics import REQUESTS
 from warrener_services.gateway.middleware.auth import TOKEN_HOLDER, ApiCaller
 from warrener_services.gateway.routes.dependencies import get_caller
 from warrener_services.gateway.web.app import get_web_app
@@ -98,3 +102,21 @@ async def test_poll_returns_the_regions_or_the_status_of_the_page(raw: httpx.Asy
     assert (await poll("/custom?undefined"))["status"] == 500
     custom.load = fail
     assert await poll("/custom?deleted") == {"status": 404, "title": "", "static_hash": "", "regions": {}}
+
+
+async def test_abandoned_poll_is_not_counted_as_a_server_error(raw: httpx.AsyncClient, custom: CustomPage) -> None:
+    rendering = asyncio.Event()
+
+    async def never_finish(_request: Request, _gateway: GatewayContext) -> dict[str, Any]:
+        rendering.set()
+        return await asyncio.Future()
+
+    async def count_responses() -> dict[str, float]:
+        return Scrape((await scrape_metrics()).decode()).sum_by(REQUESTS.name, "status", route="/live")
+
+    custom.load = never_finish
+    async with asyncio.TaskGroup() as group:
+        poll = group.create_task(raw.get("/live?page=/custom", timeout=90))
+        await rendering.wait()
+        poll.cancel()
+    assert await wait_until(count_responses, bool) == {"499": 1}

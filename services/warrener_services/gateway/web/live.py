@@ -36,6 +36,8 @@ STOP_TIMEOUT_S = 1.0
 
 _END_TIMEOUT_S = 0.2
 """How long the end of a stream waits for a client that has stopped reading."""
+_CLIENT_CLOSED_STATUS = 499
+"""The status of a poll whose client has left, as in nginx. Only the metrics see it, where it is not a server error."""
 _LIVE_RENDER_SCOPE_KEY = "warrener.live_render"
 _ROUTING_SCOPE_KEYS = ("route", "endpoint", "path_params", "router")
 
@@ -106,10 +108,14 @@ class _LiveResponse(Response):
             if self._is_stream:
                 await self._send_stream(page, receive, send)
                 return
-            if not await self._run_while_connected(partial(self._wait_for_render, page), receive):
+            if await self._run_while_connected(partial(self._wait_for_render, page), receive):
+                assert page.snapshot is not None
+                response = Response(page.snapshot.full_update, media_type="application/json")
+            elif self._registry.watchers.closed:
                 raise UnavailableError("the gateway is stopping; retry in a moment")
-            assert page.snapshot is not None
-            await Response(page.snapshot.full_update, media_type="application/json")(scope, receive, send)
+            else:
+                response = Response(status_code=_CLIENT_CLOSED_STATUS)
+            await response(scope, receive, send)
 
     async def _wait_for_render(self, page: LivePage) -> None:
         number = page.request_render()
