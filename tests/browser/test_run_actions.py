@@ -144,7 +144,7 @@ async def test_keyboard(page: Page, ui_server: UiServer):
     await press("]")
     await page.wait_for_url("**view=timeline")
     await press("u")
-    await page.wait_for_url("**/runs?workflow=release")
+    await page.wait_for_url("**/workflows/release")
     await press("g", "r")
     await page.wait_for_url("**/runs")
     await press("/", "Tab", *"grace", "Enter")
