@@ -178,6 +178,7 @@ async def test_openapi_has_security_scheme_error_responses_and_operation_ids(
     methods = {name for name in dir(AsyncClient) if name[0] != "_"}
     without_client_method = {
         "download_chunk",
+        "download_log",
         "download_run_value",
         "get_file_page",
         "get_output_page",

@@ -15,7 +15,7 @@ router = APIRouter(tags=["installation"])
 
 
 @router.post("/login-codes", summary="Create a link that logs a browser in", status_code=HTTPStatus.CREATED)
-async def create_login_code(body: LoginCodeRequest, request: Request) -> LoginUrlView:
+async def create_login_url(body: LoginCodeRequest, request: Request) -> LoginUrlView:
     """Create a one-time login code for the web UI, and return a link that contains it.
 
     The code is valid for 24 hours. Status 409 means that the gateway does not serve the UI. A browser's session cannot
