@@ -306,11 +306,17 @@ class ReferenceView(ResponseModel):
     run: LongString | None = Field(default=None, description="For a task, the ID of its run.")
 
 
+_SUMMARY_DESCRIPTION = "The cause in a few words, such as `No worker has a GPU`."
+_RESUMES_AT_DESCRIPTION = "When the wait ends, if that time is fixed. It continues a summary such as `Will retry`."
+
+
 class TaskExplanationView(ResponseModel):
     """A task, with one sentence that explains what it is waiting for."""
 
     task: LongString
     state: TaskState
+    summary: LongString = Field(description=_SUMMARY_DESCRIPTION)
+    resumes_at: UtcDatetime | None = Field(default=None, description=_RESUMES_AT_DESCRIPTION)
     explanation: LongString
     is_stuck: bool = Field(
         default=False, description="The task is ready, but no running worker could take it, even if it were idle."
@@ -323,11 +329,16 @@ class WaitReasonView(ResponseModel):
 
     run: LongString = Field(description="The run that the explanation is about, which may be a child run.")
     task: LongString = Field(default="", description="The task that it is about. It is empty for the run as a whole.")
+    summary: LongString = Field(description=_SUMMARY_DESCRIPTION)
+    resumes_at: UtcDatetime | None = Field(default=None, description=_RESUMES_AT_DESCRIPTION)
     explanation: LongString
     is_stuck: bool = Field(
         default=False, description="The task is ready, but no running worker could take it, even if it were idle."
     )
     references: ResponseList[ReferenceView] = Field(default=[], description="The causes, most important first.")
+    is_run_idle: bool = Field(
+        default=False, description="Nothing executes in the run that was asked about, or in its child runs."
+    )
 
 
 class RunExplanationView(ResponseModel):

@@ -1,12 +1,32 @@
-"""Format lists, times, durations and external messages for use in explanations."""
+"""The parts of an explanation, and the formats of the lists, times, durations and external messages in it."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
 MAX_LISTED_NAMES = 5
 """The maximum number of tasks or workers that one sentence lists."""
+
+
+@dataclass(frozen=True, slots=True)
+class Explanation:
+    """Why a task or run is in its state, in a short and a long form.
+
+    Attributes:
+        summary: The cause in a few words, for lists. It has no times, no commands and no full stop.
+        text: The full explanation, or the phrase from which the caller builds it.
+        resumes_at: When the wait ends, if that time is fixed. It continues the summary, as in "Will retry" at 20:09.
+    """
+
+    summary: str
+    text: str
+    resumes_at: datetime | None = None
+
+    def extend(self, before: str = "", after: str = "") -> Explanation:
+        """Return the same explanation with more text around it."""
+        return replace(self, text=f"{before}{self.text}{after}")
 
 
 def format_list(items: Sequence[str], total: int = 0) -> str:

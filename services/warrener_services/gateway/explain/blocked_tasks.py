@@ -22,6 +22,11 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import EndedAttemptRow, TaskRow, is_active
 from warrener.events.topics import EVENT_WAIT_TYPES, format_wait_name
 from warrener.events.wait_conditions import (
+    BaseWaitCondition,
+    DatasetCondition,
+    EventCondition,
+    RunWindowCondition,
+    SensorCondition,
     load_conditions,
 )
 from warrener.scheduling.circuits import Circuit, get_circuit_name
@@ -30,6 +35,7 @@ from warrener.scheduling.run_throttle import RunThrottle
 from warrener.workflows.planning.map_items import list_followed_maps
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener_services.gateway.explanation_formatting import (
+    Explanation,
     format_duration,
     format_list,
     format_one_line,
@@ -39,6 +45,10 @@ from warrener_services.gateway.explanation_formatting import (
 
 _MAX_STARTED_TASKS = 10_000
 """The maximum number of started tasks that are read to determine which groups are full."""
+_AWAITED_BY_WAIT_TYPE: Mapping[DeferredWaitType | None, str] = {
+    DeferredWaitType.CACHE: "a cached result",
+    DeferredWaitType.CALLBACK: "an external result",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,10 +63,12 @@ class RunExplanationContext:
     waits: Mapping[str, TaskWaitRow] = field(default_factory=dict)
     circuits: Mapping[str | None, Circuit] = field(default_factory=dict)
 
-    def describe_open_circuit(self, task: TaskRow) -> str | None:
+    def describe_open_circuit(self, task: TaskRow) -> Explanation | None:
         """Describe the task's circuit breaker if it is open, and otherwise return `None`."""
         circuit = self.circuits.get(get_circuit_name(task.task_queue))
-        return circuit.describe_block_reason() if circuit is not None and circuit.opened_at else None
+        if circuit is None or not circuit.opened_at:
+            return None
+        return Explanation(f"Circuit breaker {circuit.name} is open", circuit.describe_block_reason())
 
     def find_full_group(self, task: TaskRow) -> str | None:
         """Return a group of the task that has reached its concurrency limit. The whole run, `""`, comes last."""
@@ -132,73 +144,81 @@ def explain_waiting(  # noqa: PLR0917 - the same arguments as the caller's
     attempts: Sequence[EndedAttemptRow],
     context: RunExplanationContext,
     now: datetime,
-) -> str:
+) -> Explanation:
     """Explain why a task is not ready yet: its dependencies, a pause, a delay or a concurrency limit."""
     if run.is_reopening:
-        return f"Its run is about to resume; see `warrener why {run.id}`."
+        return Explanation("About to resume", f"Its run is about to resume; see `warrener why {run.id}`.")
     if task.unmet_needs:
         explanation = _explain_finally(task, run) or _explain_dependencies(task, upstream)
     else:
         explanation = (
             _explain_pause(run, now) or _explain_delay(task, attempts, now) or _explain_throttle(task, run, context)
         )
-    return explanation or "All of its dependencies have finished; the scheduler is about to mark it ready."
+    return explanation or Explanation(
+        "About to become ready", "All of its dependencies have finished; the scheduler is about to mark it ready."
+    )
 
 
-def _explain_finally(task: TaskRow, run: RunRow) -> str:
+def _explain_finally(task: TaskRow, run: RunRow) -> Explanation | None:
     if run.final_task_count is None or not task.policy.is_finally:
-        return ""
+        return None
     remaining = run.unfinished - run.final_task_count
     others = (
         "is waiting for the rest of the run: "
         f"{remaining:,} {'task has' if remaining == 1 else 'tasks have'} not finished"
     )
-    return f"It is a `finally` task and {others}."
+    return Explanation("Waiting for the rest of the run", f"It is a `finally` task and {others}.")
 
 
-def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> str:
+def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> Explanation | None:
     followed = {link["of"] for link in list_followed_maps(task.for_each) if "on" not in link}
     unfinished = [row for row in upstream if row.state not in FINAL_TASK_STATES]
+    if not unfinished:
+        return None
     missing = [row for row in unfinished if row.n not in followed]
     if not missing:
-        return (
+        return Explanation(
+            f"Waiting for the first item of {unfinished[0].name}",
             f"It processes the items of {_format_task_states(unfinished)} as they finish, "
-            "and is waiting for the first one."
-            if unfinished
-            else ""
+            "and is waiting for the first one.",
         )
     # Only some dependencies are given if there are many, and then the unfinished ones.
     total = task.unmet_needs if len(missing) == len(upstream) else 0
     policy, listed = task.policy, _format_task_states(missing, total)
+    summary = f"Waiting for {missing[0].name}" if len(missing) == 1 else "Waiting for upstream tasks"
     if policy.is_cleanup:
-        return f"It is a cleanup task and is waiting for {listed} to finish."
+        return Explanation(summary, f"It is a cleanup task and is waiting for {listed} to finish.")
     if policy.join is JoinMode.ANY and len(missing) > 1:
-        return f"It is waiting for any one of {listed} to finish with the required outcome (`join: any`)."
-    return f"It is waiting for {listed} to finish."
+        return Explanation(
+            summary, f"It is waiting for any one of {listed} to finish with the required outcome (`join: any`)."
+        )
+    return Explanation(summary, f"It is waiting for {listed} to finish.")
 
 
-def _explain_pause(run: RunRow, now: datetime) -> str:
+def _explain_pause(run: RunRow, now: datetime) -> Explanation | None:
     if run.paused_at is None:
-        return ""
-    return (
+        return None
+    return Explanation(
+        "Its run is paused",
         f"Its run has been paused since {format_since(run.paused_at, now)}; "
-        f"resume it with `warrener runs resume {run.id}`."
+        f"resume it with `warrener runs resume {run.id}`.",
     )
 
 
-def _explain_delay(task: TaskRow, attempts: Sequence[EndedAttemptRow], now: datetime) -> str:
+def _explain_delay(task: TaskRow, attempts: Sequence[EndedAttemptRow], now: datetime) -> Explanation | None:
     if task.due_at is None:
-        return ""
+        return None
     policy, until = task.policy, f"It is waiting until {format_time(task.due_at, now)}"
+    resumes_at = task.due_at if task.due_at > now else None
     if attempts and attempts[-1].transition in (TaskTransition.REPEAT, TaskTransition.REQUEUE):
-        return f"{until} {_explain_repeat(task, attempts[-1])}."
+        return Explanation("Will run again", f"{until} {_explain_repeat(task, attempts[-1])}.", resumes_at)
     if task.tries:
-        return (
-            f"{until} to start try {task.tries + 1} of {policy.retry.count + 1}{_explain_last_failure(task, attempts)}."
-        )
+        next_try = f"try {task.tries + 1} of {policy.retry.count + 1}{_explain_last_failure(task, attempts)}"
+        return Explanation("Will retry", f"{until} to start {next_try}.", resumes_at)
     if policy.delay_s and task.ready_at is not None and not task.attempt:
-        return f"{until}, when its delay of {format_duration(timedelta(seconds=policy.delay_s))} ends."
-    return f"{until}." if task.due_at > now else ""
+        delay = format_duration(timedelta(seconds=policy.delay_s))
+        return Explanation("Will start", f"{until}, when its delay of {delay} ends.", resumes_at)
+    return Explanation("Will start", f"{until}.", resumes_at) if resumes_at else None
 
 
 def _explain_repeat(task: TaskRow, last: EndedAttemptRow) -> str:
@@ -225,11 +245,11 @@ def _explain_last_failure(task: TaskRow, attempts: Sequence[EndedAttemptRow]) ->
     return f", because the previous try failed ({cause})" if cause else ""
 
 
-def _explain_throttle(task: TaskRow, run: RunRow, context: RunExplanationContext) -> str:
+def _explain_throttle(task: TaskRow, run: RunRow, context: RunExplanationContext) -> Explanation | None:
     if task.due_at is not None or not task.policy.groups:
-        return ""
+        return None
     full = _describe_full_group(task, run, context) or "its run or its group limits the number of parallel tasks"
-    return f"It is blocked by a concurrency limit: {full}."
+    return Explanation("Too many tasks are running in parallel", f"It is blocked by a concurrency limit: {full}.")
 
 
 def _describe_full_group(task: TaskRow, run: RunRow, context: RunExplanationContext) -> str:
@@ -256,55 +276,83 @@ def _describe_full_group(task: TaskRow, run: RunRow, context: RunExplanationCont
 # Deferred tasks
 
 
-def explain_event_wait(task: TaskRow, context: RunExplanationContext, now: datetime) -> str | None:
+def explain_event_wait(task: TaskRow, context: RunExplanationContext, now: datetime) -> Explanation | None:
     """Explain which event, data, cached result or callback a deferred task is waiting for.
 
     Return `None` if the task is waiting for something else.
     """
     wait = context.get_wait(task, task.wait_type)
     if wait is None or not wait.is_open or not wait.message:
-        return (
+        if task.wait_type not in EVENT_WAIT_TYPES:
+            return None
+        return Explanation(
+            "Checking what it needs",
             "The event processor is about to check what it is waiting for; if this persists, "
-            "run `warrener admin doctor`."
-            if task.wait_type in EVENT_WAIT_TYPES
-            else None
+            "run `warrener admin doctor`.",
         )
-    timeouts = [item.timeout for item in load_conditions(wait) if item.timeout and item.progress.met is None]
+    unmet = [item for item in load_conditions(wait) if item.progress.met is None]
+    timeouts = [item.timeout for item in unmet if item.timeout]
     until = f"; it times out at {format_time(wait.at + min(timeouts), now)}" if timeouts else ""
-    return f"It has been waiting since {format_since(wait.at, now)}, without using a slot, for {wait.message}{until}."
+    return Explanation(
+        f"Waiting for {_name_awaited(task, next(iter(unmet), None))}",
+        f"It has been waiting since {format_since(wait.at, now)}, without using a slot, for {wait.message}{until}.",
+    )
 
 
-def explain_deferred(task: TaskRow, run: RunRow, context: RunExplanationContext, now: datetime) -> str:
+def _name_awaited(task: TaskRow, condition: BaseWaitCondition | None) -> str:
+    """Name what a condition waits for. A sensor's location is left out, because it is long and may hold a token."""
+    match condition:
+        case DatasetCondition(paths=[path]):
+            return f"dataset {path}"
+        case DatasetCondition():
+            return "dataset partitions"
+        case RunWindowCondition():
+            return f"workflow {condition.workflow}"
+        case EventCondition(names=[name]):
+            return f"event {name}"
+        case SensorCondition():
+            return "a file" if condition.type == "file" else "an HTTP endpoint"
+        case _:
+            return _AWAITED_BY_WAIT_TYPE.get(task.wait_type, "an event")
+
+
+def explain_deferred(task: TaskRow, run: RunRow, context: RunExplanationContext, now: datetime) -> Explanation:
     """Explain a deferred task that is waiting for its items, for a child run, or for a person's approval."""
     if task.cause == FailureCause.CANCELLED and task.for_each:
-        return "It is being cancelled and is waiting for its items to stop."
+        return Explanation("Being cancelled", "It is being cancelled and is waiting for its items to stop.")
     if task.child_run is not None:
-        return f"It is waiting for its child run {task.child_run}; see `warrener why {task.child_run}`."
+        return Explanation(
+            "Waiting for its child run",
+            f"It is waiting for its child run {task.child_run}; see `warrener why {task.child_run}`.",
+        )
     command = f"warrener tasks approve {task.run}/{task.name}"
     if task.kind == TaskKind.APPROVE:
         answer_flags = "".join(f" -a {name}=…" for name in get_approval_fields(task.spec))
-        return (
+        return Explanation(
+            "Needs approval",
             "It is waiting for someone to provide input: "
-            f"`{command}{answer_flags}`{_explain_approval_timeout(task, now)}."
+            f"`{command}{answer_flags}`{_explain_approval_timeout(task, now)}.",
         )
     if task.wait_type is DeferredWaitType.APPROVAL:
-        return f"It is waiting for approval: `{command}`{_explain_approval_timeout(task, now)}."
+        return Explanation(
+            "Needs approval", f"It is waiting for approval: `{command}`{_explain_approval_timeout(task, now)}."
+        )
     if task.wait_type is DeferredWaitType.TEMPORARY:
-        return f"It is waiting, without using a slot, for {task.message}."
-    return _explain_map(task, run, context, now)
+        return Explanation("Waiting for temporary files", f"It is waiting, without using a slot, for {task.message}.")
+    return Explanation("Waiting for its items", _explain_map(task, run, context, now))
 
 
 def _explain_map(task: TaskRow, run: RunRow, context: RunExplanationContext, now: datetime) -> str:
-    items = context.maps.get(task.ref)
+    items, pause = context.maps.get(task.ref), _explain_pause(run, now)
     if items is None:
         return "It is waiting for its items, and finishes when the last one does."
     if not items.size:
         reader = f"See `warrener why '{task.run}/{task.name}[]'`."
         glob = task.for_each.get("glob")
         work = f"list {format_one_line(glob['pattern'])}" if glob else "read the file that lists its items"
-        return f"It is waiting for a data staging worker to {work}. {_explain_pause(run, now) or reader}"
+        return f"It is waiting for a data staging worker to {work}. {pause.text if pause else reader}"
     counts = f"It is waiting for its items: {items.created:,} of {items.size:,} created, {items.ended:,} finished."
-    return f"{counts} {_explain_pause(run, now) or _explain_next_item(task, run, items, context)}"
+    return f"{counts} {pause.text if pause else _explain_next_item(task, run, items, context)}"
 
 
 def _explain_approval_timeout(task: TaskRow, now: datetime) -> str:

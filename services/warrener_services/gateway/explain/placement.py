@@ -42,7 +42,7 @@ from warrener.workflows.worker_matching import (
     count_mismatches,
     explain_no_match,
 )
-from warrener_services.gateway.explanation_formatting import format_list, format_since, format_time
+from warrener_services.gateway.explanation_formatting import Explanation, format_list, format_since, format_time
 from warrener_services.gateway.queries.limits import list_limit_views
 from warrener_services.gateway.queries.workers import build_placement_nodes, build_worker_views, describe_planned_drain
 
@@ -95,6 +95,18 @@ def _build_task_candidate(task: TaskRow, run: RunRow) -> PlacementCandidate:
     )
 
 
+def _summarize_no_match(candidate: PlacementCandidate, nodes: Sequence[PlacementNode]) -> str:
+    """Name the requirement or resource that all workers lack, for a task that none of them can run."""
+    for requirement in candidate.requires:
+        if not any(requirement.matches(node.attributes) for node in nodes):
+            return f"No worker matches {requirement.text}"
+    largest = ResourceVector(*map(max, zip(*(node.capacity for node in nodes), strict=True)))
+    if candidate.need.gpus and not largest.gpus:
+        return "No worker has a GPU"
+    excess = candidate.need.describe_excess(largest)
+    return f"No worker has {excess[0]}" if excess else "No worker can run it"
+
+
 class PlacementExplainer:
     """Explains which workers could run a task and why none has it yet, from a snapshot of the database."""
 
@@ -121,7 +133,7 @@ class PlacementExplainer:
             name: (at, reservation) for value, at in demands for name, reservation in value.reserved.items()
         }
 
-    def describe_pause(self, keys: Iterable[SuspensionKey]) -> str | None:
+    def describe_pause(self, keys: Iterable[SuspensionKey]) -> Explanation | None:
         """Describe the pause that blocks a task, and how to end it. Return `None` if there is no such pause.
 
         `keys` are the things that the task belongs to, as pairs such as `("class", "batch")`.
@@ -130,9 +142,10 @@ class PlacementExplainer:
         if pause is None:
             return None
         by = pause.format_origin(f" since {format_since(pause.at, self.now)}")
-        return (
+        return Explanation(
+            f"{pause.scope.capitalize()} {pause.name} is paused",
             f"its {pause.scope} {pause.name} has been paused {by}; "
-            f"resume it with `warrener runs resume {pause.scope}={pause.name}`"
+            f"resume it with `warrener runs resume {pause.scope}={pause.name}`",
         )
 
     def is_stuck(self, task: TaskRow, run: RunRow) -> bool:
@@ -145,7 +158,7 @@ class PlacementExplainer:
             or self.describe_reserve_conflict(task.task_queue, task.slots, task.policy.task_class)
         )
 
-    def explain_placement(self, task: TaskRow, run: RunRow) -> str | None:
+    def explain_placement(self, task: TaskRow, run: RunRow) -> Explanation | None:
         """Explain why a ready task has not been assigned to a worker.
 
         Return `None` if any worker could run the task and no capacity is reserved.
@@ -159,13 +172,24 @@ class PlacementExplainer:
         if is_plain and not reservations:
             return None
         if message := explain_no_match(candidate, nodes):
-            return f"no known worker can run it; {message}. It will start when a matching worker joins"
+            return Explanation(
+                _summarize_no_match(candidate, nodes),
+                f"no known worker can run it; {message}. It will start when a matching worker joins",
+            )
         if message := self.describe_reserve_conflict(task.task_queue, task.slots, policy.task_class):
-            return message
+            return Explanation("Too many slots are reserved for other classes", message)
         rounds = [
             f"latest placement method: {method}" for method in sorted(self._get_placement_methods(task.task_queue))
         ]
-        return "; ".join([self.describe_candidates(task.task_queue, candidate), *reservations, *rounds[:1]])
+        up = [node for node in count_mismatches(candidate, nodes)[1] if self.is_up(node)]
+        if not up:
+            summary = "No matching worker is up"
+        elif not any(node.free.count_fitting(candidate.need) for node in up):
+            summary = "All matching workers are busy"
+        else:
+            summary = "Held back by a reservation or placement rule" if reservations else "Waiting for its turn"
+        phrases = [self.describe_candidates(task.task_queue, candidate), *reservations, *rounds[:1]]
+        return Explanation(summary, "; ".join(phrases))
 
     def describe_reserve_conflict(self, task_queue: TaskQueue, task_slots: int, task_class: str) -> str | None:
         """Explain that a multi-slot task cannot start because too many slots are reserved for other task classes.

@@ -267,7 +267,7 @@ def _list_blockers(
     if paused := explainer.describe_pause(
         [*names.items(), ("project", run.project), *(("limit", use.name) for use in uses)]
     ):
-        yield paused
+        yield paused.text
     if reserve_conflict := explainer.describe_reserve_conflict(
         task.scheduling_key.task_queue, task.slots, task.policy.task_class
     ):

@@ -6,15 +6,18 @@ task: among those that no longer wait for other tasks, the one whose wait most l
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from warrener.api.runs import RunPage
 from warrener.api.tasks import ReferenceView, RunExplanationView, WaitReasonView
 from warrener.core.ids import RunId, get_creation_key
 from warrener.core.run_states import RunState
 from warrener.core.task_states import DeferredWaitType, TaskState
+from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.messages.usage_and_progress import ProgressSnapshot
 from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.explain.tasks import explain_run_state, explain_tasks
 from warrener_services.gateway.explanation_formatting import MAX_LISTED_NAMES
@@ -24,6 +27,7 @@ MAX_EXPLAINED = 100
 """The maximum number of tasks of a run, and of runs of a list, that one response explains."""
 _SAMPLE_SIZE = 10
 """How many of a run's ready, in-flight and delayed tasks each are considered for its main reason."""
+_MAX_EXAMINED_CHILDREN = 3
 _MAX_FAILED_TASKS = 200
 
 
@@ -37,7 +41,7 @@ def build_run_explanation(explainer: PlacementExplainer, run: RunRow, max_tasks:
         resume_pending=is_resume_pending(tx, run),
         others=_list_competing_runs(explainer, run),
         tasks=tx.tasks.list_failed(run.id, _MAX_FAILED_TASKS) if run.state == RunState.FAILED else (),
-    )
+    ).text
     if run.state == RunState.CANCELLED:
         entries = tx.commands.list_audit_entries(run.id)
         reasons = [entry.reason for entry in entries if entry.action == "cancel" and entry.reason]
@@ -68,42 +72,81 @@ def find_wait_reason(explainer: PlacementExplainer, run: RunRow) -> WaitReasonVi
     if run.state == RunState.ACCEPTED or run.paused_at is not None:
         others = _list_competing_runs(explainer, run)
         holders = [other for other in others if run.waits_for == "origin" or other.blocked is False]
+        explanation = explain_run_state(run, run.unfinished, explainer.now, others=others)
         return WaitReasonView(
             run=run.id,
-            explanation=explain_run_state(run, run.unfinished, explainer.now, others=others),
+            summary=explanation.summary,
+            resumes_at=explanation.resumes_at,
+            explanation=explanation.text,
+            is_run_idle=run.state == RunState.ACCEPTED or _is_idle(tx, _load_sample(tx, run)),
             references=[ReferenceView(type="run", name=other.id) for other in holders[:MAX_LISTED_NAMES]],
         )
-    task = _choose_blocking_task(explainer, run)
+    sample = _load_sample(tx, run)
+    task = _choose_blocking_task(explainer, run, sample)
     if task is None:
         return None
     if task.child_run is not None and (child := tx.runs.load([task.child_run]).get(task.child_run)) is not None:
-        return find_wait_reason(explainer, child)
-    (view,) = explain_tasks(explainer, run, [task], is_brief=True)
-    return WaitReasonView.from_row(view, run=run.id)
+        reason = find_wait_reason(explainer, child)
+    else:
+        (view,) = explain_tasks(explainer, run, [task], is_brief=True)
+        reason = WaitReasonView.from_row(view, run=run.id)
+    return reason and reason.model_copy(update={"is_run_idle": _is_idle(tx, sample)})
 
 
-def _choose_blocking_task(explainer: PlacementExplainer, run: RunRow) -> TaskRow | None:
-    """Return the task whose wait matters most. Maps are ignored, because they only wait for their items."""
-    sample = [
+class _TaskSample(NamedTuple):
+    """Some of a run's ready, in-flight and delayed tasks, and the latest progress of those that report any."""
+
+    tasks: Sequence[TaskRow]
+    progress: Mapping[int, ProgressSnapshot]
+
+    def is_waiting_at_target(self, task: TaskRow) -> bool:
+        """Return whether a task has a worker but has not begun, like a job in the queue of a cluster."""
+        return task.n in self.progress and self.progress[task.n].is_waiting
+
+
+def _load_sample(tx: Transaction, run: RunRow) -> _TaskSample:
+    """Read a sample of a run's tasks. Maps are left out, because they only wait for their items."""
+    tasks = [
         task
-        for task in explainer.tx.tasks.list_active_sample(run, _SAMPLE_SIZE)
+        for task in tx.tasks.list_active_sample(run, _SAMPLE_SIZE)
         if not task.is_cache_attempt or task.state is TaskState.READY
         if not (task.state is TaskState.DEFERRED and task.for_each and task.wait_type is None)
     ]
-    progress = get_latest_progress(explainer.tx, sample)
+    return _TaskSample(tasks, get_latest_progress(tx, tasks))
+
+
+def _is_idle(tx: Transaction, sample: _TaskSample) -> bool:
+    """Return whether nothing executes in a run's sample of tasks, or in their child runs.
+
+    A run with many active child runs never counts as idle, because it would take too long to examine them all.
+    """
+    for task in sample.tasks:
+        # A short function call stays dispatched until it has finished.
+        is_started = task.state in (TaskState.DISPATCHED, TaskState.RUNNING, TaskState.CANCELLING)
+        if (is_started and not sample.is_waiting_at_target(task)) or task.wait_type is DeferredWaitType.CALLBACK:
+            return False
+    child_ids = [task.child_run for task in sample.tasks if task.child_run]
+    if len(child_ids) > _MAX_EXAMINED_CHILDREN:
+        return False
+    children = tx.runs.load(child_ids)
+    return all(_is_idle(tx, _load_sample(tx, child)) for child in children.values())
+
+
+def _choose_blocking_task(explainer: PlacementExplainer, run: RunRow, sample: _TaskSample) -> TaskRow | None:
+    """Return the task whose wait matters most."""
 
     def rank(task: TaskRow) -> int | None:
         reasons = (
             task.state is TaskState.UNREACHABLE or explainer.is_stuck(task, run),
             task.wait_type is DeferredWaitType.APPROVAL,
             task.state in (TaskState.READY, TaskState.CANCELLING),
-            task.n in progress and progress[task.n].is_waiting,  # For example, a job in the queue of a cluster.
+            sample.is_waiting_at_target(task),
             task.state in (TaskState.WAITING, TaskState.DEFERRED) and task.child_run is None,
             task.child_run is not None,
         )
         return reasons.index(True) if any(reasons) else None
 
-    ranked = [(position, task.n, task) for task in sample if (position := rank(task)) is not None]
+    ranked = [(position, task.n, task) for task in sample.tasks if (position := rank(task)) is not None]
     return min(ranked)[2] if ranked else None
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 
 from warrener.api.admin import LimitView, WorkerView
@@ -35,6 +36,7 @@ from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.explain.references import iter_references
 from warrener_services.gateway.explanation_formatting import (
     MAX_LISTED_NAMES,
+    Explanation,
     format_duration,
     format_list,
     format_one_line,
@@ -46,6 +48,7 @@ from warrener_services.gateway.queries.runs import get_latest_progress
 
 _MAX_UPSTREAM_TASKS = 50
 """The maximum number of dependencies that are read to explain a task."""
+_UNREACHABLE_SUMMARY = "Its worker is not responding"
 
 
 def explain_tasks(
@@ -78,7 +81,9 @@ def explain_tasks(
             TaskExplanationView(
                 task=task.name,
                 state=task.state,
-                explanation=explanation,
+                summary=explanation.summary,
+                resumes_at=explanation.resumes_at,
+                explanation=explanation.text,
                 is_stuck=explainer.is_stuck(task, run),
                 references=[*iter_references(task, upstream.get(task.n, ()), limits, context)],
             )
@@ -100,7 +105,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
     context: RunExplanationContext | None = None,
     explainer: PlacementExplainer | None = None,
     is_brief: bool = False,
-) -> str:
+) -> Explanation:
     """Explain why a task is in its current state, and what would let it proceed.
 
     Args:
@@ -118,7 +123,10 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
         is_brief: Whether to explain a ready task in a single sentence.
     """
     if task.fault is not None and task.finished_at is None:
-        return f"Its database row is corrupt: {task.fault}; repair it, or end the run with `warrener cancel {run.id}`."
+        return Explanation(
+            "Its database row is corrupt",
+            f"Its database row is corrupt: {task.fault}; repair it, or end the run with `warrener cancel {run.id}`.",
+        )
     context = context or RunExplanationContext()
     match task.state:
         case TaskState.WAITING:
@@ -129,33 +137,38 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
             if paused := (
                 explainer and explainer.describe_pause(list_pause_selectors(task))
             ) or context.describe_open_circuit(task):
-                return f"It has been ready{_format_ready_since(task, now)}, but {paused}."
+                return paused.extend(f"It has been ready{_format_ready_since(task, now)}, but ", ".")
             taken, rates = describe_full_limit(limits or {}, task), describe_rate_limits(limits or {}, task)
             placement = None if explainer is None or taken else explainer.explain_placement(task, run)
-            if not (taken or placement) and any(
-                _can_serve_queue(item, task.task_queue) and item.free for item in workers
+            if (
+                rates
+                and not (taken or placement)
+                and any(_can_serve_queue(item, task.task_queue) and item.free for item in workers)
             ):
-                taken, rates = rates, ""
+                taken, rates = Explanation("Held back by a rate limit", rates), ""
             ready = (
-                f"It has been ready{_format_ready_since(task, now)}, but {taken}{_format_start_deadline(task, now)}."
+                taken.extend(
+                    f"It has been ready{_format_ready_since(task, now)}, but ", f"{_format_start_deadline(task, now)}."
+                )
                 if taken
                 else _explain_ready(task, run, upstream, workers, now, crash_count, placement)
             )
             if is_brief:
-                return ready.partition(". ")[0].removesuffix(".") + "."
-            ready += f" In addition, {rates}." if rates else ""
-            ready += "" if explainer is None else explainer.describe_queue_position(task, run)
-            return ready + _explain_site_unavailable(task, run, workers)
+                return replace(ready, text=ready.text.partition(". ")[0].removesuffix(".") + ".")
+            advice = f" In addition, {rates}." if rates else ""
+            advice += "" if explainer is None else explainer.describe_queue_position(task, run)
+            return ready.extend(after=advice + _explain_site_unavailable(task, run, workers))
         case TaskState.DISPATCHED:
-            return _explain_dispatched(task, now)
+            return Explanation("Sent to a worker", _explain_dispatched(task, now))
         case TaskState.RUNNING:
-            return _explain_running(task, attempts, workers, now, progress) + context.describe_past_waits(task)
+            running = _explain_running(task, attempts, workers, now, progress)
+            return running.extend(after=context.describe_past_waits(task))
         case TaskState.UNREACHABLE:
-            return _explain_unreachable(task, workers, now)
+            return Explanation(_UNREACHABLE_SUMMARY, _explain_unreachable(task, workers, now))
         case TaskState.CANCELLING:
-            return _explain_cancelling(task, now)
+            return Explanation("Being cancelled", _explain_cancelling(task, now))
         case _:
-            return _explain_finished(task, now) + context.describe_past_waits(task)
+            return Explanation("Finished", _explain_finished(task, now) + context.describe_past_waits(task))
 
 
 def explain_run_state(
@@ -166,7 +179,7 @@ def explain_run_state(
     resume_pending: bool = False,
     others: Sequence[RunRow] = (),
     tasks: Iterable[TaskRow] = (),
-) -> str:
+) -> Explanation:
     """Explain what a run is waiting for, or why it failed.
 
     Args:
@@ -178,27 +191,39 @@ def explain_run_state(
         tasks: The run's failed tasks, among which the first failure is searched.
     """
     if run.state == RunState.ACCEPTED:
-        return _explain_blocked_run(run, others, now) if run.blocked else _explain_accepted_run(run, now)
-    if run.is_reopening:
         return (
+            _explain_blocked_run(run, others, now)
+            if run.blocked
+            else Explanation("Waiting for a scheduler", _explain_accepted_run(run, now))
+        )
+    if run.is_reopening:
+        return Explanation(
+            "About to resume",
             f"It is about to resume. The run is large ({run.tasks:,} tasks), "
-            "and the tasks that will run again are still being reset."
+            "and the tasks that will run again are still being reset.",
         )
     if resume_pending:
-        return (
+        return Explanation(
+            "About to resume",
             "It will resume when a scheduler has processed the pending command; if this persists, "
-            "run `warrener admin doctor`."
+            "run `warrener admin doctor`.",
         )
     if run.finished_at is not None:
         hint = _explain_first_failure(run, tasks) if run.state == RunState.FAILED else "it is not waiting for anything"
-        return f"It {_FINAL_STATE_TEXT.get(run.state, 'ended')} at {format_time(run.finished_at, now)}; {hint}."
+        return Explanation(
+            "Finished",
+            f"It {_FINAL_STATE_TEXT.get(run.state, 'ended')} at {format_time(run.finished_at, now)}; {hint}.",
+        )
     if run.paused_at is not None:
-        return (
+        return Explanation(
+            "Paused until someone resumes it",
             f"It has been paused since {format_since(run.paused_at, now)}; "
-            f"resume it with `warrener runs resume {run.id}`."
+            f"resume it with `warrener runs resume {run.id}`.",
         )
     is_single = open_tasks == 1
-    return f"It is waiting for {open_tasks} unfinished task{'' if is_single else 's'}."
+    return Explanation(
+        "Waiting for its tasks", f"It is waiting for {open_tasks} unfinished task{'' if is_single else 's'}."
+    )
 
 
 def _explain_first_failure(run: RunRow, tasks: Iterable[TaskRow]) -> str:
@@ -215,13 +240,15 @@ def _explain_first_failure(run: RunRow, tasks: Iterable[TaskRow]) -> str:
     return f"task {first.name} failed first{_format_reason(first)}; see `{command}`"
 
 
-def _explain_blocked_run(run: RunRow, others: Sequence[RunRow], now: datetime) -> str:
+def _explain_blocked_run(run: RunRow, others: Sequence[RunRow], now: datetime) -> Explanation:
     if run.not_before is not None:
         hint = "; if this persists, run `warrener admin doctor`" * (run.not_before < now)
-        return f"It is scheduled to start at {format_time(run.not_before, now)}{hint}."
+        text = f"It is scheduled to start at {format_time(run.not_before, now)}{hint}."
+        return Explanation("Will start", text, run.not_before if run.not_before > now else None)
     if run.waits_for == "quota":
-        return (
-            f"It is waiting to restart until {run.owner} has fewer unfinished runs than the `max_queued` quota allows."
+        return Explanation(
+            f"The quota of {run.owner} is used up",
+            f"It is waiting to restart until {run.owner} has fewer unfinished runs than the `max_queued` quota allows.",
         )
     if run.waits_for == "origin":
         bound = (
@@ -230,10 +257,16 @@ def _explain_blocked_run(run: RunRow, others: Sequence[RunRow], now: datetime) -
             else "limited by its schedule's `overlap` policy"
         )
         active = ", ".join(sorted(item.id for item in others)[:3]) or "none"
-        return f"It is queued behind other runs of {run.workflow} ({bound}). Active runs: {active}."
+        return Explanation(
+            "Queued behind other runs",
+            f"It is queued behind other runs of {run.workflow} ({bound}). Active runs: {active}.",
+        )
     ahead = sum(bool(item.blocked) and _get_queue_rank(item) < _get_queue_rank(run) for item in others)
     active_runs = [item for item in others if item.blocked is False]
-    return f"It is queued: {format_concurrency_full(run, active_runs)}. Its position in the queue is {ahead + 1:,}."
+    return Explanation(
+        "Queued behind other runs",
+        f"It is queued: {format_concurrency_full(run, active_runs)}. Its position in the queue is {ahead + 1:,}.",
+    )
 
 
 def _get_queue_rank(run: RunRow) -> tuple[int, datetime, str]:
@@ -269,46 +302,55 @@ def _explain_ready(  # noqa: PLR0911, PLR0917 - one branch for each reason
     workers: Sequence[WorkerView],
     now: datetime,
     crash_count: int,
-    placement: str | None,
-) -> str:
+    placement: Explanation | None,
+) -> Explanation:
     eligible = [worker for worker in workers if _can_serve_queue(worker, task.task_queue)]
     alive = [worker for worker in eligible if worker.state == "up"]
     paused = next(
         (worker.note for worker in eligible if worker.suspension and worker.suspension.scope == "target"), None
     )
     if paused is not None:
-        resume = f"resume it with `warrener admin targets resume {get_queue_target(task.task_queue)}`"
-        return f"It is ready, but {paused}; {resume}{_format_start_deadline(task, now)}."
+        target = get_queue_target(task.task_queue)
+        resume = f"resume it with `warrener admin targets resume {target}`"
+        return Explanation(
+            f"Target {target} is paused", f"It is ready, but {paused}; {resume}{_format_start_deadline(task, now)}."
+        )
     if not alive:
         hint = (
             " If one is already running, check its log to see why its heartbeats are not arriving."
             if task.kind == TaskKind.JOB and not eligible
             else ""
         )
-        return (
+        return Explanation(
+            f"No worker is up for queue {task.task_queue}",
             f"It is ready, but {_explain_no_worker(task, eligible)}: "
-            f"{_suggest_resume(eligible)}{_suggest_worker_start(task)}{_format_start_deadline(task, now)}.{hint}"
+            f"{_suggest_resume(eligible)}{_suggest_worker_start(task)}{_format_start_deadline(task, now)}.{hint}",
         )
     if site := task.site or (run.site if task.task_queue in SITE_BOUND_QUEUES else ""):
         at_site = [worker for worker in alive if worker.site == site]
         if not at_site:
-            return _explain_no_worker_at_site(task, run, upstream, workers, now)
+            return Explanation(
+                f"No worker is up at site {site}", _explain_no_worker_at_site(task, run, upstream, workers, now)
+            )
         alive = at_site
     if _is_waiting_for_site(task, run, workers):
-        return (
+        return Explanation(
+            f"Site {run.site} is not responding",
             f"It is ready, but site {run.site}, which has its files, "
-            f"is not responding{_format_start_deadline(task, now)}."
+            f"is not responding{_format_start_deadline(task, now)}.",
         )
     if crash_count > 1 and task.slots <= max(worker.free for worker in alive):
-        return (
+        return Explanation(
+            "Isolated after it crashed workers",
             f"It has been ready{_format_ready_since(task, now)}, but workers crashed {crash_count} times while "
-            f"running it, and each host runs only one such task at a time; {_explain_queue_position(task)}."
+            f"running it, and each host runs only one such task at a time; {_explain_queue_position(task)}.",
         )
     if placement is not None and task.slots <= max(worker.slots for worker in alive):
-        return f"It has been ready{_format_ready_since(task, now)}{_format_start_deadline(task, now)}; {placement}."
-    return (
-        f"It has been ready{_format_ready_since(task, now)}, "
-        f"but {_explain_no_capacity(task, alive)}{_format_start_deadline(task, now)}."
+        return placement.extend(
+            f"It has been ready{_format_ready_since(task, now)}{_format_start_deadline(task, now)}; ", "."
+        )
+    return _explain_no_capacity(task, alive).extend(
+        f"It has been ready{_format_ready_since(task, now)}, but ", f"{_format_start_deadline(task, now)}."
     )
 
 
@@ -367,29 +409,34 @@ def _explain_site_unavailable(task: TaskRow, run: RunRow, workers: Sequence[Work
     return f" The task will fail if site {run.site} stays unavailable for WARRENER_SITE_LOST_AFTER."
 
 
-def _explain_no_capacity(task: TaskRow, alive: Sequence[WorkerView]) -> str:
+def _explain_no_capacity(task: TaskRow, alive: Sequence[WorkerView]) -> Explanation:
     slots = sum(worker.slots for worker in alive)
     largest = max(alive, key=lambda worker: worker.slots)
     free = max(worker.free for worker in alive)
     if task.slots > largest.slots:
-        return (
+        return Explanation(
+            f"No worker has {task.slots} slots",
             f"it needs {task.slots} slots on one worker, and the largest worker, {largest.name}, has only "
-            f"{largest.slots}: start a worker with WARRENER_SLOTS={task.slots}, or `warrener up --slots {task.slots}`"
+            f"{largest.slots}: start a worker with WARRENER_SLOTS={task.slots}, or `warrener up --slots {task.slots}`",
         )
     held_back = [worker for worker in alive if worker.note]
     if not free and held_back:
         names = format_list([f"{worker.name}: {worker.note}" for worker in held_back])
-        return (
+        return Explanation(
+            f"No slot of {task.task_queue} is available",
             f"no slot for {_describe_queue(task)} is currently available ({names}); "
-            "it will start when the restriction ends or another slot becomes free"
+            "it will start when the restriction ends or another slot becomes free",
         )
     if not free:
-        taken = "the only slot" if slots == 1 else f"all {slots} slots"
-        return (
-            f"{taken} for {_describe_queue(task)} {'is' if slots == 1 else 'are'} in use; "
-            f"{_explain_queue_position(task)}"
+        taken, verb = ("the only slot", "is") if slots == 1 else (f"all {slots} slots", "are")
+        return Explanation(
+            f"{taken.capitalize()} of {task.task_queue} {verb} busy",
+            f"{taken} for {_describe_queue(task)} {verb} in use; {_explain_queue_position(task)}",
         )
-    return f"it has not been given a slot for {_describe_queue(task)} yet; {_explain_queue_position(task)}"
+    return Explanation(
+        "Waiting for its turn",
+        f"it has not been given a slot for {_describe_queue(task)} yet; {_explain_queue_position(task)}",
+    )
 
 
 def _explain_queue_position(task: TaskRow) -> str:
@@ -492,17 +539,16 @@ def _explain_running(
     workers: Sequence[WorkerView],
     now: datetime,
     progress: ProgressSnapshot | None,
-) -> str:
+) -> Explanation:
     holder = next((worker for worker in workers if worker.name == task.worker), None)
     if holder is not None and (holder.state == "gone" or now - holder.last_heartbeat_at > HEARTBEAT_OVERDUE_AFTER):
-        return _explain_unreachable(task, workers, now)
+        return Explanation(_UNREACHABLE_SUMMARY, _explain_unreachable(task, workers, now))
     held = f"{task.worker} since {format_since(task.started_at, now)}"
     progress_text = progress.message.rstrip(".") if progress else ""
     if progress is not None and progress.is_waiting:
-        return f"It has been assigned to {held}. Status: {progress_text}."
-    return f"It has been running on {held}{_format_timeout(task, attempts)}." + (
-        f" Progress: {progress_text}." if progress_text else ""
-    )
+        return Explanation("Waiting at its target", f"It has been assigned to {held}. Status: {progress_text}.")
+    running = Explanation("Running", f"It has been running on {held}{_format_timeout(task, attempts)}.")
+    return running.extend(after=f" Progress: {progress_text}." if progress_text else "")
 
 
 def _format_timeout(task: TaskRow, attempts: Sequence[EndedAttemptRow]) -> str:

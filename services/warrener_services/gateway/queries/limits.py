@@ -12,6 +12,7 @@ from warrener.db.base import Transaction
 from warrener.db.rows.limits import TaskUsingLimit, compute_limit_usage
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, LimitUse, find_limit_entry, get_limit_maximum
+from warrener_services.gateway.explanation_formatting import Explanation
 
 _MAX_LISTED_TASKS = 20
 """The maximum number of holding or waiting tasks that are listed for a limit."""
@@ -93,18 +94,22 @@ def find_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> LimitUse |
     return None
 
 
-def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
+def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> Explanation | None:
     """Describe the first named limit that has too few free units for a task, or return `None` if there is none."""
     if (use := find_full_limit(views, task)) is None:
         return None
     name, units, view = use.name, use.units, views.get(use.name)
     if view is None or view.maximum is None:
-        return f"its limit {name} no longer exists; create it with `warrener admin limits set {name} 5`"
+        return Explanation(
+            f"Limit {name} no longer exists",
+            f"its limit {name} no longer exists; create it with `warrener admin limits set {name} 5`",
+        )
     if units > view.maximum:
-        return (
+        return Explanation(
+            f"Limit {name} is too low",
             f"it needs {units} units of the limit {name}, whose maximum is {view.maximum}; "
-            f"raise it with `warrener admin limits set {name} {units}`"
+            f"raise it with `warrener admin limits set {name} {units}`",
         )
     message = f"its limit {name} has {view.used} of {view.maximum} units in use"
     message += f", and it needs {units}" if units > 1 else ""
-    return f"{message}; `warrener admin limits show {name}` lists the holders"
+    return Explanation(f"Limit {name} is full", f"{message}; `warrener admin limits show {name}` lists the holders")

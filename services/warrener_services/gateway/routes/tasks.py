@@ -168,6 +168,12 @@ async def explain_task(run: RunIdParam, name: TaskNameParam, gateway: GatewayDep
             return view
         explanation = f"{parent_map} has not created this item yet. {view.explanation}"
         references = [ReferenceView(type="task", name=parent_map, run=row.id), *view.references]
-        return TaskExplanationView(task=name, state=TaskState.WAITING, explanation=explanation, references=references)
+        return TaskExplanationView(
+            task=name,
+            state=TaskState.WAITING,
+            summary="Not created yet",
+            explanation=explanation,
+            references=references,
+        )
 
     return await gateway.read(read)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -65,9 +66,10 @@ def get_explanation(
     description: Any = None,
 ) -> str:
     explanation = explain_task_state(row, of or run(), needs, attempts, workers, NOW, progress=description)
-    assert explanation.endswith(".")
-    assert "\n" not in explanation
-    return explanation
+    assert explanation.text.endswith(".")
+    assert "\n" not in explanation.text
+    assert re.fullmatch(r"[A-Z][^`:\n]{3,58}[^.]", explanation.summary), "a summary is short, without times or commands"
+    return explanation.text
 
 
 def test_waiting_task_lists_unfinished_dependencies_with_states() -> None:
@@ -106,7 +108,7 @@ def test_deferred_task_explains_what_it_waits_for(fields: dict[str, Any], descri
 
 def test_paused_run_suggests_resume_command() -> None:
     paused = run(paused_at=NOW - timedelta(minutes=3))
-    assert "paused since" in explain_run_state(paused, 2, NOW)
+    assert "paused since" in explain_run_state(paused, 2, NOW).text
     assert f"`warrener runs resume {RUN_ID}`" in get_explanation(task(), of=paused)
 
 
@@ -175,12 +177,12 @@ def test_explanation_compares_required_slots_with_largest_worker(slots: int, fre
 
 def test_task_that_crashed_workers_is_reported_as_isolated() -> None:
     ready = task(state=TaskState.READY, ready_at=NOW, deadline_at=NEVER)
-    explanation = explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=2)
+    explanation = explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=2).text
     assert (
         "workers crashed 2 times while running it, and each host runs only one such task at a time; it will start"
         in explanation
     )
-    assert "crashed" not in explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=1)
+    assert "crashed" not in explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=1).text
 
 
 def test_run_pinned_to_site_waits_for_worker_at_that_site() -> None:
@@ -259,9 +261,9 @@ def test_failure_is_explained_in_one_line_with_retry_command() -> None:
 
 
 def test_run_explanation_covers_accepted_running_and_failed_states() -> None:
-    assert "`warrener serve scheduler`" in explain_run_state(run(state="accepted"), 0, NOW)
-    assert explain_run_state(run(), 2, NOW) == "It is waiting for 2 unfinished tasks."
-    assert explain_run_state(run(state="failed", finished_at=NOW), 0, NOW) == (
+    assert "`warrener serve scheduler`" in explain_run_state(run(state="accepted"), 0, NOW).text
+    assert explain_run_state(run(), 2, NOW).text == "It is waiting for 2 unfinished tasks."
+    assert explain_run_state(run(state="failed", finished_at=NOW), 0, NOW).text == (
         f"It failed at 12:00:00 UTC; see `warrener status {RUN_ID}` for the cause."
     )
 
@@ -278,14 +280,14 @@ def test_failed_run_names_its_first_failed_task_with_cause_and_log_command() -> 
         failed("tolerant[0]", 4, 9, parent=3),
         failed("fit[7]", 5, 5, parent=2, message="out of memory"),
     ]
-    assert explain_run_state(run(state="failed", finished_at=NOW), 0, NOW, tasks=tasks) == (
+    assert explain_run_state(run(state="failed", finished_at=NOW), 0, NOW, tasks=tasks).text == (
         f"It failed at 12:00:00 UTC; task fit[7] failed first: out of memory; see `warrener logs '{RUN_ID}/fit[7]'`."
     )
 
 
 def test_large_run_being_reopened_is_not_reported_as_finished_or_paused() -> None:
     reopening = run(state="failed", finished_at=NOW, paused_at=NOW, tasks=9_000)
-    assert explain_run_state(reopening, 0, NOW) == (
+    assert explain_run_state(reopening, 0, NOW).text == (
         "It is about to resume. The run is large (9,000 tasks), "
         "and the tasks that will run again are still being reset."
     )

@@ -8,11 +8,12 @@ from typing import Any
 import pytest
 
 from tests.support.events_harness import EventsHarness
-from tests.support.scheduler_harness import call
+from tests.support.scheduler_harness import call, job, make_job_worker
 from warrener.api.runs import RunPage
 from warrener.api.tasks import WaitReasonView
 from warrener.client.requests import HttpRequest
 from warrener.db.queries import runs
+from warrener.messages.heartbeats import HostAttributes
 
 
 @pytest.fixture
@@ -45,6 +46,7 @@ def test_wait_reason_is_that_of_the_blocked_task_inside_child_runs_and_maps(harn
     assert (reason.task, reason.is_stuck, list_references(reason)) == ("each[0]", True, [("queue", "call.absent")])
     assert reason.run == harness.client.get_task(run, "outer").child_run
     assert reason.explanation.startswith("It is ready, but no worker for app absent is running")
+    assert (reason.summary, reason.is_run_idle) == ("No worker is up for queue call.absent", False)
     assert list_references(harness.client.explain_task(run, "after")) == [("task", "outer")]
 
 
@@ -65,6 +67,38 @@ def test_wait_reason_of_a_queued_run_refers_to_the_run_that_holds_its_key(harnes
     first, second = (harness.start_run({"a": call()}, top={"concurrency": {"key": "k"}}) for _ in range(2))
     reason = get_reason(harness, second)
     assert (reason.task, list_references(reason)) == ("", [("run", first)])
+
+
+@pytest.mark.parametrize(
+    ("fields", "summary"),
+    [
+        ({"job": {"argv": ["true"], "resources": {"gpus": 1}}}, "No worker has a GPU"),
+        ({"requires": "rack == 'a1'"}, "No worker matches rack == 'a1'"),
+        ({"slots": 1_000}, "No worker has 1000 slots"),
+        ({"awaits": {"dataset": "sst/2026"}}, "Waiting for dataset sst/2026"),
+        ({"awaits": {"event": "landed"}}, "Waiting for event landed"),
+        ({"approve": True}, "Needs approval"),
+    ],
+)
+def test_summary_names_the_cause(harness: EventsHarness, fields: dict[str, Any], summary: str) -> None:
+    harness.deliver(make_job_worker("node").heartbeat(attributes=HostAttributes(cores=8)))
+    harness.transact(lambda tx: tx.workers.save(harness.engine.state.fleet.list_rows()))
+    reason = get_reason(harness, harness.start_run({"a": job(**fields)}))
+    assert (reason.summary, reason.resumes_at, reason.is_run_idle) == (summary, None, True)
+
+
+def test_summary_of_a_delay_is_continued_by_its_end(harness: EventsHarness) -> None:
+    reason = get_reason(harness, harness.start_run({"a": call(delay="1h")}))
+    assert (reason.summary, reason.resumes_at) == ("Will start", harness.now + timedelta(hours=1))
+
+
+@pytest.mark.parametrize(("function", "is_idle"), [("demo.f", False), ("absent.f", True)])
+def test_run_is_idle_only_if_its_child_runs_are(harness: EventsHarness, function: str, is_idle: bool) -> None:
+    workflows = {"inner": {"tasks": {"a": call(function)}}}
+    run = harness.start_run({"gate": call(approve=True), "outer": {"workflow": "inner"}}, top={"workflows": workflows})
+    harness.advance_and_settle()
+    reason = get_reason(harness, run)
+    assert (reason.task, reason.is_run_idle) == ("gate", is_idle)
 
 
 def test_explanation_counts_dependencies_that_it_does_not_read(harness: EventsHarness) -> None:

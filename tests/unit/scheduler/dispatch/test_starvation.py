@@ -163,4 +163,4 @@ def test_why_names_task_that_holds_reservation(harness: SchedulerHarness) -> Non
     description = harness.transact(
         lambda tx: PlacementExplainer(tx, file, harness.now, demands).explain_placement(task, run)
     )
-    assert f"capacity on a is reserved for heavy of run {heavy}" in description
+    assert f"capacity on a is reserved for heavy of run {heavy}" in description.text
