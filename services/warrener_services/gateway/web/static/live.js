@@ -13,6 +13,7 @@
 
 import { createElement } from "./actions.js";
 import { morph, preserveView } from "./morph.js";
+import { formatTime } from "./times.js";
 
 const FIRST_EVENT_TIMEOUT_MS = 3_000; // The server sends a heartbeat at once.
 const SILENCE_TIMEOUT_MS = 15_000; // It then sends an event at least every 10 s.
@@ -86,7 +87,7 @@ function setState(newState) {
   const message = NOTICES[state].map((text, index) => (index % 2 ? createElement("code", {}, text) : text));
   // Screen readers would otherwise repeat the notice every second.
   const age = createElement("span", { "aria-hidden": "true" }, ` (${formatAge()} ago)`);
-  element.replaceChildren(...message, ` Last updated at ${new Date(confirmedAt).toLocaleTimeString()}`, age, ".");
+  element.replaceChildren(...message, ` Last updated ${formatTime(new Date(confirmedAt), "absolute")}`, age, ".");
   const timer = setInterval(() => {
     if (age.isConnected) age.textContent = ` (${formatAge()} ago)`;
     else clearInterval(timer);

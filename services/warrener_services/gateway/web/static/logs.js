@@ -138,6 +138,7 @@ function refresh() {
     const start = Math.max(0, Math.min(index, filtered.length - PAGE_LINES));
     showRange(start, start + Math.min(end - first + PAGE_LINES, MAX_SHOWN_LINES));
   }
+  document.getElementById("log").classList.toggle("is-empty", !log.lines.length && !stream);
   getPart("count").textContent = formatCount(log.lines.length, "line");
   getPart("download").search = new URLSearchParams({ ...(attempt && { attempt }), ...(stream && { stream }) });
   showMatchCount();

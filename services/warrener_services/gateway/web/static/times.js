@@ -46,7 +46,8 @@ function formatRelative(date, ageS) {
   return ageS > 0 ? `${distance} ago` : `in ${distance}`;
 }
 
-function formatTime(date, format) {
+/** Format a `Date` in one of the formats above. */
+export function formatTime(date, format) {
   const now = new Date();
   const ageS = (now - date) / 1000;
   if (format === "elapsed") return formatDuration(ageS);
