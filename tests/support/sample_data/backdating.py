@@ -45,6 +45,9 @@ def backdate_runs(connection: Connection) -> None:
             old_us, new_us = tables.to_microseconds(row.accepted_at), tables.to_microseconds(now - age)
             family = [row.id, *(child.id for child in rows if child.parent == row.id)]
             moves += [{"run_id": run, "old_us": old_us, "new_us": new_us, "factor": factor} for run in family]
+            if row.logical_time and abs(row.logical_time - row.accepted_at) < timedelta(minutes=1):
+                # A run that was started by hand has the time of its submission as its logical time.
+                connection.execute(update(runs).where(runs.c.id == row.id).values(logical_time=now - age))
     for table in tables.metadata.tables.values():
         _move_times(connection, table, moves)
     _scale_usage(connection, rng)
