@@ -32,9 +32,9 @@ async def test_pause_resume_cancel_and_rerun_a_run(page: Page, ui_server: UiServ
     await page.goto(f"runs/{run}")
     for button, submit, state in (
         ("Pause", "Pause", "Paused"),
-        ("Resume", "Resume", "Running"),
+        ("Resume", "Resume", "Waiting"),
         ("Cancel", "Cancel the run", "Cancelled"),
-        ("Rerun", "Rerun", "Running"),
+        ("Rerun", "Rerun", "Waiting"),
     ):
         await open_dialog(page, button)
         await confirm(page, submit, f"Testing {button}")
@@ -104,7 +104,7 @@ async def test_bulk_actions_apply_to_what_the_preview_has_checked(page: Page, ui
     await page.get_by_label(f"Select run {spared}").uncheck()
     await page.get_by_role("button", name="Cancel 2 selected").click()
     await page.wait_for_url("**/runs?workflow=release")
-    await expect(page.locator("#runs .state")).to_have_text(["Cancelled", "Cancelled", "Running"])
+    await expect(page.locator("#runs .state")).to_have_text(["Cancelled", "Cancelled", "Waiting"])
 
     await page.get_by_role("link", name="Rerun all matching").click()
     await page.get_by_role("button", name="Rerun 2 selected").click()

@@ -6,7 +6,7 @@ import json
 import re
 import shlex
 from collections.abc import Mapping
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
@@ -15,11 +15,14 @@ from markupsafe import Markup
 from warrener.api.admin import LimitView, WorkerView
 from warrener.api.alerts import AlertView
 from warrener.api.links import build_run_path, build_task_path
+from warrener.api.run_graphs import TaskGroupView
 from warrener.api.runs import RunView
 from warrener.api.tasks import ReferenceView, TaskView
 from warrener.api.workflows import RecentRunView
 from warrener.client.run_progress import format_map_progress, get_display_state
 from warrener.core.control_characters import strip_control_characters
+from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import LEASED_STATES, DeferredWaitType, TaskState
 from warrener.core.timezones import get_timezone
 from warrener.scheduling.alerts import get_alert_kind_info
@@ -94,6 +97,11 @@ def get_run_duration_s(run: RunView | RecentRunView) -> float:
     return 0 if run.finished_at is None else max(0, (run.finished_at - run.accepted_at).total_seconds())
 
 
+def is_for_another_time(run: RunView) -> bool:
+    """Return whether a run has a logical time that says more than the time of its submission does."""
+    return run.logical_time is not None and abs(run.logical_time - run.accepted_at) > timedelta(minutes=1)
+
+
 def count_used_slots(worker: WorkerView) -> int:
     """Return how many of a worker's slots are occupied. Its `tasks`, if set, are more recent than its heartbeat."""
     # Only a worker that takes tasks reports its idle slots as free.
@@ -112,6 +120,17 @@ def format_alert_title(alert: AlertView) -> str:
     return capitalize(get_alert_kind_info(alert.kind).singular)
 
 
+def get_run_state(run: RunView) -> tuple[str, str]:
+    """Return the look and the label of a run's state. With its `wait_reason`, they say if nothing executes in it."""
+    if run.finished_at and not run.is_finished:
+        return RunState.ACCEPTED, "Resuming"
+    if run.paused_at and not run.finished_at and run.state != RunState.CANCELLING:
+        return "paused", "Paused"
+    if run.state != RunState.CANCELLING and run.wait_reason is not None and run.wait_reason.is_run_idle:
+        return ("stuck", "Stuck") if run.wait_reason.is_stuck else ("idle", "Waiting")
+    return run.state, format_label(run.state)
+
+
 def get_task_state(task: TaskView) -> tuple[str, str]:
     """Return the look and the label of a task's state. They say what a deferred task is doing, and if it was cached."""
     if task.wait_type == DeferredWaitType.APPROVAL:
@@ -120,6 +139,18 @@ def get_task_state(task: TaskView) -> tuple[str, str]:
     # A map or a child run is deferred in the scheduler's terms, but its work is in progress.
     is_working = task.state is TaskState.DEFERRED and shown == TaskState.RUNNING
     state = shown if is_working or shown == "cached" else task.state
+    return state, format_label(state)
+
+
+def get_group_state(group: TaskGroupView) -> tuple[str, str]:
+    """Return the look and the label of the state of a group in a run's graph, as `get_task_state` does for a task."""
+    state: str = group.state
+    if group.state is TaskState.DEFERRED and group.counts.get(TaskState.RUNNING):
+        state = TaskState.RUNNING
+    elif group.state is TaskState.DEFERRED and group.kind == TaskKind.APPROVE:
+        return "paused", "Needs approval"
+    elif group.state is TaskState.SUCCEEDED and group.size and group.cached == group.size:
+        state = "cached"
     return state, format_label(state)
 
 

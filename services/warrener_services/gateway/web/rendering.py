@@ -177,6 +177,8 @@ def get_environment() -> Environment:
         segment=formatting.quote_segment,
         shell_quote=formatting.quote_argument,
         prose=formatting.format_prose,
+        run_state=formatting.get_run_state,
+        group_state=formatting.get_group_state,
         task_state=formatting.get_task_state,
         task_note=formatting.format_task_note,
         audit_action=format_audit_action,
@@ -186,5 +188,9 @@ def get_environment() -> Environment:
         used_slots=formatting.count_used_slots,
         alert_title=formatting.format_alert_title,
     )
-    environment.tests.update(tolerated=formatting.is_tolerated, unbounded=formatting.is_unbounded)
+    environment.tests.update(
+        tolerated=formatting.is_tolerated,
+        unbounded=formatting.is_unbounded,
+        for_another_time=formatting.is_for_another_time,
+    )
     return environment

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 
 import pytest
@@ -25,6 +26,7 @@ from warrener.api.admin import GossipMemberView, WorkerPoolView
 from warrener.api.links import build_task_path
 from warrener.workflows.loader import parse_yaml
 from warrener_services.gateway.routes import cluster_status
+from warrener_services.gateway.web.pages import overview as overview_page
 from warrener_services.gateway.web.rendering import NAVIGATION
 
 
@@ -57,7 +59,7 @@ async def test_new_installation_explains_itself_and_its_example_runs(ui_server: 
     assert get_text(await fetch("/workflows"), "#workflow-hello .fill") == "Not deployed"
 
 
-async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiServer):
+async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiServer, monkeypatch: pytest.MonkeyPatch):
     client, fetch = ui_server.client, ui_server.fetch
     _, failed = await create_failed_run(client), await create_failed_run(client)
     gated = await create_gated_run(client)
@@ -70,6 +72,12 @@ async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiS
     assert get_text(overview, "#failures .badge") == "2 runs"
     assert get_link(overview, "#failures .note-task") == build_task_path(failed, "transform")
     assert [row["id"] for row in overview.select("#waiting li")] == [f"run-{limited.id}", f"run-{gated}"]
+    assert list_texts(overview, "#waiting .wait-summary") == ["Limit licence is full", "Needs approval"]
+    assert not overview.select("#more-runs")
+    assert get_text(await fetch("/workflows"), "#workflow-cad .state") == "Waiting"
+    with monkeypatch.context() as patch:
+        patch.setattr(overview_page, "_EXAMINED_RUNS", 1)
+        assert "only the 1 newest of 2 active runs" in get_text(await fetch("/"), "#more-runs")
 
     limit = await click(ui_server, overview, "#waiting .chip")
     assert get_text(limit, "#holders .row-text") == MARKUP
@@ -85,6 +93,7 @@ async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiS
 
     alerts = await wait_until(lambda: fetch("/alerts?severity=error"), has("#alert-rows tr"))
     assert "transform" in get_text(await click(ui_server, alerts, "#alert-rows [data-row-link]"), "#alert-text")
+    assert re.fullmatch(r"\d errors? needs? attention", get_text(await fetch("/"), ".page-title .badge"))
     assert not (await fetch("/alerts?severity=critical")).select("#alert-rows")
 
     (letter,) = await create_dead_letters(ui_server, 1)
@@ -205,7 +214,7 @@ async def test_each_question_is_answered_within_two_clicks(sample: UiServer, sam
         return await click(sample, page, second) if second else page
 
     # Why does it wait?
-    page = await walk("#waiting .note-task.tone-warning:-soup-contains(predict)")
+    page = await walk("#waiting .wait-task:-soup-contains(predict)")
     assert "GPU" in get_text(page, "#task-notices .notice")
     # What failed last night?
     page = await walk(f"#failure-{runs['failed']} .note-task")

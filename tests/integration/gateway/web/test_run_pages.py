@@ -44,7 +44,8 @@ async def test_list_of_runs_filters_pages_and_previews(ui_server: UiServer):
     assert "exit" in get_text(page, f"#run-rows-{failed} .fill")
     assert get_link(page, f"#run-rows-{failed} .note-task") == build_task_path(failed, "transform")
     assert get_text(page, f"#run-rows-{failed} .progress") == "1/3, 1 failed"
-    assert "approv" in get_text(page, f"#run-rows-{gated} .fill")
+    assert get_text(page, f"#run-rows-{gated} .wait-summary") == "Needs approval"
+    assert get_text(page, f"#run-rows-{gated} .state") == "Waiting"
 
     assert await list_runs(ui_server, "workflow=&since=24h") == [gated, failed]
     for query in ("state=failed", "owner=ada", "workflow=etl", f"tag={MARKUP}", "param=day=friday", f"before={gated}"):

@@ -20,6 +20,7 @@ from warrener_services.gateway.web.charts.common import (
     shorten,
 )
 from warrener_services.gateway.web.charts.layout import GraphLayout, LayoutEdge, Point, compute_layout
+from warrener_services.gateway.web.formatting import get_group_state
 
 MAX_WIDTH = 1_108
 """The maximum width of the drawing in pixels, without its margin."""
@@ -61,7 +62,7 @@ _BAR_ORDER = (
 
 
 class _Box(NamedTuple):
-    """A group as it is drawn. `appearance` is its state or `cached`. `bar` has each segment's state, x and width."""
+    """A group as it is drawn. `appearance` is the look of its state. `bar` has each segment's state, x and width."""
 
     group: TaskGroupView
     path: str
@@ -70,6 +71,7 @@ class _Box(NamedTuple):
     height: int
     name: str
     appearance: str
+    label: str
     note: str
     progress: str
     failures: str
@@ -144,10 +146,10 @@ def render_graph(graph: RunGraphView, base_path: str | None) -> Markup:
 
 def _build_box(graph: RunGraphView, group: TaskGroupView, at: Point, width: int) -> _Box:
     inner_width = width - 2 * _PADDING
-    appearance = "cached" if group.cached == group.size and group.state is TaskState.SUCCEEDED else group.state.value
+    appearance, label = get_group_state(group)
     failed = group.counts.get(TaskState.FAILED, 0) + group.counts.get(TaskState.EXPIRED, 0)
     failures = f"{failed:,} failed" if failed else ""
-    room = inner_width - 22 - estimate_width(appearance, _SMALL_FONT)
+    room = inner_width - 22 - estimate_width(label, _SMALL_FONT)
     return _Box(
         group=group,
         path=build_tasks_path(graph.run, group.name, None if group.has_items else group.task),
@@ -156,11 +158,12 @@ def _build_box(graph: RunGraphView, group: TaskGroupView, at: Point, width: int)
         height=_GROUP_HEIGHT if _has_bar(group) else _TASK_HEIGHT,
         name=shorten(group.task or group.name, inner_width, _NAME_FONT),
         appearance=appearance,
-        note=_choose_fitting(_list_notes(group), room),
+        label=label,
+        note=_choose_fitting([_get_note(group)], room),
         progress=_choose_fitting(_list_progress_texts(group), inner_width - estimate_width(failures, _SMALL_FONT)),
         failures=failures,
         bar=[*_iter_bar_segments(group, inner_width)],
-        description=_describe(graph, group, appearance),
+        description=_describe(graph, group, label),
     )
 
 
@@ -168,13 +171,13 @@ def _choose_fitting(texts: Sequence[str], width: float) -> str:
     return next((text for text in texts if estimate_width(text, _SMALL_FONT) * 0.92 <= width), "")
 
 
-def _list_notes(group: TaskGroupView) -> list[str]:
-    """Return the texts that could follow the state, longest first."""
+def _get_note(group: TaskGroupView) -> str:
+    """Return the text that follows the state: the run time in a single unit, or else an unusual kind."""
     if (seconds := group.mean_run_s) is None:
-        return [_KIND_LABELS[TaskKind(group.kind)]] if group.kind in _KIND_LABELS else []
-    exact = format_time(seconds)
-    short = next((f"{seconds / unit_s:.2g} {unit}" for unit_s, unit in _UNITS if 1 <= seconds / unit_s < 99), exact)  # noqa: PLR2004
-    return [f"~{short}"] if group.size > 1 else [exact, short]
+        return _KIND_LABELS[TaskKind(group.kind)] if group.kind in _KIND_LABELS else ""
+    in_units = (f"{seconds / unit_s:.2g} {unit}" for unit_s, unit in _UNITS if 1 <= seconds / unit_s < 99)  # noqa: PLR2004
+    duration = next(in_units, format_time(seconds))
+    return f"~{duration}" if group.size > 1 else duration
 
 
 def _list_progress_texts(group: TaskGroupView) -> list[str]:
@@ -198,9 +201,9 @@ def _iter_bar_segments(group: TaskGroupView, width: float) -> Iterator[tuple[str
         left += segment
 
 
-def _describe(graph: RunGraphView, group: TaskGroupView, appearance: str) -> str:
+def _describe(graph: RunGraphView, group: TaskGroupView, state_label: str) -> str:
     """Return everything about a group as text, for its tooltip and for screen readers."""
-    lines = [f"{group.task or group.name}: {appearance.replace('_', ' ')}"]
+    lines = [f"{group.task or group.name}: {state_label.lower()}"]
     if group.size > 1:
         counts = [f"{number:,} {state.replace('_', ' ')}" for state, number in group.counts.items()]
         counts += [

@@ -34,6 +34,7 @@ async def show_overview(request: Request, gateway: GatewayDep) -> Response:
         overview=overview,
         running=[run for run in unfinished if not _is_waiting(run)],
         waiting=sorted(filter(_is_waiting, unfinished), key=lambda run: not _is_stuck(run)),
+        examined_runs=_EXAMINED_RUNS,
         has_more_unfinished=sum(overview.unfinished.values()) > _EXAMINED_RUNS,
         finished=finished,
         backlog=[queue for queue in await monitoring.list_queues(gateway) if queue.ready],
@@ -55,5 +56,4 @@ def _is_stuck(run: RunView) -> bool:
 
 def _is_waiting(run: RunView) -> bool:
     """Return whether a run needs something to happen, as opposed to working through its tasks."""
-    is_working = run.progress is not None and run.progress.running > 0
-    return _is_stuck(run) or run.paused_at is not None or (run.wait_reason is not None and not is_working)
+    return _is_stuck(run) or run.paused_at is not None or (run.wait_reason is not None and run.wait_reason.is_run_idle)

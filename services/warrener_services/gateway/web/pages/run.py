@@ -77,7 +77,9 @@ async def show_run(  # noqa: PLR0917 - FastAPI passes arguments by name
         query = f"?{request.url.query}" if request.url.query else ""
         return RedirectResponse(get_base_path(request) + build_run_path(detail.id) + query)
     graph = await run_graphs.get_graph(run, gateway)
-    explanation = None if detail.is_finished else await runs.explain_run(run, gateway, max_tasks=0)
+    if not detail.is_finished:
+        explanation = await runs.explain_run(run, gateway, max_tasks=0)
+        detail = detail.model_copy(update={"wait_reason": explanation.wait_reason})
     if view == "files":
         context = {} if is_live_render(request) else await _load_files(gateway, detail, path, start)
     else:
@@ -90,7 +92,6 @@ async def show_run(  # noqa: PLR0917 - FastAPI passes arguments by name
         run=detail,
         graph=graph,
         root_tasks=_list_root_tasks(graph),
-        wait_reason=explanation and explanation.wait_reason,
         failure=await _load_failure(request, gateway, detail, graph),
         approvals=await _list_approvals(gateway, graph),
         overrides=list_overrides(detail),
