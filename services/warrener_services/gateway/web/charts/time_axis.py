@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 GAP_PERCENT = 5.0
 """The width of a folded gap."""
-_MIN_TICK_DISTANCE = 9.0
+_MIN_TICK_DISTANCE = 11.0
 """The minimum distance between ticks in percent, which leaves room for their labels."""
 _MINUTE, _HOUR, _DAY = 60, 3_600, 86_400
 _STEPS_S = (

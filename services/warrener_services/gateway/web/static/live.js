@@ -87,7 +87,8 @@ function setState(newState) {
   const message = NOTICES[state].map((text, index) => (index % 2 ? createElement("code", {}, text) : text));
   // Screen readers would otherwise repeat the notice every second.
   const age = createElement("span", { "aria-hidden": "true" }, ` (${formatAge()} ago)`);
-  element.replaceChildren(...message, ` Last updated ${formatTime(new Date(confirmedAt), "absolute")}`, age, ".");
+  const updated = `Last updated ${formatTime(new Date(confirmedAt), "absolute")}`;
+  element.replaceChildren(...message, " ", createElement("p", { class: "muted" }, updated, age));
   const timer = setInterval(() => {
     if (age.isConnected) age.textContent = ` (${formatAge()} ago)`;
     else clearInterval(timer);
