@@ -4,6 +4,7 @@
   scripts/screenshots --keep runs 'task-*' -t dark     some pages; the server keeps running
   scripts/screenshots --keep '/runs/{failed}?view=tasks' -w 320 -w 1280
   scripts/screenshots --stop
+  scripts/screenshots --docs --rebuild                 the pictures in docs/images
 
 The sample data is created on first use. Each later call picks up your edits: it restarts only the gateway after a
 change to the gateway's code, templates or static files, and creates the data again only if the schema has changed.
@@ -19,6 +20,7 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatch
 from pathlib import Path
+from typing import Literal
 
 from playwright.async_api import Page
 
@@ -73,6 +75,16 @@ PAGES = {
 }
 """The path of each page by name. `{NAME}` stands for the ID of a sample run."""
 
+_DOCS_DIRECTORY = Path(__file__).parents[2] / "docs" / "images"
+_DOCS_WIDTH = 1280
+_DOCS_PICTURES: dict[str, tuple[Literal["light", "dark"], int]] = {
+    "overview": ("light", 961),
+    "run-failed": ("light", 820),
+    "run-timeline": ("light", 945),
+    "task-retried": ("dark", 760),
+}
+"""The pages that the documentation shows, each with its theme and its height in pixels."""
+
 
 def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
@@ -96,6 +108,7 @@ def _parse_arguments() -> argparse.Namespace:
         "--large", action="append", type=int, default=[], metavar="N",
         help="add runs of N tasks: {map-N}, {graph-N}, {map-N-running} and {graph-N-running}; repeatable",
     )  # fmt: skip
+    add("--docs", action="store_true", help="write the pictures of the documentation to docs/images instead")
     add("--keep", action="store_true", help="leave the server running")
     add("--serve", action="store_true", help="take no screenshots, print a login link, and leave the server running")
     add("--rebuild", action="store_true", help="create the sample data again")
@@ -138,8 +151,18 @@ async def _capture(page: Page, name: str, arguments: argparse.Namespace) -> None
                     print(f"  {fault}")
 
 
+async def _capture_for_docs(page: Page, name: str) -> None:
+    theme, height = _DOCS_PICTURES[name]
+    await page.set_viewport_size({"width": _DOCS_WIDTH, "height": height})
+    await page.emulate_media(color_scheme=theme)
+    file = _DOCS_DIRECTORY / f"ui-{name}.png"
+    await page.screenshot(path=file)
+    print(file)
+
+
 async def _take_screenshots(server: SampleServer, arguments: argparse.Namespace) -> None:
-    paths, problems = select_pages(arguments.pages, server.runs), BrowserProblems()
+    paths = select_pages([*_DOCS_PICTURES] if arguments.docs else arguments.pages, server.runs)
+    problems = BrowserProblems()
     async with (
         connect_to_ui_server(server.settings) as ui,
         launch_browser() as browser,
@@ -151,7 +174,7 @@ async def _take_screenshots(server: SampleServer, arguments: argparse.Namespace)
                 await page.goto(ui.url + path)
             # Wait until a live page has connected, so that the screenshot does not show it connecting.
             await page.locator('#connection[data-state="connecting"]').wait_for(state="detached")
-            await _capture(page, name, arguments)
+            await (_capture_for_docs(page, name) if arguments.docs else _capture(page, name, arguments))
             while problems.seen:
                 print(f"  {problems.seen.pop(0)}")
 
