@@ -18,7 +18,7 @@ from warrener_services.gateway.queries.runs import (
     build_run_detail,
     build_task_detail,
     find_run,
-    find_task_with_upstream,
+    find_task,
 )
 
 USED = ResourceUsage(memory_bytes=2**30, cpu_s=3.5, read_bytes=0, written_bytes=7, requested=RequestedResources(cpus=2))
@@ -32,7 +32,7 @@ def with_progress(worker: FakeWorker, grant: ClaimGrant, progress: ProgressRepor
 
 def get_task_view(harness: SchedulerHarness, run: str):
     def poll(tx):
-        _, task, _ = find_task_with_upstream(tx, run, "a")
+        _, task = find_task(tx, run, "a")
         return build_task_detail(tx, task)
 
     return harness.transact(poll)
