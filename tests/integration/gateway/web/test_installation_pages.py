@@ -221,8 +221,10 @@ async def test_each_question_is_answered_within_two_clicks(sample: UiServer, sam
     assert "KeyError" in get_text(page, "#task-notices")
     # Which host fails jobs?
     page = await walk(".sidebar [href='/workers']", ".tabs [href$=failures]")
-    worst = (await sample.http.get("/api/v1/host-failures")).json()["hosts"][0]
-    assert list_texts(page, "#worker-view [data-row-link]")[0] == worst["host"]
+    hosts = (await sample.client.list_host_failures()).hosts
+    names = [item.host or f"{item.workers[0]} Worker gone" for item in hosts]
+    assert names
+    assert list_texts(page, "#worker-view [data-row-link]") == names
     # Who holds this limit?
     page = await walk(".sidebar [href='/queues']", "#limit-warehouse-writers a")
     assert {link["href"] for link in page.select("#holders .row-text a")} == {
