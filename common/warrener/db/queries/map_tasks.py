@@ -85,8 +85,7 @@ class MapTaskQueries(BaseQueries):
             query = query.where(maps.c.n.in_(sorted(only)))
         found: dict[int, MapItemCounts] = {}
         for n, size, state, number, cached in self._connection.execute(query.group_by(*group)):
-            counts = found.setdefault(n, MapItemCounts(size))
+            previous = found.setdefault(n, MapItemCounts(size))
             if state is not None:
-                counts.counts[state] = number
-                counts.cached += cached
+                found[n] = MapItemCounts(size, previous.counts | {state: number}, previous.cached + cached)
         return found

@@ -44,7 +44,7 @@ class MapTaskRow:
         return self.first <= n < self.first + (self.size or self.created)
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class MapItemCounts:
     """A map's number of items, the numbers of the created ones by state, and the number that got a cached result."""
 
