@@ -35,8 +35,8 @@ MAX_EXAMINED_ATTEMPTS = 2_000
 _HOUR = timedelta(hours=1)
 _ALERTING_OVERDUE_AFTER = timedelta(minutes=1)
 _LISTED_ATTEMPTS_PER_HOST = 10
-_ITEM_KEY = re.compile(r"\[[^\]]*\]")
-_VARIABLE_PART = re.compile(r"\[[^\]]*\]|\b[^\W\d]*\d\w*")
+_ITEM_KEY = re.compile(r"\[[^\[\]]*\]")
+_VARIABLE_PART = re.compile(r"\[[^\[\]]*\]|\b[^\W\d]*\d\w*")
 """Item keys, numbers and IDs, in which the errors of runs that failed for the same reason differ."""
 
 
