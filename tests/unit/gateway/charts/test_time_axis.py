@@ -38,12 +38,12 @@ def test_axis_is_monotonic_and_has_distinct_ticks_with_room_for_labels(
     ("start_s", "end_s", "labels"),
     [
         (0, 0.31, ["0", "50 ms", "100 ms"]),
-        (0, 47, ["0", "5 s", "10 s"]),
+        (0, 47, ["0", "10 s", "20 s"]),
         (3, 4.2, ["3.0 s", "3.2 s", "3.4 s"]),
         (0, 200, ["0", "0:30", "1:00"]),
         (0, 15_000, ["0", "30 min", "1 h"]),
         (3_601, 3_640, ["1:00:05", "1:00:10", "1:00:15"]),
-        (0, 400_000, ["0", "12 h", "1 d"]),
+        (0, 400_000, ["0", "1 d", "2 d"]),
     ],
 )
 def test_ticks_are_round_times(start_s: float, end_s: float, labels: list[str]) -> None:
