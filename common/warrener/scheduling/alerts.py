@@ -269,8 +269,11 @@ _SECRET_MARKERS = (
     "ghr_", "glpat-", "xox", "eyj",
 )  # fmt: skip
 """Any text that `_SECRET_PATTERN` matches contains one of these. Most texts have none, and skip the slower search."""
-_URL_QUERY_PATTERN = re.compile(r'(://[^\s?"]{1,2000}+\?)[^\s"]++')
-"""Matches the query of a URL, which may be a signature that grants access."""
+_URL_PATTERN = re.compile(r'(://[^\s?"]++)(\?[^\s"]++)?')
+"""Matches a URL and its query, which may be a signature that grants access.
+
+It also matches a URL without a query, because a failed match would scan the same text again from each `://` in it.
+"""
 _SECRET_NAME_PATTERN = re.compile(
     r"passw(?:or)?d|passphrase|secret|token|credential|webhook|(?:api|access|auth|private)[_-]?key", re.IGNORECASE
 )
@@ -300,7 +303,7 @@ def _redact_match(found: re.Match[str]) -> str:
 
 def redact_for_sharing(text: str) -> str:
     """Redact a text that leaves the installation: like `redact_secrets`, and also the query of every URL."""
-    return _URL_QUERY_PATTERN.sub(rf"\1{_REDACTION}", redact_secrets(text))
+    return _URL_PATTERN.sub(lambda url: f"{url[1]}?{_REDACTION}" if url[2] else url[0], redact_secrets(text))
 
 
 def hide_secret_param(name: str, value: Json) -> Json:

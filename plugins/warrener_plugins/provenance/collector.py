@@ -32,7 +32,7 @@ _REDACTED = "***"
 _SECRET_NAME_PATTERN = re.compile(
     r"(?i)(?:password|passwd|secret|token|authorization|credentials?|(?:api|access|private|secret).?key)\Z"
 )
-_URL_QUERY_PATTERN = re.compile(r"""(://[^\s?"']{1,500}+\?)[^\s"']++""")
+_URL_PATTERN = re.compile(r"""(://[^\s?"']++)(\?[^\s"']++)?""")
 _MIN_SECRET_CHARS, _MAX_SECRETS = 4, 1_000
 _NAME_SUFFIX_CHARS = 20
 _DECLARATION_KEYS = ("tasks", "finally", "workflows", "params")
@@ -50,7 +50,8 @@ class SecretNameRedactor:
     def redact_text(self, text: str) -> str:
         for value in self._values:
             text = text.replace(value, _REDACTED)
-        return redact_secrets(_URL_QUERY_PATTERN.sub(rf"\1{_REDACTED}", DEFER_TOKEN.sub(_REDACTED, text)))
+        text = DEFER_TOKEN.sub(_REDACTED, text)
+        return redact_secrets(_URL_PATTERN.sub(lambda url: f"{url[1]}?{_REDACTED}" if url[2] else url[0], text))
 
     def redact_value(self, value: Json, name: str = "") -> Json:
         """Redact a JSON value in two passes, because a secret can appear before the field that identifies it."""

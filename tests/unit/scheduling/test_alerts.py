@@ -23,6 +23,7 @@ from warrener.scheduling.alerts import (
     AlertKind,
     Severity,
     get_alert_kind_info,
+    redact_for_sharing,
     redact_secrets,
     summarize_params,
     to_single_line,
@@ -172,3 +173,9 @@ def test_parameter_summary_is_bounded_and_has_no_secret_wherever_it_is_cut(paddi
     assert len(summary) == min(len(params), MAX_SUMMARIZED_PARAMS + 1)
     assert all(len(value) <= MAX_PARAM_LENGTH and value.isprintable() for value in summary.values())
     assert "Q" not in "".join(summary.values())
+
+
+@pytest.mark.parametrize("path", ["", "a", "a" * 3000])
+def test_query_is_redacted_in_a_url_of_any_length(path: str) -> None:
+    url = f"https://example.org/{path}"
+    assert redact_for_sharing(f"{url}?x=1 and {url}") == f"{url}?*** and {url}"
