@@ -251,8 +251,8 @@ def _merge_similar(tasks: Sequence[GroupableTask], level: Sequence[_Part], width
         by_key = defaultdict[Hashable, list[_Part]](list)
         for part in level:
             task = tasks[part.positions[0]]
-            stays_apart = keep_maps and (task.is_map or part.label is not None)
-            by_key[part.positions[0] if stays_apart else get_key(task.name)].append(part)
+            is_own_group = keep_maps and (task.is_map or part.label is not None)
+            by_key[part.positions[0] if is_own_group else get_key(task.name)].append(part)
         return [_join(parts) for parts in by_key.values()]
 
     merged = merge_by(lambda name: _NUMBER.sub("#", name), keep_maps=True)

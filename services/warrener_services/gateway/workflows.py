@@ -48,15 +48,15 @@ _MAX_COUNTED_UNFINISHED = 10_000
 _LISTED_RUNS, _EXAMINED_RUNS = 20, 100
 """How many of a workflow's latest runs are listed with it, and how many are examined for its definitions."""
 _UPCOMING_OCCURRENCES = 5
-_MAX_SHOWN_DEFINITION_CHARS = 256 * 1024
+_MAX_RETURNED_DEFINITION_CHARS = 256 * 1024
 
 
 class _DefinitionSummary(NamedTuple):
-    """The parts of a stored definition that describe its workflow. `shown` is `None` if the definition is large."""
+    """The parts of a stored definition that describe its workflow. `redacted` is `None` if the definition is large."""
 
     description: str
     params: Mapping[str, ParamSpec]
-    shown: Json
+    redacted: Json
 
 
 _summaries: LRUCache[str, _DefinitionSummary] = LRUCache(32)
@@ -127,7 +127,7 @@ async def describe_workflow(
         deployment=deployment,
         source_run=source.run and source.run.id,
         can_start=summary is not None,
-        definition=summary and summary.shown,
+        definition=summary and summary.redacted,
         params=_build_param_views(summary.params, source) if summary else [],
         run_definitions=_list_run_definitions(source.recent),
     )
@@ -194,8 +194,8 @@ def _summarize_definition(text: str) -> _DefinitionSummary:
     fields = parse_json_object(text)
     declared = parse_params(fields.get("params") or {}, [])
     params = apply_env_values(declared, fields.get("values") or {}, fields.get("values_for"), [])
-    shown = hide_webhook_paths(fields) if len(text) <= _MAX_SHOWN_DEFINITION_CHARS else None
-    return _DefinitionSummary(fields.get("description") or "", params, shown)
+    redacted = hide_webhook_paths(fields) if len(text) <= _MAX_RETURNED_DEFINITION_CHARS else None
+    return _DefinitionSummary(fields.get("description") or "", params, redacted)
 
 
 async def _describe_deployment(gateway: GatewayContext, row: ScheduleRow, now: datetime) -> ScheduleDetailView:

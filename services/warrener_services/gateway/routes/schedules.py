@@ -78,9 +78,9 @@ async def get_schedule(name: ScheduleNameDep, gateway: GatewayDep, count: _PageS
     row = await gateway.read(lambda tx: deployments.get_deployment(tx, name))
     view = await asyncio.to_thread(build_schedule_view, row, gateway.clock.now(), count)
     definition = await gateway.read(lambda tx: deployments.load_deployed_definition(tx, row.deployed))
-    shown = hide_webhook_paths(definition) if isinstance(definition, dict) else None
+    redacted = hide_webhook_paths(definition) if isinstance(definition, dict) else None
     return ScheduleDetailView(
-        **dict(view), definition=shown, **await gateway.read(lambda tx: load_schedule_details(tx, row))
+        **dict(view), definition=redacted, **await gateway.read(lambda tx: load_schedule_details(tx, row))
     )
 
 

@@ -135,10 +135,10 @@ def get_task_state(task: TaskView) -> tuple[str, str]:
     """Return the look and the label of a task's state. They say what a deferred task is doing, and if it was cached."""
     if task.wait_type == DeferredWaitType.APPROVAL:
         return "paused", "Needs approval"
-    shown = get_display_state(task)
+    display_state = get_display_state(task)
     # A map or a child run is deferred in the scheduler's terms, but its work is in progress.
-    is_working = task.state is TaskState.DEFERRED and shown == TaskState.RUNNING
-    state = shown if is_working or shown == "cached" else task.state
+    is_working = task.state is TaskState.DEFERRED and display_state == TaskState.RUNNING
+    state = display_state if is_working or display_state == "cached" else task.state
     return state, format_label(state)
 
 
@@ -196,9 +196,9 @@ def format_value(value: Any, max_chars: int = _MAX_VALUE_CHARS) -> str:
 
 def shorten(text: str, max_chars: int) -> str:
     """Return at most `max_chars` characters of a text, without control characters."""
-    shown = text if len(text) <= max_chars else text[: max_chars - 1] + "…"
+    truncated = text if len(text) <= max_chars else text[: max_chars - 1] + "…"
     # JSON from a job can contain half of a surrogate pair, which UTF-8 cannot encode.
-    return strip_control_characters(shown).encode(errors="replace").decode()
+    return strip_control_characters(truncated).encode(errors="replace").decode()
 
 
 def format_label(name: str) -> str:

@@ -149,7 +149,7 @@ def _build_box(graph: RunGraphView, group: TaskGroupView, at: Point, width: int)
     appearance, label = get_group_state(group)
     failed = group.counts.get(TaskState.FAILED, 0) + group.counts.get(TaskState.EXPIRED, 0)
     failures = f"{failed:,} failed" if failed else ""
-    room = inner_width - 22 - estimate_width(label, _SMALL_FONT)
+    note_width = inner_width - 22 - estimate_width(label, _SMALL_FONT)
     return _Box(
         group=group,
         path=build_tasks_path(graph.run, group.name, None if group.has_items else group.task),
@@ -159,7 +159,7 @@ def _build_box(graph: RunGraphView, group: TaskGroupView, at: Point, width: int)
         name=shorten(group.task or group.name, inner_width, _NAME_FONT),
         appearance=appearance,
         label=label,
-        note=_choose_fitting([_get_note(group)], room),
+        note=_choose_fitting([_get_note(group)], note_width),
         progress=_choose_fitting(_list_progress_texts(group), inner_width - estimate_width(failures, _SMALL_FONT)),
         failures=failures,
         bar=[*_iter_bar_segments(group, inner_width)],

@@ -72,8 +72,8 @@ async def show_task(
     attempts = list_attempts(task)
     if attempt is not None and attempt > max(task.attempt + task.cache_hit, 1):
         raise NotFoundError(f"task {name} has no attempt {attempt}")
-    shown = next((item for item in attempts if item.number == (attempt or task.attempt)), None)
-    inputs, inputs_problem = await _load_inputs(gateway, task, shown)
+    selected_attempt = next((item for item in attempts if item.number == (attempt or task.attempt)), None)
+    inputs, inputs_problem = await _load_inputs(gateway, task, selected_attempt)
     items = None
     if task.items is not None:
         items = await tasks.list_tasks(run, tasks.ListTasksRequest(group=name, sort="state", limit=_MAX_ITEMS), gateway)
@@ -85,7 +85,7 @@ async def show_task(
         task=task,
         is_finished=task.state in FINAL_TASK_STATES,
         attempts=attempts,
-        shown=shown,
+        selected_attempt=selected_attempt,
         requested_attempt=attempt,
         command_line=_pop_command(inputs),
         inputs=inputs,

@@ -12,7 +12,7 @@ import { LogText } from "./log_text.js";
 import { morph } from "./morph.js";
 
 const PAGE_LINES = 500;
-const MAX_SHOWN_LINES = 2_000;
+const MAX_VISIBLE_LINES = 2_000;
 const MAX_MARKS_PER_LINE = 200;
 const LOAD_MARGIN_PX = 400;
 const WAIT_S = 20;
@@ -136,7 +136,7 @@ function refresh() {
   } else {
     const index = filtered.findLastIndex((line) => line.number <= firstNumber);
     const start = Math.max(0, Math.min(index, filtered.length - PAGE_LINES));
-    showRange(start, start + Math.min(end - first + PAGE_LINES, MAX_SHOWN_LINES));
+    showRange(start, start + Math.min(end - first + PAGE_LINES, MAX_VISIBLE_LINES));
   }
   document.getElementById("log").classList.toggle("is-empty", !log.lines.length && !stream);
   getPart("count").textContent = formatCount(log.lines.length, "line");
@@ -325,9 +325,9 @@ function handleScroll() {
   if (movement < 0 && below > 2) follow.checked = false;
   if (movement > 0 && below <= 2 && end === filtered.length && !hasSelectedText()) follow.checked = true;
   if (movement < 0 && scrollTop < LOAD_MARGIN_PX && first > 0) {
-    showRange(first - PAGE_LINES, Math.min(end, first - PAGE_LINES + MAX_SHOWN_LINES));
+    showRange(first - PAGE_LINES, Math.min(end, first - PAGE_LINES + MAX_VISIBLE_LINES));
   } else if (movement > 0 && below < LOAD_MARGIN_PX && end < filtered.length) {
-    showRange(Math.max(first, end + PAGE_LINES - MAX_SHOWN_LINES), end + PAGE_LINES);
+    showRange(Math.max(first, end + PAGE_LINES - MAX_VISIBLE_LINES), end + PAGE_LINES);
   }
 }
 
