@@ -1215,13 +1215,13 @@ components:
           default: false
           title: Has Warning
           type: boolean
-        kept_dir:
+        partial_output_dir:
           anyOf:
           - maxLength: 4096
             type: string
           - type: 'null'
           default: null
-          title: Kept Dir
+          title: Partial Output Dir
         started:
           default: true
           title: Started

@@ -64,7 +64,7 @@ async def test_function_that_writes_a_file_of_the_project_fails(worker, project:
     error = await worker.expect_failure(assignment)
     assert error.cause is FailureCause.REJECTED
     assert f"use the absolute path {project}/warehouse.db" in str(error)
-    assert [path.name for path in assignment.kept_dir.iterdir()] == ["warehouse.db"]
+    assert [path.name for path in assignment.partial_output_dir.iterdir()] == ["warehouse.db"]
 
 
 async def test_error_in_a_database_that_was_created_empty_has_a_hint(worker, project: Path) -> None:
@@ -86,7 +86,7 @@ async def test_remote_jobs_report_lost_writes_and_redirected_errors(remote_worke
     assignment = remote_worker.make_assignment("(echo bad >&2; exit 1) 2> log", outputs=["log"], attempt=2)
     await remote_worker.expect_failure(assignment)
     assert remote_worker.output["stderr"] == "note: the end of log:\nbad\n"
-    assert (assignment.kept_dir / "log").read_text() == "bad\n"
+    assert (assignment.partial_output_dir / "log").read_text() == "bad\n"
 
 
 @pytest.mark.parametrize(
@@ -140,12 +140,12 @@ async def test_files_of_failed_attempt_are_kept_until_the_next_attempt(worker, p
     fields = {"inputs": ["genome.fa"], "outputs": ["out", "logs/a.log"], "directory": str(project)}
     await worker.expect_failure(failed := worker.make_assignment(script, secrets={"TOKEN": "secret://token"}, **fields))
     await worker.executor.clean_up(failed.ref)
-    kept = failed.kept_dir
-    assert {str(path.relative_to(kept)) for path in kept.rglob("*")} == {"out", "logs", "logs/a.log"}
+    directory = failed.partial_output_dir
+    assert {str(path.relative_to(directory)) for path in directory.rglob("*")} == {"out", "logs", "logs/a.log"}
     assert worker.output["stderr"].startswith("note: the end of logs/a.log:\nbad ")
     assert "hunter2" not in worker.output["stderr"]
     await worker.executor.execute(worker.make_assignment("touch out logs/a.log", attempt=2, **fields))
-    assert not kept.exists()
+    assert not directory.exists()
 
 
 @pytest.mark.parametrize(

@@ -57,5 +57,5 @@ def test_secret_like_task_or_parameter_name_in_definition_is_not_redacted() -> N
 )
 def test_dead_letter_is_displayed_without_credentials(kind: str, body: str) -> None:
     row = DeadLetterRow(1, "m1", "malformed", "exchange", "key", kind, body.encode(), {}, datetime.now(UTC))
-    shown = build_dead_letter_detail(row).body
-    assert ("shown" in shown.replace("(not shown)", ""), "hunter2" in shown) == (True, False)
+    visible = build_dead_letter_detail(row).body
+    assert ("shown" in visible.replace("(not shown)", ""), "hunter2" in visible) == (True, False)

@@ -74,7 +74,7 @@ class TaskView(ResponseModel):
     has_note: bool = Field(default=False, description="Whether the task succeeded with a warning in `message`.")
     excused: bool | None = Field(default=None, description="Whether the task's failure was allowed or handled.")
     exit_code: Int64 | None = None
-    kept_dir: LongString | None = Field(
+    partial_output_dir: LongString | None = Field(
         default=None, description="The directory at the worker's site with the files that the failed task wrote."
     )
     child_run: LongString | None = Field(default=None, description="The latest child run of a `workflow` task.")

@@ -296,7 +296,7 @@ _TASK_CHANGES = (
     "child_run",
     "cache_attempts",
     "cache_miss",
-    "kept_dir",
+    "partial_output_dir",
 )
 _WORKER_COLUMNS = ("worker", "instance_id")
 _RESULT_COLUMNS = ("started_at", "finished_at", "output")
@@ -362,7 +362,7 @@ _TASK_EDITS = (
             _BRANCH_COLUMNS,
             _FLAG_COLUMNS,
             _WAIT_COLUMNS,
-            ("kept_dir",),
+            ("partial_output_dir",),
             ("parent",),
         ),
     ),
@@ -383,7 +383,7 @@ _TASK_EDITS = (
             _BRANCH_COLUMNS,
             _FLAG_COLUMNS,
             _WAIT_COLUMNS,
-            ("kept_dir",),
+            ("partial_output_dir",),
             _SPEC_COLUMNS,
         ),
     ),

@@ -26,7 +26,7 @@ from warrener.messages.usage_and_progress import ProgressReport, ResourceUsage
 
 MAX_REPORT_BATCH_SIZE = 500
 """The maximum number of claims or reports in one message."""
-MAX_KEPT_DIR_CHARS = 4_096
+MAX_PARTIAL_OUTPUT_DIR_CHARS = 4_096
 
 
 class AttemptClaim(AttemptScopedModel):
@@ -81,7 +81,7 @@ class AttemptReport(AttemptScopedModel):
     """Whether the result must not be cached, for example because an input has changed since it was hashed."""
     has_warning: bool = False
     """Whether the message of a successful attempt is a warning for the user."""
-    kept_dir: Annotated[str, Field(max_length=MAX_KEPT_DIR_CHARS), SanitizeForStorage] | None = None
+    partial_output_dir: Annotated[str, Field(max_length=MAX_PARTIAL_OUTPUT_DIR_CHARS), SanitizeForStorage] | None = None
     """The directory at the worker's site with the files that a failed attempt wrote."""
     started: bool = True
     """Whether the attempt started. It is false if the grant arrived too late, so that the attempt had no effect."""

@@ -199,8 +199,8 @@ def _finalize(attempt: ActiveAttempt) -> None:
             attempt.result = results.append_note(attempt.result, assignment.failure_note)
         if assignment.warning:
             attempt.result = results.add_warning(attempt.result, assignment.warning)
-        if assignment.kept_dir is not None:
-            attempt.result = results.add_kept_dir(attempt.result, str(assignment.kept_dir))
+        if assignment.partial_output_dir is not None:
+            attempt.result = results.add_partial_output_dir(attempt.result, str(assignment.partial_output_dir))
         if assignment.redact is not None:
             attempt.result = results.redact_result(attempt.result, assignment.redact)
     attempt.finished = True

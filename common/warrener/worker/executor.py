@@ -81,7 +81,7 @@ class AssignedAttempt:
     """A user-facing note about how the attempt was run. It is reported only if the attempt fails."""
     warning: str = ""
     """Something that the user should know although the attempt has succeeded. It is reported only then."""
-    kept_dir: Path | None = None
+    partial_output_dir: Path | None = None
     """Where the files that a failed attempt has written are kept."""
     is_uncacheable: bool = False
     """Whether the result must not be cached, although the dispatch asks for that."""

@@ -17,7 +17,7 @@ from warrener.core.field_types import MAX_INT32, sanitize_for_storage
 from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
-from warrener.messages.reports import MAX_KEPT_DIR_CHARS, AttemptOutcome, AttemptReport
+from warrener.messages.reports import MAX_PARTIAL_OUTPUT_DIR_CHARS, AttemptOutcome, AttemptReport
 from warrener.messages.usage_and_progress import ProgressReport, ResourceUsage
 
 MAX_MESSAGE_CHARS = 16_000
@@ -52,14 +52,14 @@ class AttemptResult(NamedTuple):
     progress: ProgressReport | None = None
     is_uncacheable: bool = False
     has_warning: bool = False
-    kept_dir: str | None = None
+    partial_output_dir: str | None = None
 
     def to_report(self, ref: AttemptRef, token: str) -> AttemptReport:
         report = AttemptReport(
             run=ref.run, n=ref.n, attempt=ref.attempt, token=token, outcome=self.outcome, cause=self.cause,
             message=self.message, output=self.output, exit_code=self.exit_code, seconds=self.seconds,
             blames_host=self.blames_host, is_uncacheable=self.is_uncacheable, has_warning=self.has_warning,
-            kept_dir=self.kept_dir,
+            partial_output_dir=self.partial_output_dir,
         )  # fmt: skip
         if self.usage is None and self.progress is None:
             return report
@@ -240,11 +240,11 @@ def add_warning(result: AttemptResult, warning: str) -> AttemptResult:
     return result._replace(message=message, has_warning=True, size_bytes=result.size_bytes + 6 * len(message))
 
 
-def add_kept_dir(result: AttemptResult, directory: str) -> AttemptResult:
+def add_partial_output_dir(result: AttemptResult, directory: str) -> AttemptResult:
     """Record in a failure where its files are kept. Other results are returned unchanged."""
-    if result.outcome is not AttemptOutcome.FAILED or len(directory) > MAX_KEPT_DIR_CHARS:
+    if result.outcome is not AttemptOutcome.FAILED or len(directory) > MAX_PARTIAL_OUTPUT_DIR_CHARS:
         return result
-    return result._replace(kept_dir=directory, size_bytes=result.size_bytes + 6 * len(directory))
+    return result._replace(partial_output_dir=directory, size_bytes=result.size_bytes + 6 * len(directory))
 
 
 def redact_result(result: AttemptResult, redact: Callable[[str], str]) -> AttemptResult:

@@ -503,10 +503,10 @@ class _RunPredictor:
             if leader is not None and leader.state not in FINAL_TASK_STATES:
                 return _Prediction(name, "unknown", f"{entry.run}/{entry.task} is computing the same result")
             # The task has ended, but the event processor has not stored or discarded its result yet.
-            is_kept = leader is not None and not leader.wait_state.is_uncacheable and not entry.is_invalidated
+            will_be_cached = leader is not None and not leader.wait_state.is_uncacheable and not entry.is_invalidated
             entry = (
                 entry._replace(output=leader.output, holder_n=leader.n, holder_attempt=leader.attempt)
-                if leader is not None and is_kept and leader.state is TaskState.SUCCEEDED
+                if leader is not None and will_be_cached and leader.state is TaskState.SUCCEEDED
                 else None
             )
         ttl = cache["ttl"] * SECOND if "ttl" in cache else None

@@ -218,7 +218,7 @@ class JobExecutor:
         for name in targets:
             if lines := redactor.redact_text(await run_in_thread(written.read_end, name)).strip().splitlines():
                 assignment.log("stderr", "\n".join([f"note: the end of {name}:", *lines[-_ERROR_FILE_LINES:], ""]))
-        assignment.kept_dir = await run_in_thread(written.keep)
+        assignment.partial_output_dir = await run_in_thread(written.keep)
 
     async def _check_undeclared(self, assignment: AssignedAttempt, spec: JobSpec, found: UndeclaredFiles) -> bool:
         """Report the files that a successful job has used without declaring them. Return whether it can be cached.

@@ -44,7 +44,7 @@ class WrittenFiles:
     def __init__(self, site: SiteLayout, ref: AttemptRef, spec: JobSpec) -> None:
         self._site, self._spec = site, spec
         self._work_dir = AttemptWorkDirectory(site.work_dir, ref)
-        self._kept_dir = site.failed_dir / ref.run / str(ref.n)
+        self._partial_output_dir = site.failed_dir / ref.run / str(ref.n)
 
     @property
     def _job_dir(self) -> Path:
@@ -54,7 +54,7 @@ class WrittenFiles:
 
     def start(self) -> None:
         """Record the inputs that have been placed, and discard what an earlier attempt of the task has left."""
-        self._discard_kept()
+        self._discard_partial_output()
         if versions := list_file_versions(str(self._job_dir)):
             with open_directory(self._work_dir.directory) as dir_fd:
                 write_atomically(dir_fd, _RECORD_NAME, json.dumps(versions).encode())
@@ -101,14 +101,17 @@ class WrittenFiles:
         """Keep what a failed attempt has written, and return where. Return None if it wrote no data."""
         job_dir, has_data = self._job_dir, False
         with suppress(OSError):
-            self._discard_kept()
+            self._discard_partial_output()
             names = self.list_all()
             has_data = any((job_dir / name).lstat().st_size for name in names)
             for name in names if has_data else ():
                 base = PurePosixPath(name).name
-                with open_parent(job_dir, name) as source, open_parent(self._kept_dir, name, create=True) as target:
+                with (
+                    open_parent(job_dir, name) as source,
+                    open_parent(self._partial_output_dir, name, create=True) as target,
+                ):
                     os.link(base, base, src_dir_fd=source, dst_dir_fd=target, follow_symlinks=False)
-            return self._kept_dir.absolute() if has_data else None
+            return self._partial_output_dir.absolute() if has_data else None
         return None
 
     def read_end(self, name: str) -> str:
@@ -119,9 +122,9 @@ class WrittenFiles:
             return text.partition("\n")[2] if start else text
         return ""
 
-    def _discard_kept(self) -> None:
+    def _discard_partial_output(self) -> None:
         with suppress(FileNotFoundError):  # The trash is emptied when the attempt's directory is removed.
-            self._kept_dir.rename(self._site.work_dir / generate_trash_name())
+            self._partial_output_dir.rename(self._site.work_dir / generate_trash_name())
 
 
 def _is_by_product(name: str, inputs: Collection[str]) -> bool:
@@ -133,6 +136,6 @@ def _is_by_product(name: str, inputs: Collection[str]) -> bool:
 
 def format_names(names: Sequence[str], count: int = 0) -> str:
     """Format the first few of some paths, as in `a, b, c and 2 more`. `count` is their number if `names` has fewer."""
-    shown = [os.fsencode(name).decode("utf-8", "replace") for name in names[:_MAX_NAMED_FILES]]
-    more = max(count, len(names)) - len(shown)
-    return ", ".join(shown) + (f" and {more:,} more" if more else "")
+    listed = [os.fsencode(name).decode("utf-8", "replace") for name in names[:_MAX_NAMED_FILES]]
+    more = max(count, len(names)) - len(listed)
+    return ", ".join(listed) + (f" and {more:,} more" if more else "")

@@ -101,5 +101,5 @@ def test_schedule_is_described_in_words(schedule: Any, words: str) -> None:
 
 def test_deployed_definition_does_not_show_the_path_of_a_webhook(harness: EventsHarness) -> None:
     harness.deploy_workflow("nightly", notify="https://example.org/secret-path")
-    shown = harness.client.get_schedule("nightly").model_dump_json()
-    assert ("https://example.org/hidden-" in shown, "secret-path" in shown) == (True, False)
+    response = harness.client.get_schedule("nightly").model_dump_json()
+    assert ("https://example.org/hidden-" in response, "secret-path" in response) == (True, False)

@@ -88,7 +88,7 @@ class TaskRow:
     child_run: RunId | None = None
     cache_attempts: int | None = None
     cache_miss: str | None = None
-    kept_dir: str | None = None
+    partial_output_dir: str | None = None
     message: str | None = None
     output: str | None = None
     ref: TaskRef = field(init=False, repr=False)

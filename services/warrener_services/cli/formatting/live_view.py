@@ -254,7 +254,9 @@ def print_summary(
         )
         return 0 if summary.has_succeeded else EXIT_RUN_FAILED
     if failure is not None:
-        failure = replace(failure, kept_dir=failure.kept_dir and _shorten_path(Path(failure.kept_dir)))
+        failure = replace(
+            failure, partial_output_dir=failure.partial_output_dir and _shorten_path(Path(failure.partial_output_dir))
+        )
         print_line("\n".join(["", *failure.format_lines(), ""]))
     style = "bold green" if summary.has_succeeded else "bold red"
     create_console().print(Text(summary.format_headline(), style=style), soft_wrap=True)

@@ -655,7 +655,7 @@ _INITIAL_FIELDS = dict.fromkeys(
         "cause",
         "message",
         "exit_code",
-        "kept_dir",
+        "partial_output_dir",
         "output",
         "worker",
         "instance_id",

@@ -14,17 +14,17 @@ def harness() -> EventsHarness:
     return EventsHarness()
 
 
-def test_kept_directory_belongs_only_to_the_final_failure(harness: EventsHarness) -> None:
+def test_partial_output_dir_belongs_only_to_the_final_failure(harness: EventsHarness) -> None:
     client, run = harness.client, harness.start_run({"a": call(retry=1)})
-    harness.finish_attempts(cause="exit", message="no", kept_dir="/failed/1")
-    assert client.get_task(run, "a").kept_dir is None
+    harness.finish_attempts(cause="exit", message="no", partial_output_dir="/failed/1")
+    assert client.get_task(run, "a").partial_output_dir is None
     harness.advance_and_settle(seconds=20)
-    harness.finish_attempts(cause="exit", message="no", kept_dir="/failed/2")
+    harness.finish_attempts(cause="exit", message="no", partial_output_dir="/failed/2")
     (task,) = client.list_tasks(run).tasks
-    assert (task.state, task.message, task.kept_dir) == ("failed", "no", "/failed/2")
+    assert (task.state, task.message, task.partial_output_dir) == ("failed", "no", "/failed/2")
     client.rerun_many([run])
     harness.settle()
-    assert client.get_task(run, "a").kept_dir is None
+    assert client.get_task(run, "a").partial_output_dir is None
 
 
 def test_dependencies_of_an_item_are_those_of_its_map(harness: EventsHarness) -> None:
