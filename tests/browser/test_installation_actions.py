@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
+import pytest
 from playwright.async_api import Page, expect
 
 from tests.support.browser import BrowserProblems
@@ -60,14 +61,15 @@ async def test_start_a_run_after_correcting_its_parameters(page: Page, ui_server
     assert run.params == {"day": "2024-05-06", "copies": 3, "format": "html", "regions": ["east", "west"]}
 
 
-async def test_start_a_run_like_an_earlier_one(page: Page, ui_server: UiServer):
-    first = await create_failed_run(ui_server.client, params={"day": "friday"}, owner="ada")
+@pytest.mark.parametrize("day", ["friday", "https://ada:hunter2@example.org/friday?signature=hunter2"])
+async def test_start_a_run_like_an_earlier_one(page: Page, ui_server: UiServer, day: str):
+    first = await create_failed_run(ui_server.client, params={"day": day}, owner="ada")
     await page.goto(f"runs/{first}")
     await page.get_by_role("link", name="New run like this…").click()
     await press(page, "Start the run")
     await page.wait_for_url(re.compile(r"/runs/\w+$"))
     run = await ui_server.client.get_status(page.url.rpartition("/")[2])
-    assert (run.id != first, run.params, run.owner) == (True, {"day": "friday"}, "ada")
+    assert (run.id != first, run.params, run.owner) == (True, {"day": day}, "ada")
 
 
 async def test_pause_and_resume_a_schedule(page: Page, ui_server: UiServer):

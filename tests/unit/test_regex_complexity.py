@@ -108,7 +108,7 @@ def test_patterns_in_code_are_discovered() -> None:
 
     assert {
         "warrener.core.control_characters._ESCAPE_SEQUENCES",
-        "warrener.scheduling.alerts._SECRET_PATTERN",
+        "warrener.core.redaction._SECRET_PATTERN",
         "warrener.messages.base",
         "warrener_plugins.importers.base",
     } <= places

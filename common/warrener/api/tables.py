@@ -1,7 +1,8 @@
 """HTML tables with which runs and tasks display in notebooks.
 
 IPython calls an object's `_repr_html_` method. A notebook runs whatever script that HTML contains, and the names and
-messages of tasks are untrusted, so all text is escaped here. A table has a bounded size and no styles of its own.
+messages of tasks are untrusted, so all text is escaped here. Notebooks are shared, so URLs are redacted. A table has a
+bounded size and no styles of its own.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from html import escape
 from typing import Any, Protocol, SupportsIndex, TypeVar
 
 from warrener.core.control_characters import strip_control_characters
+from warrener.core.redaction import redact_urls
 
 MAX_ROWS = 50
 MAX_CELL_CHARS = 200
@@ -84,6 +86,6 @@ def _render_cells(tag: str, values: Iterable[object]) -> str:
 def _format_cell(value: object) -> str:
     if isinstance(value, datetime):
         return f"{value.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
-    text = "" if value is None else str(value)
+    text = "" if value is None else redact_urls(str(value))
     suffix = "…" if len(text) > MAX_CELL_CHARS else ""
     return " ".join(strip_control_characters(text[:MAX_CELL_CHARS]).split()) + suffix

@@ -104,6 +104,11 @@ class StartRunRequest(AttributedRequest):
         description="Further values as text, which is parsed as for `-p NAME=VALUE`: "
         "a string is taken as it is, and any other type is YAML.",
     )
+    copied_params: list[Annotated[str, Field(max_length=200)]] = Field(
+        default=[],
+        max_length=1_000,
+        description="The parameters that get their value from the source run, unless this request gives them one.",
+    )
     key: KeyText | None = Field(
         default=None, description="An idempotency key. The same key always returns the same run."
     )

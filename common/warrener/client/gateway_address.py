@@ -14,7 +14,7 @@ from warrener.client.state_directory import GATEWAY_SOCKET, SERVER_LOCK, read_re
 from warrener.config.config_file import load_configuration
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
-from warrener.scheduling.alerts import redact_secrets
+from warrener.core.redaction import redact_secrets
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,7 @@
-"""Helpers that hide the credentials in URLs and validate references to secrets.
+"""The rules that hide credentials in text, and the validation of references to secrets.
+
+Pages and notebooks apply `redact_urls` to all text. What leaves the installation, such as a report, gets the stricter
+`redact_for_sharing`. Parameters get `redact_param` in both cases.
 
 The database driver accepts `/`, `?` and `#` in a password, whereas `urlsplit` and all other clients treat these
 characters as the end of the host. Database URLs therefore need their own patterns.
@@ -14,7 +17,7 @@ from urllib.parse import urlsplit, urlunsplit
 
 from pydantic import AfterValidator, Field
 
-URL_PASSWORD_REGEX = r"""
+_URL_PASSWORD_REGEX = r"""
     (?P<url>(?P<store>(?<=postgres)|(?<=postgresql))? ://(?!\[)[^\s:/]*+) :
     (?: [^\s/@]++
       | (?!\d{1,5}[/?#]) [^\s/@"']*+ (?:/(?!/)[^\s/@"']*+)+
@@ -27,7 +30,7 @@ Digits and a `/` after the colon normally mean a port and a path. The database d
 unless query parameters follow.
 """
 
-_URL_PASSWORD_PATTERN = re.compile(URL_PASSWORD_REGEX, re.VERBOSE)
+_URL_PASSWORD_PATTERN = re.compile(_URL_PASSWORD_REGEX, re.VERBOSE)
 _DATABASE_USERINFO_PATTERN = re.compile(
     r"""
     \A (postgres[^:/]*://)
@@ -92,3 +95,74 @@ def _validate_secret_reference(text: str) -> str:
 
 
 SecretReference = Annotated[str, Field(max_length=1_000), AfterValidator(_validate_secret_reference)]
+
+
+# These patterns run on untrusted input, so they must take linear time. Each repetition either ends where the next part
+# begins or is possessive (`++`, `*+`). Groups must not be possessive, because Python before 3.11.5 then loses part of
+# the match. A secret is recognised by the characters just before its value, so no pattern scans backwards.
+_SECRET_PATTERN = re.compile(
+    _URL_PASSWORD_REGEX
+    + r"""
+    | (?P<name>(?:password|passwd|secret|token|(?:api|access|auth)[_-]?key)[\w-]{0,20}["']?\s{0,3}[=:]\s{0,3}["']?)
+      (?:(?<=")(?:\\.|[^"\\\n]){1,500} | (?<=')(?:\\.|[^'\\\n]){1,500} | [^\s"';&]{1,500})
+    | (?P<scheme>\b(?:bearer|basic)\s)[A-Za-z0-9+/=._~-]{8,2000}
+    | \b(?:AKIA[0-9A-Z]{16}|gh[pousr]_[A-Za-z0-9]{20,255}|glpat-[\w-]{20,100}|xox[abprs]-[\w-]{10,200})
+    | \beyJ[\w-]{10,}+(?:\.[\w-]++)*
+    | -----BEGIN[ A-Z]{0,40}PRIVATE[ ]KEY-----(?:[^-]++|-(?!----))*(?:-----END[ A-Z]{0,40}-----)?
+    | \A(?:[^-]++|-(?!----))*-----END[ A-Z]{0,40}PRIVATE[ ]KEY-----
+    """,
+    re.VERBOSE | re.IGNORECASE | re.DOTALL,
+)
+_SECRET_MARKERS = (
+    "password", "passwd", "secret", "token", "key", "://", "bearer", "basic", "akia", "ghp_", "gho_", "ghu_", "ghs_",
+    "ghr_", "glpat-", "xox", "eyj",
+)  # fmt: skip
+"""Any text that `_SECRET_PATTERN` matches contains one of these. Most texts have none, and skip the slower search."""
+_URL_PATTERN = re.compile(r'(://[^\s?"]++)(\?[^\s"]++)?')
+"""Matches a URL and its query, which may be a signature that grants access.
+
+It also matches a URL without a query, because a failed match would scan the same text again from each `://` in it.
+"""
+_SECRET_PARAM_PATTERN = re.compile(
+    r"passw(?:or)?d|passphrase|secret|token|credential|webhook|(?:api|access|auth|private)[_-]?key", re.IGNORECASE
+)
+_URL_TERMINATORS = "])}>'`,.;\\…"
+"""The characters at the end of a query that probably belong to the surrounding text, as in the name `get[URL]`."""
+REDACTED: Final = "***"
+
+
+def redact_secrets(text: str) -> str:
+    """Replace anything that looks like a password, token or key with `***`."""
+    lowered = text.casefold()
+    return _SECRET_PATTERN.sub(_redact_match, text) if any(marker in lowered for marker in _SECRET_MARKERS) else text
+
+
+def _redact_match(found: re.Match[str]) -> str:
+    prefix = found["url"] or found["name"] or found["scheme"]
+    if found["url"]:
+        return f"{prefix}:{REDACTED}@"
+    return f"{prefix or ''}{REDACTED}"
+
+
+def redact_urls(text: str) -> str:
+    """Replace the password and the query of every URL in a text with `***`."""
+    return _URL_PATTERN.sub(_redact_query, redact_passwords(text)) if "://" in text else text
+
+
+def _redact_query(url: re.Match[str]) -> str:
+    address, query = url.groups()
+    if query is None:
+        return url[0]
+    return f"{address}?{REDACTED}{query[len(query.rstrip(_URL_TERMINATORS)) :]}"
+
+
+def redact_for_sharing(text: str) -> str:
+    """Redact a text that leaves the installation, with both `redact_secrets` and `redact_urls`."""
+    return redact_urls(redact_secrets(text))
+
+
+def redact_param(name: str, text: str) -> str:
+    """Redact the text of a parameter's value, or all of it if its name suggests a secret. A reference is not secret."""
+    if is_secret_reference(text):
+        return text
+    return REDACTED if _SECRET_PARAM_PATTERN.search(name) else redact_for_sharing(text)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from warrener.core.redaction import redact_secrets
 from warrener.events.journal import EventJournal
-from warrener.scheduling.alerts import Alert, AlertKind, redact_secrets, to_single_line
+from warrener.scheduling.alerts import Alert, AlertKind, to_single_line
 from warrener.scheduling.circuits import Circuit
 
 CIRCUIT_TOPIC = "circuit"

@@ -13,17 +13,16 @@ To add a kind of alert, add one entry to `AlertKind` and one to `ALERT_KIND_INFO
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from itertools import islice
 from types import MappingProxyType
 
-from warrener.core import redaction
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json, dump_json_unicode
+from warrener.core.redaction import redact_param, redact_secrets
 
 MAX_LINE_LENGTH = 500
 """The maximum number of characters in each single-line field of an alert."""
@@ -248,67 +247,12 @@ def build_incident_key(kind: str, subject: str) -> str:
 # ── Sanitizing untrusted text ────────────────────────────────────────────────────────────────────────────────────
 
 
-# These patterns run on untrusted input, so they must take linear time. Each repetition either ends where the next part
-# begins or is possessive (`++`, `*+`). Groups must not be possessive, because Python before 3.11.5 then loses part of
-# the match. A secret is recognised by the characters just before its value, so no pattern scans backwards.
-_SECRET_PATTERN = re.compile(
-    redaction.URL_PASSWORD_REGEX
-    + r"""
-    | (?P<name>(?:password|passwd|secret|token|(?:api|access|auth)[_-]?key)[\w-]{0,20}["']?\s{0,3}[=:]\s{0,3}["']?)
-      (?:(?<=")(?:\\.|[^"\\\n]){1,500} | (?<=')(?:\\.|[^'\\\n]){1,500} | [^\s"';&]{1,500})
-    | (?P<scheme>\b(?:bearer|basic)\s)[A-Za-z0-9+/=._~-]{8,2000}
-    | \b(?:AKIA[0-9A-Z]{16}|gh[pousr]_[A-Za-z0-9]{20,255}|glpat-[\w-]{20,100}|xox[abprs]-[\w-]{10,200})
-    | \beyJ[\w-]{10,}+(?:\.[\w-]++)*
-    | -----BEGIN[ A-Z]{0,40}PRIVATE[ ]KEY-----(?:[^-]++|-(?!----))*(?:-----END[ A-Z]{0,40}-----)?
-    | \A(?:[^-]++|-(?!----))*-----END[ A-Z]{0,40}PRIVATE[ ]KEY-----
-    """,
-    re.VERBOSE | re.IGNORECASE | re.DOTALL,
-)
-_SECRET_MARKERS = (
-    "password", "passwd", "secret", "token", "key", "://", "bearer", "basic", "akia", "ghp_", "gho_", "ghu_", "ghs_",
-    "ghr_", "glpat-", "xox", "eyj",
-)  # fmt: skip
-"""Any text that `_SECRET_PATTERN` matches contains one of these. Most texts have none, and skip the slower search."""
-_URL_PATTERN = re.compile(r'(://[^\s?"]++)(\?[^\s"]++)?')
-"""Matches a URL and its query, which may be a signature that grants access.
-
-It also matches a URL without a query, because a failed match would scan the same text again from each `://` in it.
-"""
-_SECRET_NAME_PATTERN = re.compile(
-    r"passw(?:or)?d|passphrase|secret|token|credential|webhook|(?:api|access|auth|private)[_-]?key", re.IGNORECASE
-)
-_REDACTION = "***"
-
-
 def to_single_line(text: str, max_length: int) -> str:
     """Collapse text into one line without control characters, truncated to `max_length` characters."""
     if text.isascii() and text.isprintable() and len(text) <= max_length and "  " not in text:
         return text.strip()
     line = " ".join(strip_control_characters(text[: 4 * max_length]).split())
     return line if len(line) <= max_length else f"{line[: max_length - 1]}…"
-
-
-def redact_secrets(text: str) -> str:
-    """Replace anything that looks like a password, token or key with `***`."""
-    lowered = text.casefold()
-    return _SECRET_PATTERN.sub(_redact_match, text) if any(marker in lowered for marker in _SECRET_MARKERS) else text
-
-
-def _redact_match(found: re.Match[str]) -> str:
-    prefix = found["url"] or found["name"] or found["scheme"]
-    if found["url"]:
-        return f"{prefix}:{_REDACTION}@"
-    return f"{prefix or ''}{_REDACTION}"
-
-
-def redact_for_sharing(text: str) -> str:
-    """Redact a text that leaves the installation: like `redact_secrets`, and also the query of every URL."""
-    return _URL_PATTERN.sub(lambda url: f"{url[1]}?{_REDACTION}" if url[2] else url[0], redact_secrets(text))
-
-
-def hide_secret_param(name: str, value: Json) -> Json:
-    """Return the value of a parameter, or `***` if its name suggests a secret."""
-    return _REDACTION if _SECRET_NAME_PATTERN.search(name) else value
 
 
 def summarize_params(params: Mapping[str, Json]) -> dict[str, str]:
@@ -323,10 +267,9 @@ def summarize_params(params: Mapping[str, Json]) -> dict[str, str]:
 
 
 def _summarize_param(name: str, value: Json) -> str:
-    value = hide_secret_param(name, value)
     text = value if isinstance(value, str) else dump_json_unicode(value)
     # The text is shortened to its final length only after redaction, which needs to see where a secret ends.
-    return to_single_line(redact_for_sharing(to_single_line(text, 10 * MAX_PARAM_LENGTH)), MAX_PARAM_LENGTH)
+    return to_single_line(redact_param(name, to_single_line(text, 10 * MAX_PARAM_LENGTH)), MAX_PARAM_LENGTH)
 
 
 def _take_tail(text: str) -> str:

@@ -15,7 +15,7 @@ from typing import NamedTuple, TypeVar
 
 from warrener.core.errors import ConflictError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.redaction import is_secret_reference
+from warrener.core.redaction import REDACTED, is_secret_reference, redact_for_sharing
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
@@ -23,16 +23,13 @@ from warrener.db.base import Transaction
 from warrener.db.rows.events import DatasetVersionRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskFilter, TaskRow, list_cache_attempts, to_visible_attempt
-from warrener.scheduling.alerts import redact_secrets
 from warrener.workflows.spec.notify import hide_webhook_paths
 from warrener.workflows.templates.compiler import compile_template
 from warrener_services.gateway.events.deferred_task_callbacks import DEFER_TOKEN
 
-_REDACTED = "***"
 _SECRET_NAME_PATTERN = re.compile(
     r"(?i)(?:password|passwd|secret|token|authorization|credentials?|(?:api|access|private|secret).?key)\Z"
 )
-_URL_PATTERN = re.compile(r"""(://[^\s?"']++)(\?[^\s"']++)?""")
 _MIN_SECRET_CHARS, _MAX_SECRETS = 4, 1_000
 _NAME_SUFFIX_CHARS = 20
 _DECLARATION_KEYS = ("tasks", "finally", "workflows", "params")
@@ -49,9 +46,8 @@ class SecretNameRedactor:
 
     def redact_text(self, text: str) -> str:
         for value in self._values:
-            text = text.replace(value, _REDACTED)
-        text = DEFER_TOKEN.sub(_REDACTED, text)
-        return redact_secrets(_URL_PATTERN.sub(lambda url: f"{url[1]}?{_REDACTED}" if url[2] else url[0], text))
+            text = text.replace(value, REDACTED)
+        return redact_for_sharing(DEFER_TOKEN.sub(REDACTED, text))
 
     def redact_value(self, value: Json, name: str = "") -> Json:
         """Redact a JSON value in two passes, because a secret can appear before the field that identifies it."""
@@ -63,7 +59,7 @@ class SecretNameRedactor:
         if len(text) >= _MIN_SECRET_CHARS and len(self._values) < _MAX_SECRETS and text not in self._values:
             # Longest first, because one secret may contain another.
             insort(self._values, text, key=lambda item: -len(item))
-        return _REDACTED
+        return REDACTED
 
     def _redact_by_content(self, value: Json, _name: str) -> Json:
         return self.redact_text(value) if isinstance(value, str) and not is_secret_reference(value) else value

@@ -15,9 +15,8 @@ from pydantic_core import PydanticUndefined
 
 from warrener.config.base import ACCEPTS_FOREVER, CommonSettings
 from warrener.config.settings import PLUGIN_SETTINGS, Settings
-from warrener.core.redaction import redact_url
+from warrener.core.redaction import redact_secrets, redact_url
 from warrener.plugins import PluginError
-from warrener.scheduling.alerts import redact_secrets
 from warrener.scheduling.retries import format_duration
 
 _SECRET_SETTINGS = frozenset({"token", "broker_login", "store_login", "webhook"})

@@ -147,6 +147,7 @@ async def start_run(gateway: GatewayContext, project: str, name: str, request: S
             f"{name} is not deployed, and has no recent run of its own to repeat; submit or deploy its file"
         )
     params = await asyncio.to_thread(_parse_params, request, (await _get_summary(gateway, digest)).params)
+    params = _get_copied_params(request, source.run) | params
     if source.run is None:
         trigger = TriggerRunRequest(by=request.by, key=request.key, params=params)
         return await trigger_run(gateway, build_schedule_name(project, name), trigger)
@@ -238,6 +239,16 @@ def _list_run_definitions(recent: Sequence[RecentRun]) -> list[RunDefinitionView
         )
         for digest, runs in by_digest.items()
     ]
+
+
+def _get_copied_params(request: StartRunRequest, source_run: RunRow | None) -> dict[str, Json]:
+    """Return the source run's values of the request's `copied_params`."""
+    given = parse_json_object(source_run.params) if source_run and request.copied_params else {}
+    if missing := [name for name in request.copied_params if name not in given]:
+        raise InvalidWorkflowError(
+            [f"{format_path(('params', name))}: no source run has a value to copy; give it one" for name in missing]
+        )
+    return {name: given[name] for name in request.copied_params}
 
 
 def _parse_params(request: StartRunRequest, declared: Mapping[str, ParamSpec]) -> dict[str, Json]:

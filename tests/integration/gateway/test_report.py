@@ -54,7 +54,9 @@ async def test_report_is_self_contained_and_safe_with_hostile_text(
     changes = simulate_run({f"m[{HOSTILE}]": [], item: [], "last": [item]}, params=json.dumps(params))
     (run,), failed = changes.runs.new, changes.tasks.new[2]
     run.state, failed.state, failed.message = RunState.FAILED, TaskState.FAILED, f"it broke {HOSTILE}"
-    changes.attempts.logs = [LogChunkRow(run.id, 2, 1, "stderr", 0, f"TOKEN=hunter2\nthe last line\x1b[0m {HOSTILE}\n")]
+    key = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----"
+    log = f"TOKEN=hunter2\n{key}\nthe last line\x1b[0m {HOSTILE}\n"
+    changes.attempts.logs = [LogChunkRow(run.id, 2, 1, "stderr", 0, log)]
     await store.transact(lambda tx: tx.write(changes))
     monkeypatch.chdir(tmp_path)
     assert (await _report(settings, "last")).exit_code == 0

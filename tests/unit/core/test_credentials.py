@@ -5,14 +5,15 @@ from __future__ import annotations
 from urllib.parse import quote
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from warrener.broker.rabbitmq.connection import parse_broker_url
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.redaction import strip_credentials
+from warrener.core.redaction import redact_secrets, redact_urls, strip_credentials
 from warrener.db.store import parse_database_url
 from warrener.runtime.logs import hide_passwords
-from warrener.scheduling.alerts import redact_secrets
 from warrener_services.cli.settings_reference import format_value
 from warrener_services.gossip.discovery_and_config import get_installation_addresses
 
@@ -87,3 +88,17 @@ def test_broker_password_with_reserved_characters_gets_advice_to_encode_it(passw
 
     (url,) = parse_broker_url(f"amqp://doe:{quote(password, safe='')}@mq/vhost").urls
     assert (url.host, url.password) == ("mq", password)
+
+
+URL_SECRETS = ["https://ada:{}@host/a", "s3://bucket/it's?X-Amz-Signature={}&day=1", "https://host/{{a}}?token={}"]
+
+
+@given(
+    st.sampled_from(URL_SECRETS),
+    st.sampled_from(["{}", "get[{}]", "curl '{}' -o a", "see `{}`.", '{{"url": "{}"}}', "a://b {} c://d?e"]),
+    st.text("Q", min_size=1),
+)
+def test_urls_are_redacted_without_their_surrounding_text(url: str, context: str, secret: str) -> None:
+    displayed = redact_urls(context.format(url.format(secret)))
+    assert "Q" not in displayed
+    assert displayed == redact_urls(displayed) == redact_urls(context).format(redact_urls(url.format(secret)))

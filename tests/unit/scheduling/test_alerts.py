@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from tests.support.complexity import is_superlinear
 from warrener.core.control_characters import strip_control_characters
+from warrener.core.redaction import redact_for_sharing, redact_secrets
 from warrener.messages.base import decode, encode
 from warrener.messages.events import AlertMessage
 from warrener.scheduling.alerts import (
@@ -23,8 +24,6 @@ from warrener.scheduling.alerts import (
     AlertKind,
     Severity,
     get_alert_kind_info,
-    redact_for_sharing,
-    redact_secrets,
     summarize_params,
     to_single_line,
 )

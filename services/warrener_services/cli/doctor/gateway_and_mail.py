@@ -19,7 +19,7 @@ from warrener.client.state_directory import STATE_DIR_NAME, read_record
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
 from warrener.core.errors import ConflictError, InvalidSettingsError, WarrenerError, describe_error
-from warrener.scheduling.alerts import redact_secrets
+from warrener.core.redaction import redact_secrets
 from warrener.workflows.scheduling_policy import parse_scheduling_policy
 from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE
 

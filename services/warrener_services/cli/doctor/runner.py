@@ -21,7 +21,8 @@ from warrener.config.settings import Settings
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding, fault
 from warrener.core.errors import WarrenerError
-from warrener.scheduling.alerts import redact_secrets, to_single_line
+from warrener.core.redaction import redact_secrets
+from warrener.scheduling.alerts import to_single_line
 from warrener.targets.provider import HOST_SUBJECT
 from warrener_services.cli.doctor import broker_and_database, gateway_and_mail, host, membership, targets
 from warrener_services.cli.doctor.host import DoctorCheck

@@ -21,6 +21,7 @@ from warrener.api.tasks import ReferenceView, TaskView
 from warrener.api.workflows import RecentRunView
 from warrener.client.run_progress import format_map_progress, get_display_state
 from warrener.core.control_characters import strip_control_characters
+from warrener.core.redaction import redact_param, redact_urls
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import LEASED_STATES, DeferredWaitType, TaskState
@@ -194,8 +195,19 @@ def format_value(value: Any, max_chars: int = _MAX_VALUE_CHARS) -> str:
     return shorten(value, max_chars) if isinstance(value, str) and value else format_json(value, None, max_chars)
 
 
+def format_param(value: Any, name: str, max_chars: int) -> str:
+    """Like `format_value`, for a parameter or an input. It is redacted as in emails and reports."""
+    return shorten(redact_param(name, format_value(value)), max_chars)
+
+
+def is_redacted_param(text: str, name: str) -> bool:
+    """Return whether pages hide the text of a parameter's value, or a part of it."""
+    return redact_param(name, text) != text
+
+
 def shorten(text: str, max_chars: int) -> str:
-    """Return at most `max_chars` characters of a text, without control characters."""
+    """Return at most `max_chars` characters of a text, without control characters or the credentials of URLs."""
+    text = redact_urls(text)  # A password that has been cut off would no longer be recognized.
     truncated = text if len(text) <= max_chars else text[: max_chars - 1] + "…"
     # JSON from a job can contain half of a surrogate pair, which UTF-8 cannot encode.
     return strip_control_characters(truncated).encode(errors="replace").decode()

@@ -1,6 +1,9 @@
 """Render the templates of the web UI, and define the functions and filters that they can use.
 
 Templates are autoescaped, and an undefined name is an error. All links go through `url`, which adds the base path.
+
+Every text that a template prints has the passwords and queries of its URLs redacted. A value that the browser submits
+or copies must therefore be marked with the filter `exact`.
 """
 
 from __future__ import annotations
@@ -17,11 +20,13 @@ from urllib.parse import urlencode
 from fastapi import Request
 from fastapi.responses import HTMLResponse
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
+from markupsafe import Markup, escape
 
 from warrener.api.base import API_PREFIX
 from warrener.api.links import build_run_path, build_task_path
 from warrener.client.audit_log import format_audit_action
 from warrener.core.durations import format_duration
+from warrener.core.redaction import redact_urls
 from warrener.core.sizes import format_binary_size, format_size
 from warrener_services.gateway.middleware.browsers import CSRF_TOKEN_SCOPE_KEY
 from warrener_services.gateway.web import formatting
@@ -138,6 +143,12 @@ def _build_page_url(kind: str, name: str, /, **query: Any) -> str:
     return build_url(formatting.build_page_path(kind, name), **query)
 
 
+def _redact_output(value: Any) -> Any:
+    """Redact the result of a template's expression. Markup has been through a template already, or is `exact`."""
+    is_redactable = isinstance(value, str) and not isinstance(value, Markup) and "://" in value
+    return redact_urls(value) if is_redactable else value
+
+
 @cache
 def get_environment() -> Environment:
     """Return the Jinja environment, which compiles each template when it is first used."""
@@ -145,6 +156,7 @@ def get_environment() -> Environment:
         loader=FileSystemLoader(Path(__file__).with_name("templates")),
         autoescape=True,
         undefined=StrictUndefined,
+        finalize=_redact_output,
         auto_reload=False,
         trim_blocks=True,
         lstrip_blocks=True,
@@ -169,13 +181,16 @@ def get_environment() -> Environment:
         binary_size=format_binary_size,
         json=formatting.format_json,
         value=formatting.format_value,
+        param=formatting.format_param,
         shorten=formatting.shorten,
+        redact=redact_urls,
+        exact=escape,
         label=formatting.format_label,
         sentence=formatting.capitalize,
         iso_time=formatting.format_iso_time,
         utc_time=formatting.format_utc_time,
         segment=formatting.quote_segment,
-        shell_quote=formatting.quote_argument,
+        shell_quote=lambda value: escape(formatting.quote_argument(value)),
         prose=formatting.format_prose,
         run_state=formatting.get_run_state,
         group_state=formatting.get_group_state,
@@ -190,6 +205,7 @@ def get_environment() -> Environment:
     )
     environment.tests.update(
         tolerated=formatting.is_tolerated,
+        redacted_param=formatting.is_redacted_param,
         unbounded=formatting.is_unbounded,
         for_another_time=formatting.is_for_another_time,
     )

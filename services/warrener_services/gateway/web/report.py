@@ -19,9 +19,8 @@ from warrener.api.runs import RunDetailView
 from warrener.api.tasks import TaskView
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.json_utils import Json, dump_json_unicode
-from warrener.core.redaction import is_secret_reference
+from warrener.core.redaction import redact_for_sharing, redact_param
 from warrener.core.task_states import TaskState
-from warrener.scheduling.alerts import hide_secret_param, redact_for_sharing
 from warrener_services.gateway.web.charts.graph import render_graph
 from warrener_services.gateway.web.charts.resources import render_resources
 from warrener_services.gateway.web.charts.timeline import render_timeline
@@ -75,6 +74,7 @@ def render_report(report: RunReport) -> str:
         "omitted_failures": max(0, failed - len(report.failures)),
         "version": version("warrener"),
         "shareable": _make_shareable,
+        "shareable_log": _make_log_shareable,
     }
     return render_template("report.html", context, inline_icons=True)
 
@@ -93,12 +93,20 @@ def _redact_view(view: V) -> V:
 
 
 def _format_param(name: str, value: Json) -> str:
-    if isinstance(value, str) and is_secret_reference(value):
-        return value
-    return _make_shareable(hide_secret_param(name, value))
+    text = value if isinstance(value, str) else dump_json_unicode(value)
+    return _truncate(redact_param(name, strip_control_characters(text)))
 
 
-def _make_shareable(value: Json) -> str:
-    """Return a value as text of bounded length, without control characters or what looks like a secret."""
-    text = redact_for_sharing(strip_control_characters(value if isinstance(value, str) else dump_json_unicode(value)))
+def _make_shareable(text: str) -> str:
+    """Return a text of bounded length, without control characters or what looks like a secret."""
+    return _truncate(redact_for_sharing(strip_control_characters(text)))
+
+
+def _make_log_shareable(lines: Sequence[str]) -> str:
+    """Like `_make_shareable`, for the lines of a log. They are redacted together, because a key has several lines."""
+    text = redact_for_sharing(strip_control_characters("\n".join(lines)))
+    return "\n".join(map(_truncate, text.split("\n")))
+
+
+def _truncate(text: str) -> str:
     return text if len(text) <= _MAX_TEXT_CHARS else f"{text[:_MAX_TEXT_CHARS]}… ({len(text):,} characters)"

@@ -18,9 +18,10 @@ import structlog
 from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.json_utils import dump_json
+from warrener.core.redaction import redact_secrets
 from warrener.events.recipients import PRIVATE_HOST_MESSAGE, resolve_webhook
 from warrener.runtime.metrics import Sample
-from warrener.scheduling.alerts import redact_secrets, to_single_line
+from warrener.scheduling.alerts import to_single_line
 from warrener.transfers.address_checks import Resolver, resolve_host
 from warrener.transfers.http import parse_url, send_checked
 from warrener.workflows.spec.notify import describe_webhook

@@ -14,6 +14,7 @@ from warrener.api.links import build_run_path, build_task_path
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.ids import RunId
 from warrener.core.json_utils import parse_json_object
+from warrener.core.redaction import redact_secrets
 from warrener.core.run_states import INTERRUPTED, RunState
 from warrener.db.base import Transaction
 from warrener.db.rows.alerts import AlertRow
@@ -24,7 +25,6 @@ from warrener.scheduling.alerts import (
     OWNER_ALERT_KINDS,
     Alert,
     AlertKind,
-    redact_secrets,
     summarize_params,
     to_single_line,
     truncate_to_tail,

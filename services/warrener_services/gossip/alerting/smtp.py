@@ -24,7 +24,8 @@ from warrener.config.secret_files import is_readable_by_others
 from warrener.config.settings import AlertSettings
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.field_types import validate_email_address
-from warrener.scheduling.alerts import redact_secrets, to_single_line
+from warrener.core.redaction import redact_secrets
+from warrener.scheduling.alerts import to_single_line
 
 _STEP_TIMEOUT_S = 15.0
 _SEND_TIMEOUT_S = 45.0

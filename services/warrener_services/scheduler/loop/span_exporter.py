@@ -30,11 +30,11 @@ from opentelemetry.sdk.trace.sampling import Decision
 from opentelemetry.trace import Link, NonRecordingSpan, Span, SpanContext, StatusCode, TraceFlags, set_span_in_context
 
 from warrener.core.ids import AttemptRef, RunId
+from warrener.core.redaction import redact_for_sharing
 from warrener.core.run_states import RunState
 from warrener.core.task_queues import remove_account
 from warrener.core.trace_ids import compute_attempt_span_id, compute_run_span_id, compute_trace_id
 from warrener.db.tables import to_microseconds
-from warrener.scheduling.alerts import redact_for_sharing
 from warrener_services.scheduler.tick.activity import AttemptEnding, EndedAttempt, EndedRun, TickActivity
 
 log = structlog.get_logger(__name__)

@@ -165,6 +165,41 @@ async def test_unfinished_run_shows_a_failed_item_but_not_a_tolerated_failure(ui
     assert list_texts(page, "#task-rows tr:has(.badge) [data-row-link]") == ["optional"]
 
 
+async def test_pages_display_no_credentials_but_their_forms_use_the_true_values(ui_server: UiServer):
+    client, fetch = ui_server.client, ui_server.fetch
+    signed = "https://example.org/a?X-Amz-Signature=hunter2"
+    params = {"db": "postgresql://ada:hunter2@db/x", "urls": [signed], "api_token": "hunter2", "day": "friday"}
+    task = {"for_each": {"over": "params.urls", "key": "item"}, "argv": ["false", "{{ item }}", "{{ params.db }}"]}
+    workflow = {"workflow": "fetch", "params": params | {"day": "monday"}, "tasks": {"get": task}}
+    run = (await client.submit(workflow, params, note=signed)).id
+    await client.announce("raw", uri=signed)
+    await wait_for_run(client, run, "failed")
+    item, form_path = f"get[{signed}]", f"/workflows/fetch/start?source_run={run}"
+
+    run_paths = [*(f"/runs/{run}?view={view}" for view in VIEWS), *(build_task_path(run, n) for n in ("get", item))]
+    for path in ("/", "/runs", "/datasets/raw", "/workflows/fetch/start", form_path, *run_paths):
+        page = await fetch(path)
+        fields = page.select("[title], [placeholder], input:not([type=hidden])")
+        texts = [str(field.get(name)) for field in fields for name in ("title", "placeholder", "value")]
+        assert "hunter2" not in page.get_text() + "".join(texts), path
+    page = await fetch(build_task_path(run, item))
+    assert get_text(page, "h1") == "get[https://example.org/a?***]"
+    assert page.select("[name='tasks[]']")[0]["value"] == item
+    assert page.select(".page-command [data-copy]")[0]["data-copy"] == f"warrener status '{run}/{item}'"
+
+    form = await fetch(form_path)
+    assert "hunter2" not in str(form)
+    assert form.select("[name='param_texts.db']")[0]["placeholder"] == "postgresql://ada:***@db/x"
+    copied = [field["value"] for field in form.select("[name='copied_params[]']")]
+    assert {*copied} == {"db", "urls", "api_token"}
+    body = {"source_run": run, "copied_params": copied, "param_texts": {"api_token": "new"}}
+    response = await ui_server.http.post("/api/v1/workflows/fetch/runs", json=body)
+    started = await client.get_status(response.raise_for_status().json()["id"])
+    assert started.params == {"db": params["db"], "urls": [signed], "api_token": "new"}
+    response = await ui_server.http.post("/api/v1/workflows/fetch/runs", json={"copied_params": ["day"]})
+    assert (response.status_code, response.json()["problems"][0].partition(":")[0]) == (422, "params.day")
+
+
 async def test_attempts_and_cache_hits(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     flaky = {"shell": "echo try {{ attempt }}; test {{ attempt }} = 2", "retry": {"count": 1, "delay": "0s"}}

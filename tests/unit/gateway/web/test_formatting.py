@@ -17,11 +17,13 @@ from warrener.api.runs import AuditEntryView, RunDetailView
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener_services.gateway.web import formatting
+from warrener_services.gateway.web.charts import common as charts
 from warrener_services.gateway.web.pages.run import list_overrides
 from warrener_services.gateway.web.pages.runs import RunFilters
 from warrener_services.gateway.web.static_files import load_static_files
 
 NOW = datetime(2026, 3, 4, tzinfo=UTC)
+TEMPLATES = [path.read_text() for path in Path(formatting.__file__).with_name("templates").rglob("*.html")]
 
 
 @given(st.dictionaries(st.sampled_from(TaskState), st.integers(0, 10**6)), st.integers(0, 10**6))
@@ -59,8 +61,7 @@ def test_every_state_has_an_icon_and_a_colour():
 
 
 def test_templates_use_only_existing_icons():
-    templates = Path(formatting.__file__).with_name("templates").rglob("*.html")
-    used = {name for path in templates for name in re.findall(r'\bicon\("([\w-]+)"\)', path.read_text())}
+    used = {name for text in TEMPLATES for name in re.findall(r'\bicon\("([\w-]+)"\)', text)}
     assert used
     assert used <= {*re.findall(r'id="icon-([\w-]+)"', load_static_files()["icons.svg"].decode())}
 
@@ -87,3 +88,14 @@ def test_command_from_a_link_has_no_control_characters_and_keeps_its_arguments()
     assert command.isprintable()
     printed = subprocess.run(["bash", "-c", rf"printf '%s\0' {command}"], capture_output=True, check=True).stdout
     assert printed.decode().split("\0")[3::2] == tags
+
+
+@given(st.integers(1, 60), st.sampled_from(["https://ada:QQQQQQQQ@host/a", "get[https://host/a?signature=QQQQQQQQ]"]))
+def test_shortened_url_has_no_secret_wherever_it_is_cut(length, url):
+    assert "Q" not in formatting.shorten(url, length) + charts.shorten(url, 8 * length, 13)
+
+
+def test_templates_do_not_redact_what_the_browser_submits_or_copies():
+    values = [found for text in TEMPLATES for found in re.findall(r' (?:value|data-copy)="\{\{(.*?)\}\}', text)]
+    assert values
+    assert [value for value in values if not value.endswith("| exact ")] == []

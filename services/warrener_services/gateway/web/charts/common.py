@@ -9,6 +9,7 @@ from markupsafe import Markup
 
 from warrener.api.links import build_run_path, build_task_path
 from warrener.core.durations import format_duration
+from warrener.core.redaction import redact_urls
 from warrener_services.gateway.web.rendering import render_template
 
 _NARROW, _WIDE = frozenset("fijlrtI1 .,:-()[]"), frozenset("mwMW…")
@@ -22,11 +23,12 @@ def estimate_width(text: str, font_px: float) -> float:
 
 def shorten(text: str, width_px: float, font_px: float) -> str:
     """Replace the middle of a text by an ellipsis if that is needed to make it fit."""
-    shortened, kept = text, min(len(text), int(width_px / font_px * 3))
-    while kept > 0 and estimate_width(shortened, font_px) > width_px:
-        kept -= 1
-        tail = kept // 3
-        shortened = f"{text[: kept - tail]}…{text[len(text) - tail :]}"
+    text = redact_urls(text)  # A URL without its middle would no longer be recognized.
+    shortened, length = text, min(len(text), int(width_px / font_px * 3))
+    while length > 0 and estimate_width(shortened, font_px) > width_px:
+        length -= 1
+        tail = length // 3
+        shortened = f"{text[: length - tail]}…{text[len(text) - tail :]}"
     return shortened
 
 
