@@ -22,7 +22,7 @@ def custom() -> Iterator[CustomPage]:
 
 async def test_typed_fields_become_json_without_rounding(page: Page, custom: CustomPage) -> None:
     custom.content = r"""
-    <form data-method="PUT" action="{{ api_url('/echo') }}/{dataset}"
+    <form data-method="PUT" action="{{ api_url('echo') }}/{dataset}"
       data-redirect="{{ url('/custom') }}?to={runs.0.id}">
       <input name="dataset" value="a/b c"><input name="action" value="x"><input name="omitted">
       <input name="empty" data-send-empty><input name="disabled" value="x" disabled>
@@ -65,7 +65,7 @@ async def test_each_selected_item_gets_a_request_and_a_result(
     for name in ("first", "second", "kept"):
         await ui_server.client.set_limit(name, 1)
     custom.content = """
-    <form id="bulk" data-method="DELETE" action="{{ api_url('/limits') }}/{name}" data-each="name"
+    <form id="bulk" data-method="DELETE" action="{{ api_url('limits') }}/{name}" data-each="name"
       data-confirm="Remove {count} limits?"><button class="button">Remove</button></form>
     {% for name in ["first", "unknown", "second", "kept"] %}
     <label class="check"><input type="checkbox" form="bulk" name="name" value="{{ name }}">{{ name }}</label>
@@ -96,7 +96,7 @@ async def test_form_keeps_its_input_until_it_succeeds_and_is_sent_once(
     custom.content = """
     <div id="region" data-live>
       <button type="button" data-dialog="dialog">Open</button>
-      <dialog id="dialog"><form data-method="POST" action="{{ api_url('/echo') }}" data-success="Saved.">
+      <dialog id="dialog"><form data-method="POST" action="{{ api_url('echo') }}" data-success="Saved.">
         <input name="reason" aria-label="Reason"><button>Save</button>
       </form></dialog>
     </div>"""

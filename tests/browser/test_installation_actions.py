@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import product
 from typing import Any
 
 import pytest
@@ -12,6 +13,7 @@ from tests.support.browser import BrowserProblems
 from tests.support.page_scenarios import SCHEDULED, create_dead_letters, create_failed_run, create_gated_run
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer
+from warrener.api.links import quote_segment
 from warrener_services.gateway.web.rendering import NAVIGATION
 
 
@@ -123,6 +125,38 @@ async def test_drain_and_resume_a_worker_and_its_host(page: Page, ui_server: UiS
             await confirm(page, "Resume the host")
         await expect(page.get_by_role("button", name="Drain…")).to_be_visible()
         assert await read(ui_server, "/suspensions") == []
+
+
+@pytest.mark.parametrize("nginx", ["rewriting"], indirect=True)
+@pytest.mark.parametrize(
+    ("ui_options", "is_drained"),
+    [({"host": "a/../../owner/ada"}, False), ({"host": "a?b#c%2F{by}"}, True)],
+    ids=["slashes", "other characters"],
+)
+@pytest.mark.usefixtures("nginx")
+async def test_name_of_a_host_cannot_redirect_its_drain(
+    page: Page, ui_server: UiServer, problems: BrowserProblems, is_drained: bool
+):
+    worker = (await wait_until(ui_server.client.list_workers))[0]
+    await page.goto(f"workers/{worker.name}")
+    await press(page, "Drain…")
+    if is_drained:
+        await confirm(page, "Drain the host")
+    else:
+        problems.allow("HTTP 404: PUT")
+        await press(page, "Drain the host")
+        await expect(page.get_by_role("alert")).to_contain_text("unknown host")
+    drains = [(drain["scope"], drain["name"]) for drain in await read(ui_server, "/suspensions")]
+    assert drains == [("host", worker.host)] * is_drained
+
+
+async def test_script_encodes_names_as_the_templates_do(page: Page):
+    names = ["".join(parts) for parts in product(["", "/", ".", "..", "?", "#", "%2e", "\\", "é"], repeat=3)]
+    script = """async (names) => {
+        const { quoteSegment } = await import(new URL("actions.js", document.querySelector("script").src));
+        return names.map(quoteSegment);
+    }"""
+    assert await page.evaluate(script, names) == [*map(quote_segment, names)]
 
 
 async def test_acknowledge_one_alert_and_then_several(page: Page, ui_server: UiServer):

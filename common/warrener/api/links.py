@@ -5,12 +5,30 @@ A path starts with a slash and is relative to the UI's base URL, which has no tr
 
 from __future__ import annotations
 
+import re
 from urllib.parse import quote
+
+from warrener.core.ids import ITEM_NAME_PATTERN
+
+
+def is_path_segment(name: str) -> bool:
+    """Return whether a name remains one segment of a URL's path, even if something decodes and normalizes the path."""
+    return name not in ("", ".", "..") and "/" not in name
+
+
+def quote_segment(name: str) -> str:
+    """Percent-encode a name, so that it cannot make a URL select another route.
+
+    Browsers resolve `..` even if it is encoded. The gateway decodes `%2F` before it chooses a route, and some proxies
+    resolve the `/../` that may result. A name that cannot be a segment is therefore encoded twice, and is not found.
+    """
+    encoded = quote(name, safe="")
+    return encoded if is_path_segment(name) else quote(encoded.replace(".", "%2E") or "%00", safe="")
 
 
 def build_run_path(run: str) -> str:
     """Return the path of a run's page, such as `/runs/k7f2qd1zpmjh0g0b`."""
-    return f"/runs/{quote(run, safe='')}"
+    return f"/runs/{quote_segment(run)}"
 
 
 def build_task_path(run: str, task: str, attempt: int | None = None) -> str:
@@ -21,5 +39,6 @@ def build_task_path(run: str, task: str, attempt: int | None = None) -> str:
         task: The task's name. The key of a map item may contain any character, including slashes.
         attempt: The number of the attempt to show. By default, the page shows the latest one.
     """
-    path = f"{build_run_path(run)}/tasks/{quote(task, safe='')}"
+    segment = quote(task, safe="") if re.fullmatch(ITEM_NAME_PATTERN, task) else quote_segment(task)
+    path = f"{build_run_path(run)}/tasks/{segment}"
     return path if attempt is None else f"{path}?attempt={attempt}"

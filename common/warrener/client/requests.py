@@ -16,6 +16,7 @@ from pydantic import ValidationError
 from pydantic_core import from_json
 
 from warrener.api.base import API_PREFIX
+from warrener.api.links import is_path_segment
 from warrener.api.runs import RunRequest
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
 from warrener.core.ids import ITEM_NAME_PATTERN
@@ -258,9 +259,7 @@ def build_path(*segments: object) -> str:
         NotFoundError: If no object can have one of the names.
     """
     for previous, segment in pairwise(("", *map(str, segments))):
-        if segment in ("", ".", "..") or (
-            "/" in segment and not (previous == "tasks" and re.fullmatch(ITEM_NAME_PATTERN, segment))
-        ):
+        if not is_path_segment(segment) and not (previous == "tasks" and re.fullmatch(ITEM_NAME_PATTERN, segment)):
             hint = "; specify only the run, without a task" if previous == "runs" and "/" in segment else ""
             raise NotFoundError(f"there is nothing with the name {segment[:40]!r}{hint}")
     return "/" + "/".join(quote(str(segment), safe="") for segment in segments)

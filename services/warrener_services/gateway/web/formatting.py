@@ -8,13 +8,12 @@ import shlex
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
-from urllib.parse import quote
 
 from markupsafe import Markup
 
 from warrener.api.admin import LimitView, WorkerView
 from warrener.api.alerts import AlertView
-from warrener.api.links import build_run_path, build_task_path
+from warrener.api.links import build_run_path, build_task_path, quote_segment
 from warrener.api.run_graphs import TaskGroupView
 from warrener.api.runs import RunView
 from warrener.api.tasks import ReferenceView, TaskView
@@ -90,7 +89,8 @@ def build_reference_path(reference: ReferenceView) -> str:
 
 def build_page_path(kind: str, name: str) -> str:
     """Return the path of the page of a `workflow`, `dataset`, `worker`, `queue` or `limit`."""
-    return f"/{kind}s/{quote_segment(name)}"
+    segments = name.split("/") if kind == "dataset" else [name]  # The name of a partition is a path.
+    return f"/{kind}s/{'/'.join(map(quote_segment, segments))}"
 
 
 def get_run_duration_s(run: RunView | RecentRunView) -> float:
@@ -236,11 +236,6 @@ def format_utc_time(moment: datetime) -> str:
 def format_zone_time(moment: datetime, zone: str) -> str:
     """Format a time of a schedule in the schedule's own time zone, such as `Mon 2026-03-02 02:30`."""
     return f"{moment.astimezone(get_timezone(zone)):%a %Y-%m-%d %H:%M}"
-
-
-def quote_segment(text: str) -> str:
-    """Percent-encode a name as one segment of a URL's path."""
-    return quote(text, safe="")
 
 
 def quote_argument(value: object) -> str:

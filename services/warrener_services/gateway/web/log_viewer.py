@@ -10,7 +10,6 @@ from dataclasses import dataclass
 
 from fastapi import Request
 
-from warrener.api.links import build_task_path
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.errors import NotFoundError
 from warrener_services.gateway.context import GatewayContext
@@ -26,12 +25,14 @@ class LogViewer:
     """What the macro `log_viewer` shows.
 
     Attributes:
-        task_path: The path of the task, which is the same for its page and in the REST API.
+        run: The run's ID.
+        task: The task's name.
         attempt: The number of the attempt, or `None` to follow the latest.
         tail: The last lines of the log.
     """
 
-    task_path: str
+    run: str
+    task: str
     attempt: int | None
     tail: str
 
@@ -39,7 +40,7 @@ class LogViewer:
 async def load_log(request: Request, gateway: GatewayContext, run: str, task: str, attempt: int | None) -> LogViewer:
     """Return the argument of the macro `log_viewer`. The viewer itself says so if the log does not exist."""
     tail = "" if is_live_render(request) else await load_log_tail(request, gateway, run, task, attempt)
-    return LogViewer(build_task_path(run, task), attempt, tail)
+    return LogViewer(run, task, attempt, tail)
 
 
 async def load_log_tail(

@@ -23,7 +23,7 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup, escape
 
 from warrener.api.base import API_PREFIX
-from warrener.api.links import build_run_path, build_task_path
+from warrener.api.links import build_run_path, build_task_path, quote_segment
 from warrener.client.audit_log import format_audit_action
 from warrener.core.durations import format_duration
 from warrener.core.redaction import redact_urls
@@ -119,8 +119,14 @@ def build_url(path: str, /, **query: Any) -> str:
     return _base_path.get() + path + (separator + encoded if encoded else "")
 
 
-def _build_api_url(path: str, /, **query: Any) -> str:
-    return build_url(API_PREFIX + path, **query)
+def _build_api_url(*segments: object, **query: Any) -> str:
+    """Return the URL of a REST route. Each argument becomes exactly one segment of the path."""
+    return build_url("/".join([API_PREFIX, *(quote_segment(str(segment)) for segment in segments)]), **query)
+
+
+def _build_task_api_url(run: str, task: str, suffix: str = "", /, **query: Any) -> str:
+    """Return the URL of a task in the REST API, followed by a constant such as `/output`."""
+    return build_url(API_PREFIX + build_task_path(run, task) + suffix, **query)
 
 
 def _build_static_url(name: str) -> str:
@@ -164,6 +170,7 @@ def get_environment() -> Environment:
     environment.globals.update(
         url=build_url,
         api_url=_build_api_url,
+        task_api_url=_build_task_api_url,
         static_url=_build_static_url,
         icon_url=_build_icon_url,
         run_url=_build_run_url,
@@ -189,7 +196,7 @@ def get_environment() -> Environment:
         sentence=formatting.capitalize,
         iso_time=formatting.format_iso_time,
         utc_time=formatting.format_utc_time,
-        segment=formatting.quote_segment,
+        segment=quote_segment,
         shell_quote=lambda value: escape(formatting.quote_argument(value)),
         prose=formatting.format_prose,
         run_state=formatting.get_run_state,

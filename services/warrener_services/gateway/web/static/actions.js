@@ -150,12 +150,19 @@ function formatJson(value) {
   return JSON.stringify(value);
 }
 
+/** Encode text as one segment of a path, by the same rule as `quote_segment` in `warrener/api/links.py`. */
+export function quoteSegment(text) {
+  const encoded = encodeURIComponent(text);
+  const isSegment = !["", ".", ".."].includes(text) && !text.includes("/");
+  return isSegment ? encoded : encodeURIComponent(encoded.replaceAll(".", "%2E") || "%00");
+}
+
 /** @returns {ApiRequest} */
 function buildRequest(method, action, entries, label = "") {
   const inPath = new Set();
   const path = action.replace(PLACEHOLDER, (_, name) => {
     inPath.add(name);
-    return encodeURIComponent(entries.find(({ field }) => field.name === name)?.text ?? "");
+    return quoteSegment(entries.find(({ field }) => field.name === name)?.text ?? "");
   });
   const url = new URL(path, location.href);
   const body = new Map();
@@ -322,7 +329,7 @@ function refreshPage({ mayReload }) {
 
 function fillFromResponse(template, body) {
   return template.replace(PLACEHOLDER, (_, path) =>
-    encodeURIComponent(path.split(".").reduce((value, key) => value?.[key], body) ?? ""),
+    quoteSegment(String(path.split(".").reduce((value, key) => value?.[key], body) ?? "")),
   );
 }
 
