@@ -37,6 +37,35 @@ class OutputPreviewView(ResponseModel):
     length: Int64
 
 
+ReferenceType = Literal["limit", "queue", "worker", "task", "run", "workflow", "dataset"]
+
+
+class ReferenceView(ResponseModel):
+    """Something that an explanation names as the cause of a wait."""
+
+    type: ReferenceType
+    name: LongString = Field(description="Its name, the ID of a run, or the path of a dataset partition.")
+    run: LongString | None = Field(default=None, description="For a task, the ID of its run.")
+
+
+_SUMMARY_DESCRIPTION = "The cause in a few words, such as `No worker has a GPU`."
+_RESUMES_AT_DESCRIPTION = "When the wait ends, if that time is fixed. It continues a summary such as `Will retry`."
+
+
+class TaskExplanationView(ResponseModel):
+    """A task, with one sentence that explains what it is waiting for."""
+
+    task: LongString
+    state: TaskState
+    summary: LongString = Field(description=_SUMMARY_DESCRIPTION)
+    resumes_at: UtcDatetime | None = Field(default=None, description=_RESUMES_AT_DESCRIPTION)
+    explanation: LongString
+    is_stuck: bool = Field(
+        default=False, description="The task is ready, but no running worker could take it, even if it were idle."
+    )
+    references: ResponseList[ReferenceView] = Field(default=[], description="The causes, most important first.")
+
+
 class TaskView(ResponseModel):
     """A task of a run."""
 
@@ -84,6 +113,9 @@ class TaskView(ResponseModel):
     )
     output_preview: OutputPreviewView | None = Field(
         default=None, description="The beginning of the task's output. It is set only in a list with `with_output`."
+    )
+    wait_reason: TaskExplanationView | None = Field(
+        default=None, description="Why the task is waiting, briefly. It is set only in a list with `wait_reason`."
     )
 
     def _get_cells(self) -> dict[str, object]:
@@ -293,35 +325,6 @@ class TaskDependenciesView(ResponseModel):
     upstream_count: Int64
     downstream: ResponseList[TaskView]
     downstream_count: Int64
-
-
-ReferenceType = Literal["limit", "queue", "worker", "task", "run", "workflow", "dataset"]
-
-
-class ReferenceView(ResponseModel):
-    """Something that an explanation names as the cause of a wait."""
-
-    type: ReferenceType
-    name: LongString = Field(description="Its name, the ID of a run, or the path of a dataset partition.")
-    run: LongString | None = Field(default=None, description="For a task, the ID of its run.")
-
-
-_SUMMARY_DESCRIPTION = "The cause in a few words, such as `No worker has a GPU`."
-_RESUMES_AT_DESCRIPTION = "When the wait ends, if that time is fixed. It continues a summary such as `Will retry`."
-
-
-class TaskExplanationView(ResponseModel):
-    """A task, with one sentence that explains what it is waiting for."""
-
-    task: LongString
-    state: TaskState
-    summary: LongString = Field(description=_SUMMARY_DESCRIPTION)
-    resumes_at: UtcDatetime | None = Field(default=None, description=_RESUMES_AT_DESCRIPTION)
-    explanation: LongString
-    is_stuck: bool = Field(
-        default=False, description="The task is ready, but no running worker could take it, even if it were idle."
-    )
-    references: ResponseList[ReferenceView] = Field(default=[], description="The causes, most important first.")
 
 
 class WaitReasonView(ResponseModel):

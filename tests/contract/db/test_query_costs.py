@@ -120,11 +120,14 @@ async def test_work_for_one_run_does_not_grow_with_its_succeeded_and_waiting_tas
     await insert_tasks(
         store, make_task_row(run.id, 9_000), make_task_row(run.id, 9_001, state=TaskState.FAILED, finished_at=NOW)
     )
+    other = new_run_id(NOW, 2, Random(1))
     queries: Queries = {
         "progress": lambda tx: tx.monitoring.count_progress([run]),
         "failure": lambda tx: tx.monitoring.find_failure(run.id),
         "failed": lambda tx: tx.tasks.list_failed(run.id, 5),
         "sample": lambda tx: tx.tasks.list_active_sample(run, 5),
+        "delegating": lambda tx: tx.tasks.list_delegating([run.id, other], 5),
+        "started": lambda tx: tx.tasks.list_possibly_started([run.id, other], NOW, 5),
         "table": lambda tx: tx.tasks.list_sorted(run.id, TaskFilter(limit=5), "state", 1, NOW),
         "attempts": lambda tx: tx.monitoring.list_failed_attempts(NOW, 5),
         "queues": lambda tx: (tx.monitoring.count_ready(), tx.monitoring.count_in_flight()),

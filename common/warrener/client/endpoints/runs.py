@@ -521,6 +521,7 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         limit: int = 100,
         search: str = "",
         with_output: bool = False,
+        wait_reason: bool = False,
         sort: TaskSortOrder | None = None,
         offset: int = 0,
     ) -> TaskPage:
@@ -535,6 +536,7 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             limit: The maximum number of tasks.
             search: List only the tasks whose name contains this text, in any case.
             with_output: List only the succeeded tasks that have an output, each with its `output_preview`.
+            wait_reason: Give the first 100 tasks that are waiting their `wait_reason`.
             sort: `number`, `state` (failed tasks first, then those in flight) or `duration` (longest first). It cannot
                 be combined with `after` or `since`.
             offset: With `sort`, the number of tasks to skip, which is the `next` value of the previous page.
@@ -553,6 +555,7 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             limit=limit,
             search=search or None,
             with_output=with_output or None,
+            wait_reason=wait_reason or None,
             sort=sort,
             offset=offset or None,
         )

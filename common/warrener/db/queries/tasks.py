@@ -419,6 +419,25 @@ class TaskQueries(BaseQueries):
         query = _build_select_active_sample(is_small=run.tasks <= _MAX_SAMPLED_TASKS)
         return self._select(query, {"run": run.id, "shard": run.shard, "key": get_creation_key(run.id), "limit": limit})
 
+    def list_delegating(self, run_ids: Collection[RunId], limit: int) -> Sequence[TaskRow]:
+        """Return up to `limit` deferred tasks of these runs whose work is done by a child run or an external system."""
+        is_delegating = or_(tasks.c.child_run.is_not(None), tasks.c.wait_type == DeferredWaitType.CALLBACK.value)
+        query = select(*_LIST_COLUMNS).where(IS_DELAYED, tasks.c.run.in_(sorted(run_ids)), is_delegating)
+        return self._select(query.limit(limit))
+
+    def list_possibly_started(self, run_ids: Collection[RunId], since: datetime, limit: int) -> Sequence[TaskRow]:
+        """Return up to `limit` tasks of these runs that a worker has started, or that were dispatched after `since`.
+
+        The cost depends on the number of tasks in flight in the runs' shards, and not on the size of the runs.
+        """
+        query = select(*_LIST_COLUMNS).where(
+            IS_IN_FLIGHT,
+            tasks.c.shard.in_(sorted({*map(get_run_shard, run_ids)})),
+            build_creation_key(tasks.c.run).in_(sorted(map(get_creation_key, run_ids))),
+            or_(tasks.c.state != TaskState.DISPATCHED.value, tasks.c.dispatched_at > since),
+        )
+        return self._select(query.limit(limit))
+
     def list_upstream(self, run: RunId, numbers: Collection[int], limit: int) -> dict[int, list[TaskRow]]:
         """Return up to `limit` dependencies of each of these tasks, sorted by number. Unfinished ones are preferred."""
         if not numbers:
@@ -560,6 +579,14 @@ class TaskQueries(BaseQueries):
     def list_attempts(self, ref: TaskRef) -> Sequence[EndedAttemptRow]:
         query = select(attempts).where(attempts.c.run == ref.run, attempts.c.n == ref.n)
         return self._fetch_all(EndedAttemptRow, query.order_by(attempts.c.attempt))
+
+    def list_attempts_by_task(self, run: RunId, numbers: Collection[int]) -> dict[int, list[EndedAttemptRow]]:
+        """Return the ended attempts of several tasks of a run, oldest first. Tasks without any are left out."""
+        query = select(attempts).where(attempts.c.run == run, attempts.c.n.in_(sorted(numbers)))
+        found: dict[int, list[EndedAttemptRow]] = {}
+        for row in self._fetch_all(EndedAttemptRow, query.order_by(attempts.c.attempt)) if numbers else ():
+            found.setdefault(row.n, []).append(row)
+        return found
 
     def list_usage(self, refs: Collection[TaskRef]) -> Sequence[AttemptUsageRow]:
         """Return the recorded usage and progress of these tasks' attempts, sorted by run, task and attempt."""

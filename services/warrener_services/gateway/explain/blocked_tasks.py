@@ -171,6 +171,8 @@ def _explain_finally(task: TaskRow, run: RunRow) -> Explanation | None:
 
 
 def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> Explanation | None:
+    if not upstream and task.unmet_needs > 1:  # A brief explanation does not read them.
+        return Explanation("Waiting for upstream tasks", "It is waiting for several upstream tasks to finish.")
     followed = {link["of"] for link in list_followed_maps(task.for_each) if "on" not in link}
     unfinished = [row for row in upstream if row.state not in FINAL_TASK_STATES]
     if not unfinished:

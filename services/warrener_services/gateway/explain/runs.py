@@ -7,28 +7,34 @@ task: among those that no longer wait for other tasks, the one whose wait most l
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from typing import NamedTuple
 
 from warrener.api.runs import RunPage
 from warrener.api.tasks import ReferenceView, RunExplanationView, WaitReasonView
-from warrener.core.ids import RunId, get_creation_key
+from warrener.core.ids import RunId, TaskRef, get_creation_key
 from warrener.core.run_states import RunState
 from warrener.core.task_states import DeferredWaitType, TaskState
-from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.usage_and_progress import ProgressSnapshot
 from warrener_services.gateway.explain.placement import PlacementExplainer
-from warrener_services.gateway.explain.tasks import explain_run_state, explain_tasks
+from warrener_services.gateway.explain.tasks import (
+    MAX_EXPLAINED,
+    START_OVERDUE_AFTER,
+    explain_run_state,
+    explain_tasks,
+    is_start_overdue,
+)
 from warrener_services.gateway.explanation_formatting import MAX_LISTED_NAMES
 from warrener_services.gateway.queries.runs import get_latest_progress, is_resume_pending
 
-MAX_EXPLAINED = 100
-"""The maximum number of tasks of a run, and of runs of a list, that one response explains."""
 _SAMPLE_SIZE = 10
 """How many of a run's ready, in-flight and delayed tasks each are considered for its main reason."""
-_MAX_EXAMINED_CHILDREN = 3
+_MAX_EXAMINED_RUNS, _MAX_EXAMINED_TASKS = 1_000, 200
+"""How many child runs at any depth, and how many of their started tasks, are read to decide whether a run is idle."""
 _MAX_FAILED_TASKS = 200
+_STARTED_STATES = (TaskState.DISPATCHED, TaskState.RUNNING, TaskState.CANCELLING)
 
 
 def build_run_explanation(explainer: PlacementExplainer, run: RunRow, max_tasks: int) -> RunExplanationView:
@@ -78,10 +84,10 @@ def find_wait_reason(explainer: PlacementExplainer, run: RunRow) -> WaitReasonVi
             summary=explanation.summary,
             resumes_at=explanation.resumes_at,
             explanation=explanation.text,
-            is_run_idle=run.state == RunState.ACCEPTED or _is_idle(tx, _load_sample(tx, run)),
+            is_run_idle=run.state == RunState.ACCEPTED or _is_idle(explainer, run, _load_sample(explainer, run)),
             references=[ReferenceView(type="run", name=other.id) for other in holders[:MAX_LISTED_NAMES]],
         )
-    sample = _load_sample(tx, run)
+    sample = _load_sample(explainer, run)
     task = _choose_blocking_task(explainer, run, sample)
     if task is None:
         return None
@@ -90,46 +96,69 @@ def find_wait_reason(explainer: PlacementExplainer, run: RunRow) -> WaitReasonVi
     else:
         (view,) = explain_tasks(explainer, run, [task], is_brief=True)
         reason = WaitReasonView.from_row(view, run=run.id)
-    return reason and reason.model_copy(update={"is_run_idle": _is_idle(tx, sample)})
+    return reason and reason.model_copy(update={"is_run_idle": _is_idle(explainer, run, sample)})
 
 
 class _TaskSample(NamedTuple):
-    """Some of a run's ready, in-flight and delayed tasks, and the latest progress of those that report any."""
+    """Some unfinished tasks, and the latest progress of those that report any.
+
+    `is_complete` means that the sample has all of the run's in-flight and delayed tasks.
+    """
 
     tasks: Sequence[TaskRow]
-    progress: Mapping[int, ProgressSnapshot]
+    progress: Mapping[TaskRef, ProgressSnapshot]
+    is_complete: bool = False
 
     def is_waiting_at_target(self, task: TaskRow) -> bool:
         """Return whether a task has a worker but has not begun, like a job in the queue of a cluster."""
-        return task.n in self.progress and self.progress[task.n].is_waiting
+        return task.ref in self.progress and self.progress[task.ref].is_waiting
+
+    def has_executing_task(self, now: datetime) -> bool:
+        """Return whether a worker or an external system is working on one of the tasks, or may just have begun to."""
+        return any(
+            task.wait_type is DeferredWaitType.CALLBACK
+            or (
+                task.state in _STARTED_STATES
+                and not is_start_overdue(task, now)
+                and not self.is_waiting_at_target(task)
+            )
+            for task in self.tasks
+        )
 
 
-def _load_sample(tx: Transaction, run: RunRow) -> _TaskSample:
-    """Read a sample of a run's tasks. Maps are left out, because they only wait for their items."""
+def _load_sample(explainer: PlacementExplainer, run: RunRow) -> _TaskSample:
+    """Read some of a run's ready, in-flight and delayed tasks. Maps are left out, because they wait for their items."""
+    found = explainer.tx.tasks.list_active_sample(run, _SAMPLE_SIZE)
     tasks = [
         task
-        for task in tx.tasks.list_active_sample(run, _SAMPLE_SIZE)
-        if not task.is_cache_attempt or task.state is TaskState.READY
+        for task in found
+        if not task.is_cache_attempt or task.state is TaskState.READY or is_start_overdue(task, explainer.now)
         if not (task.state is TaskState.DEFERRED and task.for_each and task.wait_type is None)
     ]
-    return _TaskSample(tasks, get_latest_progress(tx, tasks))
+    is_complete = sum(task.state is not TaskState.READY for task in found) < _SAMPLE_SIZE
+    return _TaskSample(tasks, get_latest_progress(explainer.tx, tasks), is_complete)
 
 
-def _is_idle(tx: Transaction, sample: _TaskSample) -> bool:
-    """Return whether nothing executes in a run's sample of tasks, or in their child runs.
+def _is_idle(explainer: PlacementExplainer, run: RunRow, sample: _TaskSample) -> bool:
+    """Return whether nothing executes in a run or in its child runs.
 
-    A run with many active child runs never counts as idle, because it would take too long to examine them all.
+    If the sample does not decide this, it takes one query for each level of child runs, and two for all their tasks.
     """
-    for task in sample.tasks:
-        # A short function call stays dispatched until it has finished.
-        is_started = task.state in (TaskState.DISPATCHED, TaskState.RUNNING, TaskState.CANCELLING)
-        if (is_started and not sample.is_waiting_at_target(task)) or task.wait_type is DeferredWaitType.CALLBACK:
-            return False
-    child_ids = [task.child_run for task in sample.tasks if task.child_run]
-    if len(child_ids) > _MAX_EXAMINED_CHILDREN:
+    tx, now = explainer.tx, explainer.now
+    if sample.has_executing_task(now):
         return False
-    children = tx.runs.load(child_ids)
-    return all(_is_idle(tx, _load_sample(tx, child)) for child in children.values())
+    if sample.is_complete and not any(task.child_run for task in sample.tasks):
+        return True
+    run_ids, level = [run.id], [run.id]
+    while level:
+        delegating = tx.tasks.list_delegating(level, _MAX_EXAMINED_RUNS)
+        level = [task.child_run for task in delegating if task.child_run]
+        run_ids += level
+        if len(level) < len(delegating) or len(run_ids) > _MAX_EXAMINED_RUNS:
+            return False  # An external system is working, or there are too many runs to rule anything out.
+    started = tx.tasks.list_possibly_started(run_ids, now - START_OVERDUE_AFTER, _MAX_EXAMINED_TASKS)
+    started = [task for task in started if not task.is_cache_attempt]
+    return not _TaskSample(started, get_latest_progress(tx, started)).has_executing_task(now)
 
 
 def _choose_blocking_task(explainer: PlacementExplainer, run: RunRow, sample: _TaskSample) -> TaskRow | None:
@@ -140,7 +169,7 @@ def _choose_blocking_task(explainer: PlacementExplainer, run: RunRow, sample: _T
             task.state is TaskState.UNREACHABLE or explainer.is_stuck(task, run),
             task.wait_type is DeferredWaitType.APPROVAL,
             task.state in (TaskState.READY, TaskState.CANCELLING),
-            sample.is_waiting_at_target(task),
+            sample.is_waiting_at_target(task) or is_start_overdue(task, explainer.now),
             task.state in (TaskState.WAITING, TaskState.DEFERRED) and task.child_run is None,
             task.child_run is not None,
         )

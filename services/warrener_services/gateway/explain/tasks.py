@@ -11,11 +11,12 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from warrener.api.admin import LimitView, WorkerView
-from warrener.api.tasks import TaskExplanationView
+from warrener.api.tasks import TaskExplanationView, TaskPage, TaskView
+from warrener.core.ids import TaskRef
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import SERVICE_BY_KIND, SITE_BOUND_KINDS, TaskKind
 from warrener.core.task_queues import ACCOUNT_SEPARATOR, SITE_BOUND_QUEUES, get_queue_target
-from warrener.core.task_states import TaskFlag, TaskState
+from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import SCHEDULE_ORIGIN
 from warrener.db.rows.tasks import EndedAttemptRow, TaskRow, list_failed_tries
@@ -46,33 +47,74 @@ from warrener_services.gateway.explanation_formatting import (
 from warrener_services.gateway.queries.limits import describe_full_limit, describe_rate_limits
 from warrener_services.gateway.queries.runs import get_latest_progress
 
+MAX_EXPLAINED = 100
+"""The maximum number of tasks of a run, and of runs of a list, that one response explains."""
 _MAX_UPSTREAM_TASKS = 50
 """The maximum number of dependencies that are read to explain a task."""
 _UNREACHABLE_SUMMARY = "Its worker is not responding"
+START_OVERDUE_AFTER = timedelta(seconds=5)
+"""How long a dispatched task may be executing without the scheduler's knowledge.
+
+A function call stays dispatched while it runs, until its worker requests a lease for it after one second.
+"""
+
+
+def is_start_overdue(task: TaskRow, now: datetime) -> bool:
+    """Return whether a task has been dispatched for so long that no worker can have started it."""
+    return task.state is TaskState.DISPATCHED and now - (task.dispatched_at or now) >= START_OVERDUE_AFTER
+
+
+def add_task_wait_reasons(explainer: PlacementExplainer, run: RunRow, page: TaskPage) -> TaskPage:
+    """Return a page of a run's tasks in which the first `MAX_EXPLAINED` waiting ones have their `wait_reason`."""
+    refs = [TaskRef(run.id, view.n) for view in page.tasks if _is_waiting(view)][:MAX_EXPLAINED]
+    # A list omits columns that an explanation needs. Users do not see the attempts that only check the cache.
+    tasks = [
+        task
+        for task in explainer.tx.tasks.load(refs).values()
+        if not task.is_cache_attempt or task.state is TaskState.READY or is_start_overdue(task, explainer.now)
+    ]
+    reasons = {reason.task: reason for reason in explain_tasks(explainer, run, tasks, is_brief=True)}
+    views = [view.model_copy(update={"wait_reason": reasons.get(view.name)}) for view in page.tasks]
+    return page.model_copy(update={"tasks": views})
+
+
+def _is_waiting(task: TaskView) -> bool:
+    """Return whether a task is waiting for something other than its own work, its items or its child run."""
+    if task.state is TaskState.RUNNING:
+        return task.progress is not None and task.progress.is_waiting
+    return task.wait_type is not None if task.state is TaskState.DEFERRED else task.state not in FINAL_TASK_STATES
 
 
 def explain_tasks(
     explainer: PlacementExplainer, run: RunRow, tasks: Sequence[TaskRow], *, is_brief: bool = False
 ) -> list[TaskExplanationView]:
-    """Explain some tasks of a run. With `is_brief`, leave out the position in the queue and further advice."""
+    """Explain some tasks of a run.
+
+    With `is_brief`, leave out the position in the queue and further advice, and name a dependency only if it is the
+    last one. The number of queries then does not depend on the number of tasks.
+    """
     tx = explainer.tx
     has_limits = any(task.limits and task.state is TaskState.READY for task in tasks)
     limits, progress = explainer.limits if has_limits else {}, get_latest_progress(tx, tasks)
     context = load_run_explanation_context(tx, run, tasks)
-    blocked = [task.n for task in tasks if task.unmet_needs or (task.state is TaskState.READY and not is_brief)]
-    upstream = tx.tasks.list_upstream(run.id, blocked, _MAX_UPSTREAM_TASKS)
+    if is_brief:
+        upstream = tx.tasks.list_upstream(run.id, [task.n for task in tasks if task.unmet_needs == 1], 1)
+    else:
+        blocked = [task.n for task in tasks if task.unmet_needs or task.state is TaskState.READY]
+        upstream = tx.tasks.list_upstream(run.id, blocked, _MAX_UPSTREAM_TASKS)
+    attempts = tx.tasks.list_attempts_by_task(run.id, [task.n for task in tasks if task.attempt])
     views = []
     for task in tasks:
         explanation = explain_task_state(
             task,
             run,
             upstream.get(task.n, ()),
-            tx.tasks.list_attempts(task.ref) if task.attempt else (),
+            attempts.get(task.n, ()),
             explainer.workers,
             explainer.now,
             crash_count=explainer.crash_counts[task.ref] if task.attempt else 0,
             limits=limits,
-            progress=progress.get(task.n),
+            progress=progress.get(task.ref),
             context=context,
             explainer=explainer,
             is_brief=is_brief,
@@ -159,7 +201,8 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
             advice += "" if explainer is None else explainer.describe_queue_position(task, run)
             return ready.extend(after=advice + _explain_site_unavailable(task, run, workers))
         case TaskState.DISPATCHED:
-            return Explanation("Sent to a worker", _explain_dispatched(task, now))
+            summary = "No worker has started it" if is_start_overdue(task, now) else "Sent to a worker"
+            return Explanation(summary, _explain_dispatched(task, now))
         case TaskState.RUNNING:
             running = _explain_running(task, attempts, workers, now, progress)
             return running.extend(after=context.describe_past_waits(task))

@@ -368,11 +368,11 @@ def build_task_views(tx: Transaction, rows: Sequence[TaskRow], maps: Mapping[int
     return build_views(rows, build)
 
 
-def get_latest_progress(tx: Transaction, rows: Sequence[TaskRow]) -> Mapping[int, ProgressSnapshot]:
-    """Return the latest progress report with a message for each running task of a run, keyed by task number."""
+def get_latest_progress(tx: Transaction, rows: Sequence[TaskRow]) -> Mapping[TaskRef, ProgressSnapshot]:
+    """Return the latest progress report with a message for each of these tasks that is running."""
     attempts = {row.attempt_ref for row in rows if row.state in LEASED_STATES}
     return {
-        item.n: progress
+        TaskRef(item.run, item.n): progress
         for item in tx.tasks.list_usage([row.ref for row in rows if row.state in LEASED_STATES])
         if AttemptRef(item.run, item.n, item.attempt) in attempts
         and (progress := parse_progress(item.progress)) is not None

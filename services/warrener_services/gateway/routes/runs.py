@@ -43,7 +43,8 @@ from warrener.messages.control import RunCompletionStatus
 from warrener.scheduling.joins import ON_SUCCEEDED, EdgeCondition
 from warrener.workflows.spec.params import parse_params
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.explain.runs import MAX_EXPLAINED, add_wait_reasons, build_run_explanation
+from warrener_services.gateway.explain.runs import add_wait_reasons, build_run_explanation
+from warrener_services.gateway.explain.tasks import MAX_EXPLAINED
 from warrener_services.gateway.queries.runs import (
     build_archived_run_view,
     build_run_detail,

@@ -26,7 +26,7 @@ from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
 from warrener.db.rows.tasks import TaskFilter
 from warrener_services.gateway.explain.blocked_tasks import find_pending_map
-from warrener_services.gateway.explain.tasks import explain_tasks
+from warrener_services.gateway.explain.tasks import add_task_wait_reasons, explain_tasks
 from warrener_services.gateway.queries.runs import build_task_detail, find_run, find_task
 from warrener_services.gateway.queries.tasks import (
     build_output_page,
@@ -75,6 +75,7 @@ class ListTasksRequest(RequestModel):
     with_output: bool = Field(
         default=False, description="Only succeeded tasks that have an output, each with its `output_preview`."
     )
+    wait_reason: bool = Field(default=False, description="Whether to explain the first 100 tasks that are waiting.")
     sort: TaskSortOrder | None = Field(
         default=None,
         description="`state` puts failed tasks first and tasks in flight next, and `duration` the longest first. "
@@ -105,10 +106,20 @@ async def list_tasks(run: RunIdParam, request: Annotated[ListTasksRequest, Query
         if request.after is not None or request.since is not None:
             raise InvalidRequestError("sort: cannot be combined with `after` or `since`; select a page with `offset`")
         build = partial(build_sorted_task_page, sort=sort, offset=request.offset, now=gateway.clock.now())
-        return await gateway.read(lambda tx: build(tx, find_run(tx, run).id, filters))
-    if request.offset:
+    elif request.offset:
         raise InvalidRequestError("offset: requires `sort`; without it, select a page with `after`")
-    return await gateway.read(lambda tx: build_task_page(tx, find_run(tx, run).id, filters, request.since))
+    else:
+        build = partial(build_task_page, since=request.since)
+    create_explainer = await gateway.get_explainer_factory() if request.wait_reason else None
+
+    def read(tx: Transaction) -> TaskPage:
+        row = find_run(tx, run)
+        page = build(tx, row.id, filters)
+        if create_explainer is None or row.is_finished:
+            return page
+        return add_task_wait_reasons(create_explainer(tx), row, page)
+
+    return await gateway.read(read)
 
 
 @router.get("/tasks/{name:task}", summary="Get a task with its output and attempts")

@@ -163,6 +163,7 @@ async def test_unfinished_run_shows_a_failed_item_but_not_a_tolerated_failure(ui
     page = await ui_server.fetch(f"/runs/{run}?view=tasks")
     assert get_text(page, ".notice.tone-danger .notice-title") == "each[a] failed"
     assert list_texts(page, "#task-rows tr:has(.badge) [data-row-link]") == ["optional"]
+    assert get_text(page, "#task-rows .wait-summary") == "Needs approval"
 
 
 async def test_pages_display_no_credentials_but_their_forms_use_the_true_values(ui_server: UiServer):

@@ -6,6 +6,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from sqlalchemy import event
 
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, job, make_job_worker
@@ -99,6 +100,74 @@ def test_run_is_idle_only_if_its_child_runs_are(harness: EventsHarness, function
     harness.advance_and_settle()
     reason = get_reason(harness, run)
     assert (reason.task, reason.is_run_idle) == ("gate", is_idle)
+
+
+def test_dispatched_task_is_a_wait_reason_once_no_worker_can_have_started_it(harness: EventsHarness) -> None:
+    run = harness.start_run({"a": call()})
+    assert get_reason(harness, run) is None
+    harness.advance_and_settle(seconds=5)
+    reason = get_reason(harness, run)
+    assert (reason.task, reason.summary, reason.is_run_idle) == ("a", "No worker has started it", True)
+    harness.grant(next(item for item in harness.workers.values() if item.kind == "call"), harness.last_dispatch("a"))
+    assert get_reason(harness, run) is None
+
+
+@pytest.mark.parametrize(("function", "is_idle"), [("demo.f", False), ("absent.f", True)])
+def test_run_is_idle_only_if_all_of_many_nested_runs_are(harness: EventsHarness, function: str, is_idle: bool) -> None:
+    workflows = {
+        "gated": {"tasks": {"gate": call(approve=True)}},
+        "outer": {"tasks": {"nested": {"workflow": "inner"}}},
+        "inner": {"tasks": {"a": call(function)}},
+    }
+    tasks = {**{f"t{n}": {"workflow": "gated"} for n in range(12)}, "last": {"workflow": "outer"}}
+    run = harness.start_run(tasks, top={"workflows": workflows})
+    harness.advance_and_settle()
+    reason = get_reason(harness, run)
+    assert (reason.summary, reason.is_run_idle) == ("Needs approval", is_idle)
+
+
+def test_list_of_tasks_has_the_wait_reasons_of_their_own_explanations(harness: EventsHarness) -> None:
+    harness.client.set_limit("db", 0)
+    tasks = {
+        "limited": call(limits=["db"]),
+        "stuck": call("absent.f"),
+        "retried": call(retry={"count": 1, "delay": "1h"}),
+        "awaiting": call(awaits={"dataset": "sst/2026"}),
+        "after-one": call(needs=["stuck"]),
+        "after-two": call(needs=["stuck", "limited"]),
+        "each": call("absent.f", for_each=["x"]),
+        "failed": call(retry=0, allow_failure=True),
+    }
+    run = harness.start_run(tasks)
+    harness.finish_attempts(cause="exit")
+    reasons = {task.name: task.wait_reason for task in harness.client.list_tasks(run, wait_reason=True).tasks}
+    assert {name for name, reason in reasons.items() if reason is None} == {"each", "failed"}
+    for reason in filter(None, reasons.values()):
+        full = harness.client.explain_task(run, reason.task)
+        assert (reason.summary, reason.resumes_at, reason.is_stuck) == (full.summary, full.resumes_at, full.is_stuck)
+    assert not any(task.wait_reason for task in harness.client.list_tasks(run).tasks)
+
+
+def test_queries_for_wait_reasons_do_not_grow_with_tasks_or_child_runs(harness: EventsHarness) -> None:
+    def count_queries(size: int) -> int:
+        kinds = {
+            "retried": call(retry={"count": 1, "delay": "1h"}),
+            "stuck": call("absent.f"),
+            "after": call(needs=["stuck0"]),
+        }
+        run = harness.start_run({f"{name}{n}": task for name, task in kinds.items() for n in range(size)})
+        harness.finish_attempts(cause="exit")
+        workflows = {"gated": {"tasks": {"gate": call(approve=True)}}}
+        parent = harness.start_run({f"t{n}": {"workflow": "gated"} for n in range(size)}, top={"workflows": workflows})
+        harness.advance_and_settle()
+        statements.clear()
+        assert all(task.wait_reason for task in harness.client.list_tasks(run, wait_reason=True).tasks)
+        assert harness.client._send(HttpRequest("GET", f"/runs/{parent}/explanation", {"max_tasks": 0}))["wait_reason"]
+        return len(statements)
+
+    statements: list[str] = []
+    event.listen(harness._database, "before_cursor_execute", lambda *args: statements.append(args[2]))
+    assert count_queries(2) >= count_queries(12) > 0
 
 
 def test_explanation_counts_dependencies_that_it_does_not_read(harness: EventsHarness) -> None:

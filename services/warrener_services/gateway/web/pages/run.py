@@ -191,7 +191,7 @@ async def _load_tasks(request: Request, gateway: GatewayContext, run: str, *, wi
     filters: dict[str, Any] = _read_query(request, "group", "search", "sort")
     if states := [state for state in request.query_params.getlist("state") if state]:
         filters["state"] = states
-    fixed = {"limit": TASKS_PER_PAGE, "with_output": with_output}
+    fixed = {"limit": TASKS_PER_PAGE, "with_output": with_output, "wait_reason": not with_output}
     defaults = {"sort": "number" if with_output else "state"}
     try:
         query = parse_query(tasks.ListTasksRequest, defaults | filters | _read_query(request, "offset") | fixed)

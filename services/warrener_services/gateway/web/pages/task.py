@@ -76,7 +76,8 @@ async def show_task(
     inputs, inputs_problem = await _load_inputs(gateway, task, selected_attempt)
     items = None
     if task.items is not None:
-        items = await tasks.list_tasks(run, tasks.ListTasksRequest(group=name, sort="state", limit=_MAX_ITEMS), gateway)
+        query = tasks.ListTasksRequest(group=name, sort="state", limit=_MAX_ITEMS, wait_reason=True)
+        items = await tasks.list_tasks(run, query, gateway)
     has_log = task.kind not in WORKERLESS_KINDS and task.items is None
     return render(
         request,
