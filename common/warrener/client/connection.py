@@ -60,6 +60,8 @@ class GatewayConnection(ABC):
         while True:
             try:
                 response = await self._send_once(request.method, request.full_path, request.timeout_s, **request.kwargs)
+                if request.returns_text and response.is_success:
+                    return response.text
                 return parse_response(response, self._address)
             except (GatewayUnavailableError, OverloadedError) as error:
                 delay_s = retrier.next_delay_s(error)

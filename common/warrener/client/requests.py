@@ -62,6 +62,8 @@ class HttpRequest:
     """The body, which is sent as JSON. A `bytes` value is already encoded as JSON."""
     idempotent: bool = True
     timeout_s: float = TIMEOUT_S
+    returns_text: bool = False
+    """Whether a successful response is plain text instead of JSON."""
 
     @property
     def full_path(self) -> str:

@@ -233,6 +233,7 @@ class Client(_BlockingWrapper[_CombinedClientApi]):
     get_log_page = blocking(_CombinedClientApi.get_log_page)
     get_logs = blocking(_CombinedClientApi.get_logs)
     get_combined_log_page = blocking(_CombinedClientApi.get_combined_log_page)
+    get_log_text = blocking(_CombinedClientApi.get_log_text)
     get_full_log_page = blocking(_CombinedClientApi.get_full_log_page)
 
     # Administration

@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.databases import make_run_row, make_task_row
 from warrener.client.async_client import AsyncClient
+from warrener.core.errors import NotFoundError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store, Transaction
@@ -84,7 +85,7 @@ async def test_waiting_request_returns_new_output_and_then_the_end(task: Running
     assert (page["chunks"], page["open"]) == ([], False)
 
 
-async def test_client_reads_a_log_in_pages(task: RunningTask, client: AsyncClient) -> None:
+async def test_client_reads_a_log_in_pages_and_as_text(task: RunningTask, client: AsyncClient) -> None:
     await task.write(("stdout", 0, "one\n", 0), ("stderr", 0, "two\n", 4))
     for query, texts in (
         ({"wait_s": 60}, ["one\n", "two\n"]),
@@ -92,6 +93,12 @@ async def test_client_reads_a_log_in_pages(task: RunningTask, client: AsyncClien
         ({"tail": 2}, ["o\n"]),
     ):
         assert [chunk.text for chunk in (await client.get_combined_log_page(task.run, "a", **query)).chunks] == texts
+    assert [await client.get_log_text(task.run, "a", stream=name) for name in (None, "stderr")] == [
+        "one\ntwo\n",
+        "two\n",
+    ]
+    with pytest.raises(NotFoundError):
+        await client.get_log_text(task.run, "b")
 
 
 async def test_log_says_when_its_worker_has_stopped_sending(task: RunningTask) -> None:

@@ -689,6 +689,27 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         path = build_path("runs", run, "tasks", task, "logs", "combined")
         return await self._send(CombinedLogPage, HttpRequest("GET", path, query, timeout_s=TIMEOUT_S + wait_s))
 
+    async def get_log_text(
+        self, run: str, task: str, *, attempt: int | None = None, stream: Literal["stdout", "stderr"] | None = None
+    ) -> str:
+        """Return a task's whole log, as the web UI downloads it. A very long log is read from the job's site.
+
+        A line in square brackets marks each place where text is missing. The log is held in memory; to read it in
+        parts, use `get_full_log_page`.
+
+        Args:
+            run: The ID of the run.
+            task: The name of the task.
+            attempt: The number of the attempt. The default is the latest attempt.
+            stream: The output stream to read. The default is both, in the order in which they were printed.
+
+        Raises:
+            NotFoundError: If the run, the task or the attempt does not exist.
+        """
+        path = build_path("runs", run, "tasks", task, "logs", "text")
+        query = {"attempt": attempt, "stream": stream}
+        return await self._send(str, HttpRequest("GET", path, query, returns_text=True))
+
     async def get_full_log_page(
         self, run: str, task: str, *, attempt: int | None = None, start: int = 0
     ) -> FullLogPageView:
