@@ -11,7 +11,10 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner, Result
 
+from tests.support.gateway import TOKEN, make_settings, run_gateway
 from tests.support.run_shapes import Shape, make_chain, make_independent, make_pipelines, simulate_run
+from tests.support.sample_data.enormous import write_large_run
+from tests.support.servers.process import HOST, find_free_port
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
@@ -19,6 +22,7 @@ from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store
 from warrener.db.rows.logs_and_messages import LogChunkRow
+from warrener.db.store import open_store
 from warrener_services.cli.__main__ import app
 from warrener_services.gateway.web.charts.graph import render_graph
 from warrener_services.gateway.web.charts.timeline import render_timeline
@@ -71,6 +75,28 @@ async def test_report_is_self_contained_and_safe_with_hostile_text(
         assert text in document.text
     assert (await _report(settings, run.id, "-o", "-")).stdout.lstrip().startswith("<!doctype html>")
     assert isinstance((await _report(settings, run.id, "-o", "no/such/file")).exception, InvalidRequestError)
+
+
+@pytest.mark.parametrize(
+    ("shape", "size"),
+    [("map", 300), *(pytest.param(shape, 100_000, marks=pytest.mark.slow) for shape in ("map", "graph"))],
+)
+async def test_report_from_a_remote_gateway_stays_small(tmp_path: Path, shape: str, size: int) -> None:
+    settings = make_settings(tmp_path, listen=f"http://{HOST}:{find_free_port()}", token=TOKEN)
+    async with run_gateway(settings), open_store(settings.store_url) as store:
+        run = await write_large_run(store, size, shape, "failed")
+        # The CLI shares no files with the gateway.
+        env = {"WARRENER_GATEWAY": settings.listen_url, "WARRENER_STATE": str(tmp_path / "other")}
+        denied, result = [
+            await asyncio.to_thread(CliRunner(env=env | token).invoke, app, ["report", run, "-o", "-"])
+            for token in ({}, {"WARRENER_TOKEN": TOKEN})
+        ]
+    assert denied.exit_code != 0
+    assert result.exit_code == 0, result.exception
+    assert len(result.stdout) < 500_000
+    assert TOKEN not in result.stdout
+    for text in ("Failures", "Critical path", "Resource use"):
+        assert text in _Document(result.stdout).text
 
 
 @pytest.mark.parametrize(
