@@ -6,9 +6,13 @@ from collections import Counter
 from dataclasses import replace
 from datetime import timedelta
 from itertools import pairwise
+from typing import Any
 from unittest.mock import patch
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from sqlalchemy import Connection
 
 from tests.support.databases import NOW
 from tests.support.run_shapes import make_mosaic, make_pipelines, simulate_run, to_groupable_tasks
@@ -16,10 +20,10 @@ from warrener.core.task_states import TaskState
 from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, TaskChanges
 from warrener.db.queries.run_graphs import RunGraphQueries
-from warrener.db.rows.run_graphs import TaskGroupingRow, get_revision
+from warrener.db.rows.run_graphs import AttemptColumns, TaskGroupingRow, get_revision
 from warrener.db.rows.tasks import AttemptUsageRow, ConditionalTaskUpdate
 from warrener.messages.usage_and_progress import RequestedResources, ResourceUsage
-from warrener.scheduling.task_groups import group_tasks
+from warrener.scheduling.task_groups import NO_GROUP, group_tasks
 from warrener_services.gateway.run_graphs import critical_path, snapshots
 from warrener_services.gateway.run_graphs.reader import RunGraphReader
 
@@ -78,6 +82,42 @@ async def test_only_changed_blocks_are_read_again(store: Store) -> None:
         await store.apply(lambda _: (None, ChangeSet(tasks=TaskChanges(updated=[update]))))
         assert (await reader.get_graph(run)).counts == counts + Counter(skipped=1) - Counter(waiting=1)
         assert read.call_count == 5
+
+
+async def test_timeline_fetches_far_fewer_rows_than_the_run_has_tasks(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for module in (snapshots, critical_path):
+        monkeypatch.setattr(module, "BLOCK_SIZE", 512)
+    changes = simulate_run(make_mosaic(300), slots=50, failure_rate=0.1)
+    await store.apply(lambda _: (None, changes))
+    reader, (run,) = RunGraphReader(store), changes.runs.new
+    await reader.get_graph(run)
+    execute, row_counts = Connection._execute_clauseelement, list[int]()
+
+    def execute_and_count(*args: Any, **options: Any) -> Any:
+        result = execute(*args, **options).freeze()
+        row_counts.append(len(result.data))
+        return result()
+
+    with patch.object(Connection, "_execute_clauseelement", execute_and_count):
+        await reader.get_timeline(run, NOW)
+    assert 0 < sum(row_counts) < 30 < len(changes.tasks.new) / 30
+
+
+@given(st.lists(st.tuples(st.integers(0, 5), *[st.integers(0, 9).map(float)] * 3), min_size=1))
+def test_times_of_a_block_are_ordered_and_split_by_group(rows: list[tuple[int, float, float, float]]) -> None:
+    rows.sort(key=lambda row: (row[0], row[3]))
+    members = bytes([0, 1, 0, NO_GROUP, 1, 0])
+    attempts = AttemptColumns(*zip(*rows, strict=True), ["failed"] * len(rows))
+    times = snapshots._build_block_times(attempts, members, range(6))
+    for n, group in enumerate(members):
+        expected, end_s = [], snapshots.NO_END
+        for _, *given_s, own_end_s in (row for row in rows if row[0] == n and group != NO_GROUP):
+            ready_s, start_s = (min(max(time_s, end_s), own_end_s) for time_s in given_s)
+            expected.append((n, min(ready_s, start_s), start_s, end_s := own_end_s, "failed"))
+        assert [row for row in zip(*times.by_group.get(group, ()), strict=True) if row[0] == n] == expected
+        assert times.ends_s[n] == end_s
 
 
 async def test_resources_are_summed_by_group_from_the_latest_attempts(store: Store) -> None:

@@ -3,6 +3,9 @@
 No column or index exists for these queries, so that they cost the scheduler nothing. A query gets the group of each
 task from a parameter that has one byte for each task number, like `TaskGrouping.members`. Most queries read one range
 of task numbers, so that the gateway can cache their results and repeat them only where tasks have changed.
+
+A query with a value for each task returns them as arrays in a single row. Fetching a row takes longer than computing
+it, and SQLite's driver competes for the interpreter lock once for each row, which slows down an embedded scheduler.
 """
 
 from __future__ import annotations
@@ -14,6 +17,8 @@ from functools import cache
 from typing import Any
 
 from sqlalchemy import (
+    ARRAY,
+    JSON,
     BigInteger,
     ColumnElement,
     Double,
@@ -21,6 +26,7 @@ from sqlalchemy import (
     LargeBinary,
     Select,
     Table,
+    Text,
     and_,
     bindparam,
     case,
@@ -30,6 +36,7 @@ from sqlalchemy import (
     literal_column,
     select,
     type_coerce,
+    union_all,
 )
 
 from warrener.core.ids import RunId
@@ -38,7 +45,7 @@ from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
 from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.map_tasks import VISIBLE_STATE
 from warrener.db.queries.tasks import build_group_index, parse_condition
-from warrener.db.rows.run_graphs import AttemptTimes, GroupStateCount, MapExtent, TaskGroupingRow
+from warrener.db.rows.run_graphs import AttemptColumns, GroupStateCount, MapExtent, TaskGroupingRow
 from warrener.db.tables import (
     attempts,
     audit_entries,
@@ -134,7 +141,8 @@ class RunGraphQueries(BaseQueries):
         is_each = case((needs.c.condition == ON_EACH.on, 1), else_=0)
         packed = cast(needs.c.n, BigInteger) * literal(2**EDGE_BITS, BigInteger) + needs.c.upstream * 2 + is_each
         in_range = needs.c.upstream.between(upstreams.start, upstreams.stop - 1)
-        return self._connection.scalars(select(packed).where(needs.c.run == run, in_range)).all()
+        query = select(_build_array(self._dialect, packed)).where(needs.c.run == run, in_range)
+        return self._connection.scalar(query) or []
 
     def list_maps(self, run: RunId) -> list[MapExtent]:
         """Return the maps of a run that have items."""
@@ -171,16 +179,17 @@ class RunGraphQueries(BaseQueries):
         rows = self._connection.execute(_build_count_by_group(self._dialect), bound).all()
         return [GroupStateCount(*row[1:]) for row in rows], max((row[0] or 0 for row in rows), default=0)
 
-    def list_attempt_times(self, run: RunId, numbers: range, accepted_at: datetime) -> list[AttemptTimes]:
-        """Return the times of some tasks' attempts, sorted by task and attempt. They are plain tuples, for speed.
+    def list_attempt_times(self, run: RunId, numbers: range, accepted_at: datetime) -> AttemptColumns:
+        """Return the times of some tasks' attempts.
 
         Tasks that are waiting and attempts that only check the cache are left out. A task that has ended without an
         attempt has an entry that takes no time, and one that is deferred without an attempt has only infinite times.
         """
         bound = {**_bind_range(run, numbers), "origin": to_microseconds(accepted_at)}
-        earlier, latest = (self._connection.execute(query, bound).all() for query in _build_attempt_times())
-        rows: list[Any] = sorted([*earlier, *latest], key=lambda row: row[0]) if earlier else [*latest]
-        return rows
+        row = self._connection.execute(_build_attempt_times(self._dialect), bound).one()
+        own_numbers, *times_us, states = (values or [] for values in row)
+        ready_s, start_s, end_s = ([time_us * 1e-6 for time_us in values] for values in times_us)
+        return AttemptColumns(own_numbers, ready_s, start_s, end_s, states)
 
     def list_task_labels(self, run: RunId, numbers: Collection[int]) -> dict[int, tuple[str, str, bool]]:
         """Return the name and the state of a few tasks, and whether they got a cached result, by task number."""
@@ -196,6 +205,13 @@ class RunGraphQueries(BaseQueries):
             _build_range_condition(usage), usage.c.usage.is_not(None)
         )
         return [(n, text, run_s) for n, text, run_s in self._connection.execute(query, _bind_range(run, numbers))]
+
+
+def _build_array(dialect: str, value: ColumnElement[Any]) -> ColumnElement[Any]:
+    """Return an aggregate that is read as a list of all values. Without any rows, it is empty or `None`."""
+    if dialect == "postgresql":
+        return func.array_agg(value, type_=ARRAY(value.type, dimensions=1))
+    return func.json_group_array(cast(value, value.type), type_=JSON)  # SQLite allows any value in any column.
 
 
 def _to_seconds(microseconds: ColumnElement[Any]) -> ColumnElement[float]:
@@ -240,14 +256,17 @@ def _build_count_by_group(dialect: str) -> Select[Any]:
 
 
 @cache
-def _build_attempt_times() -> tuple[Select[Any], Select[Any]]:
-    """Return the queries for the earlier attempts and for the latest attempts of a range of tasks."""
+def _build_attempt_times(dialect: str) -> Select[Any]:
+    """Return a query for the `AttemptColumns` of a range of tasks, with times in microseconds."""
 
-    def select_times(table: Table, *times: ColumnElement[Any]) -> Select[Any]:
+    def select_times(
+        table: Table, position: ColumnElement[int], state: ColumnElement[str], *times: ColumnElement[Any]
+    ) -> Select[Any]:
         # A missing time is replaced by the next one, so that its phase takes no time.
         filled = (func.coalesce(*times[index:], literal_column(str(_NOT_YET))) for index in range(len(times)))
-        offsets = (_to_seconds(_as_number(time) - bindparam("origin", type_=BigInteger)) for time in filled)
-        return select(table.c.n, *offsets).where(_build_range_condition(table))
+        offsets = (_as_number(time) - bindparam("origin", type_=BigInteger) for time in filled)
+        columns = position.label("position"), table.c.n, *offsets, type_coerce(state, Text)
+        return select(*columns).where(_build_range_condition(table))
 
     outcome = case(
         (attempts.c.transition.in_([TaskTransition.SUCCEED, TaskTransition.REPEAT]), TaskState.SUCCEEDED.value),
@@ -256,12 +275,13 @@ def _build_attempt_times() -> tuple[Select[Any], Select[Any]]:
         (attempts.c.started_at.is_(None), TaskState.EXPIRED.value),
         else_=TaskState.FAILED.value,
     )
-    earlier = select_times(attempts, *attempts.c["ready_at", "started_at", "ended_at"]).add_columns(outcome)
-    earlier = earlier.where(~attempts.c.is_cache_attempt).order_by(attempts.c.n, attempts.c.attempt)
+    earlier = select_times(attempts, attempts.c.attempt, outcome, *attempts.c["ready_at", "started_at", "ended_at"])
+    earlier = earlier.where(~attempts.c.is_cache_attempt)
     has_no_attempt = _has_flag(TaskFlag.CACHE_ATTEMPT) | and_(
         tasks.c.state == TaskState.DEFERRED, tasks.c.started_at.is_(None)
     )
     ready_at = case((~has_no_attempt, _as_number(tasks.c.ready_at)))
-    latest = select_times(tasks, ready_at, _STARTED_AT, tasks.c.finished_at).add_columns(tasks.c.state)
-    has_times = VISIBLE_STATE != TaskState.WAITING
-    return earlier, latest.where(has_times).order_by(tasks.c.n)
+    latest = select_times(tasks, tasks.c.attempt + 1, tasks.c.state, ready_at, _STARTED_AT, tasks.c.finished_at)
+    latest = latest.where(VISIBLE_STATE != TaskState.WAITING)
+    _position, *columns = union_all(earlier, latest).order_by("n", "position").subquery().c
+    return select(*(_build_array(dialect, column) for column in columns))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import NamedTuple
@@ -70,3 +71,13 @@ class AttemptTimes(NamedTuple):
     start_s: float
     end_s: float
     state: str
+
+
+class AttemptColumns(NamedTuple):
+    """The fields of many `AttemptTimes` as columns, sorted by task and attempt."""
+
+    numbers: Sequence[int]
+    ready_s: Sequence[float]
+    start_s: Sequence[float]
+    end_s: Sequence[float]
+    states: Sequence[str]

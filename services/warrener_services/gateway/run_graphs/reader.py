@@ -64,6 +64,11 @@ class RunGraphReader:
         async with self._open(run) as cached:
             return build_graph_view(run.id, await self._refresh(run, cached))
 
+    def count_tasks_without_times(self, run: RunId) -> int:
+        """Return about how many tasks the run's timeline would have to read, as of the latest `get_graph`."""
+        cached = self._runs.get(run)
+        return 0 if cached is None else cached.snapshot.count_tasks_without_times()
+
     async def find_group(self, run: RunRow, name: str) -> GroupMembers | None:
         """Return the tasks of the group with this name in a run's graph, or `None` if it has no such group."""
         async with self._open(run) as cached:

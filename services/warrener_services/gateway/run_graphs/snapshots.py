@@ -7,15 +7,16 @@ lets the event loop serve other requests in between, on PostgreSQL.
 
 from __future__ import annotations
 
+import sys
 from array import array
-from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from typing import NamedTuple
+from itertools import compress, groupby, repeat
+from operator import eq
 
 from warrener.db.base import Transaction
-from warrener.db.rows.run_graphs import AttemptTimes, GroupStateCount, MapExtent
+from warrener.db.rows.run_graphs import AttemptColumns, GroupStateCount, MapExtent
 from warrener.db.rows.runs import RunRow
 from warrener.scheduling.task_groups import NO_GROUP, TaskGrouping
 
@@ -23,16 +24,7 @@ BLOCK_SIZE = 4_096
 """The number of task numbers in a block. Reading one takes a few milliseconds."""
 NO_END = float("-inf")
 """The end time of a task that has had no attempt."""
-
-
-class AttemptColumns(NamedTuple):
-    """The fields of many `AttemptTimes` as compact columns, sorted by task and attempt."""
-
-    numbers: Sequence[int]
-    ready_s: Sequence[float]
-    start_s: Sequence[float]
-    end_s: Sequence[float]
-    states: Sequence[str]
+_NO_ATTEMPTS = AttemptColumns((), (), (), (), ())
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +68,10 @@ class RunSnapshot:
     def get_group(self, n: int) -> int:
         """Return the index of the group of a task or a map."""
         return self.grouping.members[n] if n < len(self.grouping.members) else NO_GROUP
+
+    def count_tasks_without_times(self) -> int:
+        """Return about how many tasks a timeline would have to read."""
+        return sum(count.number for block in self.blocks.values() if block.times is None for count in block.counts)
 
     def iter_columns(self, group: int) -> Iterator[AttemptColumns]:
         """Yield the attempts of a group, block by block."""
@@ -126,31 +122,43 @@ def refresh_snapshot(tx: Transaction, run: RunRow, old: RunSnapshot, *, with_tim
             counts, last_change = tx.graphs.count_by_group(run.id, numbers.start, own_members)
             block, cursor = TaskBlock(own_members, counts), max(cursor, last_change)
         if with_times and block.times is None:
-            attempts = tx.graphs.list_attempt_times(run.id, numbers, run.accepted_at) if block.counts else []
+            attempts = tx.graphs.list_attempt_times(run.id, numbers, run.accepted_at) if block.counts else _NO_ATTEMPTS
             block = replace(block, times=_build_block_times(attempts, members, numbers))
         blocks[index] = block
     new = RunSnapshot(old.grouping, members, maps, blocks, cursor, finished_at)
     return old if new == old else new
 
 
-def _build_block_times(attempts: Iterable[AttemptTimes], members: bytes, numbers: range) -> BlockTimes:
-    by_group = defaultdict[int, list[tuple[int, float, float, float, str]]](list)
-    ends_s, states = array("d", [NO_END]) * len(numbers), dict[str, str]()
-    for n, ready_s, start_s, end_s, state in attempts:
-        if (group := members[n]) == NO_GROUP:
+def _build_block_times(attempts: AttemptColumns, members: bytes, numbers: range) -> BlockTimes:
+    """Split attempts by group. It works on whole columns, because a loop over the attempts is several times slower."""
+    attempts, groups = _order_times(attempts), [members[n] for n in attempts.numbers]
+    by_group, ends_s = {}, dict[int, float]()
+    for group, same in groupby(sorted(range(len(groups)), key=groups.__getitem__), key=groups.__getitem__):
+        if group == NO_GROUP:
             continue
-        offset = n - numbers.start
-        earliest_s, ends_s[offset] = ends_s[offset], end_s
-        times = ready_s, start_s, end_s
-        # A requeued task keeps the time at which it first became ready, and a worker's own clock determines the start.
-        if not earliest_s <= ready_s <= start_s <= end_s:
-            started_s = min(max(start_s, earliest_s), end_s)
-            times = min(max(ready_s, earliest_s), started_s), started_s, end_s
-        by_group[group].append((n, *times, states.setdefault(state, state)))
-    columns = {}
-    for group, rows in by_group.items():
-        own_numbers, ready, start, end, own_states = zip(*rows, strict=True)
-        columns[group] = AttemptColumns(
-            array("i", own_numbers), array("d", ready), array("d", start), array("d", end), own_states
+        rows = [*same]
+        own_numbers, ready_s, start_s, end_s, states = (
+            attempts if len(rows) == len(groups) else ([column[row] for row in rows] for column in attempts)
         )
-    return BlockTimes(columns, ends_s)
+        times_s = array("d", ready_s), array("d", start_s), array("d", end_s)
+        by_group[group] = AttemptColumns(array("i", own_numbers), *times_s, tuple(map(sys.intern, states)))
+        ends_s.update(zip(own_numbers, end_s, strict=True))
+    return BlockTimes(by_group, array("d", map(ends_s.get, numbers, repeat(NO_END))))
+
+
+def _order_times(attempts: AttemptColumns) -> AttemptColumns:
+    """Adjust times so that each attempt becomes ready, starts and ends in that order, and after the previous attempt.
+
+    A requeued task keeps the time at which it first became ready, and a worker's own clock determines the start.
+    """
+    numbers, end_s = attempts.numbers, attempts.end_s
+    start_s, ready_s = _cap_times(attempts.start_s, end_s), [*attempts.ready_s]
+    for row in compress(range(1, len(numbers)), map(eq, numbers[1:], numbers)):
+        start_s[row] = min(max(start_s[row], end_s[row - 1]), end_s[row])
+        ready_s[row] = max(ready_s[row], end_s[row - 1])
+    return attempts._replace(ready_s=_cap_times(ready_s, start_s), start_s=start_s)
+
+
+def _cap_times(times_s: Iterable[float], limits_s: Iterable[float]) -> list[float]:
+    pairs = zip(times_s, limits_s, strict=True)
+    return [time_s if time_s < limit_s else limit_s for time_s, limit_s in pairs]  # noqa: FURB136 - `min` is slower

@@ -29,11 +29,11 @@ from warrener.api.run_graphs import (
 )
 from warrener.core.task_states import TaskState
 from warrener.db.queries.run_graphs import NOT_YET_S
-from warrener.db.rows.run_graphs import AttemptTimes
+from warrener.db.rows.run_graphs import AttemptColumns, AttemptTimes
 from warrener.db.rows.runs import RunRow
 from warrener_services.gateway.run_graphs.critical_path import CriticalPathFinder, PathSegment, list_attempts
 from warrener_services.gateway.run_graphs.graph import parse_state
-from warrener_services.gateway.run_graphs.snapshots import AttemptColumns, RunSnapshot
+from warrener_services.gateway.run_graphs.snapshots import RunSnapshot
 
 MAX_TASK_ROWS = 60
 """The maximum number of tasks that get their own rows."""

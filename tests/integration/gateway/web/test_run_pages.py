@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import traceback
+from unittest.mock import patch
 from urllib.parse import urldefrag
 
 import pytest
@@ -23,8 +24,10 @@ from tests.support.sample_data.enormous import write_large_run
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer
 from warrener.api.links import build_task_path
+from warrener.db.queries.run_graphs import RunGraphQueries
 from warrener.db.store import open_store
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.web.pages import run as run_page
 
 VIEWS = ("graph", "timeline", "tasks", "outputs", "files", "resources", "children", "details")
 
@@ -304,7 +307,26 @@ async def test_pages_do_not_grow_with_the_run(ui_server: UiServer, page_queries:
 
     for run in (small, large):
         await measure(run, "graph")  # This fills the cache of the run's graph.
+        (await ui_server.http.get(f"/api/v1/runs/{run}/timeline")).raise_for_status()  # The page must contain it.
     for view in ("graph", "timeline", "tasks", "outputs", "details", "task"):
         (_, small_queries), (large_bytes, large_queries) = await measure(small, view), await measure(large, view)
         assert large_bytes <= 25_000, view
         assert 0 < large_queries <= small_queries + 2, view
+
+
+async def test_page_of_a_large_run_does_not_wait_for_its_first_timeline(
+    ui_server: UiServer, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(run_page, "MAX_AWAITED_TIMELINE_TASKS", 50)
+    async with open_store(ui_server.settings.store_url) as store:
+        path = f"/runs/{await write_large_run(store, 100)}?view=timeline"
+    with patch.object(
+        RunGraphQueries, "list_attempt_times", autospec=True, side_effect=RunGraphQueries.list_attempt_times
+    ) as read:
+        assert get_text(await ui_server.fetch(path), "#run-view .empty-title") == "Loading the timeline"
+        await ui_server.fetch(f"{path}&group=unknown", status=404)
+        assert read.call_count == 0
+        update = (await ui_server.http.get("/live", params={"page": path})).json()
+        assert "Critical path" in update["regions"]["run-view"]
+        assert "Critical path" in get_text(await ui_server.fetch(path), "#run-view")
+        assert read.call_count == 1

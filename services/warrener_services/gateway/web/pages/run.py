@@ -18,6 +18,7 @@ from warrener.api.run_graphs import RunGraphView
 from warrener.api.runs import AuditEntryView, RunDetailView
 from warrener.api.tasks import TaskDetailView
 from warrener.core.errors import ConflictError, NotFoundError
+from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import DeferredWaitType, TaskState
 from warrener.messages.run_files import MAX_PATH_LENGTH
@@ -38,6 +39,8 @@ router = APIRouter()
 ViewName = Literal["graph", "timeline", "tasks", "outputs", "files", "resources", "children", "details"]
 
 TASKS_PER_PAGE = 50
+MAX_AWAITED_TIMELINE_TASKS = 20_000
+"""The number of tasks whose times the first HTML may wait for. Reading them takes about 0.1 s."""
 _FAILED_STATES = [TaskState.FAILED, TaskState.EXPIRED]
 _FAILURE_LOG_LINES = 12
 _MAX_APPROVALS = 3
@@ -174,6 +177,8 @@ async def _load_view(request: Request, gateway: GatewayContext, graph: RunGraphV
             return {"chart": render_graph(graph, base_path)}
         case "timeline":
             zoom = parse_query(run_graphs.TimelineRequest, _read_query(request, "group", "from_s", "to_s"))
+            if _is_timeline_deferred(request, gateway, graph, zoom.group):
+                return {"chart": None}
             return {"chart": render_timeline(await run_graphs.get_timeline(run, zoom, gateway), base_path)}
         case "resources":
             return {"chart": render_resources(await run_graphs.get_resources(run, gateway), base_path)}
@@ -184,6 +189,13 @@ async def _load_view(request: Request, gateway: GatewayContext, graph: RunGraphV
             return {"children": await runs.list_runs(query, gateway)}
         case _:
             return {}
+
+
+def _is_timeline_deferred(request: Request, gateway: GatewayContext, graph: RunGraphView, group: str) -> bool:
+    """Return whether to leave a timeline to the page's first live update, so that the rest appears without it."""
+    is_valid = not group or any(other.name == group for other in graph.groups)  # Otherwise show the error at once.
+    is_slow = gateway.graphs.count_tasks_without_times(RunId(graph.run)) > MAX_AWAITED_TIMELINE_TASKS
+    return is_valid and is_slow and not is_live_render(request)
 
 
 async def _load_tasks(request: Request, gateway: GatewayContext, run: str, *, with_output: bool) -> dict[str, Any]:
