@@ -31,6 +31,7 @@ from warrener.core.sizes import format_binary_size, format_size
 from warrener_services.gateway.middleware.browsers import CSRF_TOKEN_SCOPE_KEY
 from warrener_services.gateway.web import formatting
 from warrener_services.gateway.web.static_files import get_static_version
+from warrener_services.gateway.web.template_cache import TemplateCache
 
 
 @dataclass(frozen=True)
@@ -157,9 +158,10 @@ def _redact_output(value: Any) -> Any:
 
 @cache
 def get_environment() -> Environment:
-    """Return the Jinja environment, which compiles each template when it is first used."""
+    """Return the Jinja environment, which loads each template when it is first used."""
     environment = Environment(
         loader=FileSystemLoader(Path(__file__).with_name("templates")),
+        bytecode_cache=TemplateCache(),
         autoescape=True,
         undefined=StrictUndefined,
         finalize=_redact_output,
