@@ -40,8 +40,9 @@ MAX_RUN_SHARE = 0.07
 MAX_TOTAL_SHARE = 0.25
 """The same limit for all pages together."""
 IDLE_SHARE = 0.005
-"""The fraction for a page that gets no events. Events can be lost, and only runs and tasks have them."""
-MIN_IDLE_INTERVAL_S = 1.0
+"""The fraction for a run's page while it gets no events. Events can be lost."""
+MIN_IDLE_INTERVAL_S = 0.7
+"""The interval of the other pages without events. They also show workers, alerts and schedules, which have none."""
 MAX_IDLE_INTERVAL_S = 10.0
 MAX_LIVE_AGE_S = MAX_IDLE_INTERVAL_S + 2
 """The age of a snapshot from which heartbeats say `is_delayed`, so that the browser does not call the page live."""
@@ -224,9 +225,11 @@ class LivePage:
             self._durations_s.append(self.rendered_s - started_s)
             self._costs_s.append(min(self._registry.get_cpu_s() - started_cpu_s, self._durations_s[-1]))
         rest_s = min(_REST_FACTOR * min(self._durations_s, default=0.0), _MAX_REST_S)
-        idle_interval_s = min(max(MIN_IDLE_INTERVAL_S, self.cost_s / IDLE_SHARE), MAX_IDLE_INTERVAL_S)
+        idle_interval_s = MIN_IDLE_INTERVAL_S
+        if self.run != ANY_RUN:
+            idle_interval_s = min(max(idle_interval_s, self.cost_s / IDLE_SHARE), MAX_IDLE_INTERVAL_S)
         self.earliest_render_s = max(started_s + self._registry.compute_interval_s(self), self.rendered_s + rest_s)
-        self._idle_render_s = max(self.earliest_render_s, self.rendered_s + idle_interval_s)
+        self._idle_render_s = max(self.earliest_render_s, started_s + idle_interval_s)
 
 
 class LivePageRegistry:

@@ -138,6 +138,17 @@ async def test_idle_page_is_rendered_rarely_but_notices_a_change_without_an_even
 
 
 @virtual_time
+async def test_page_across_runs_shows_a_change_without_an_event_within_a_second() -> None:
+    async with start_gateway() as gateway:
+        viewer = gateway.open(route := Route(cost_s=0.03))
+        for _ in range(20):
+            route.value += 1
+            await asyncio.sleep(0.9)
+            assert viewer.regions["table"] == route.build_html()
+        assert route.renders * route.cost_s <= 18 * live_pages.MAX_PAGE_SHARE
+
+
+@virtual_time
 async def test_expensive_pages_share_a_budget_and_do_not_slow_a_cheap_page_much() -> None:
     async with start_gateway() as gateway:
         cheap, expensive = Route(cost_s=0.002), [Route(cost_s=0.2) for _ in range(30)]
