@@ -1,4 +1,4 @@
-"""Two kinds of cache that `cachetools` does not provide directly. Use its classes for all others."""
+"""Kinds of cache that `cachetools` does not provide directly. Use its classes for all others."""
 
 from __future__ import annotations
 
@@ -26,6 +26,27 @@ def cache_by_text(compute: Callable[[str], T], *, capacity_chars: int) -> Callab
         return len(text), compute(text)
 
     return lambda text: get_size_and_result(text)[1]
+
+
+class LatestResultCache(Generic[T]):
+    """Remembers the latest argument and result for each name. It is thread-safe.
+
+    It suits records that are read more often than they change. An LRU cache would fill up with their old versions.
+    """
+
+    def __init__(self, capacity: int) -> None:
+        """Create an empty cache for at most `capacity` names."""
+        self._latest, self._lock = LRUCache[str, tuple[object, T]](capacity), Lock()
+
+    def get(self, name: str, argument: object, compute: Callable[[], T]) -> T:
+        """Return the result of `compute`, and call it only if `argument` differs from the latest one for `name`."""
+        with self._lock:
+            latest = self._latest.get(name)
+        if latest is None or latest[0] != argument:
+            latest = argument, compute()
+            with self._lock:
+                self._latest[name] = latest
+        return latest[1]
 
 
 class TtlCache(Generic[T]):

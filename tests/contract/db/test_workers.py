@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from unittest.mock import patch
 
+from warrener.api.admin import WorkerView
 from warrener.core.task_kinds import TaskKind
-from warrener.db.base import Store
+from warrener.db.base import Store, Transaction
+from warrener.db.queries import workers
 from warrener.db.rows.workers import WORKER_RETENTION, WorkerRow
 from warrener.messages.heartbeats import Heartbeat, HostAttributes
+from warrener_services.gateway.queries.workers import build_worker_views
 
 NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)
 
@@ -43,6 +47,24 @@ async def test_worker_is_read_back_unchanged_and_replaced_by_name(store: Store) 
     await store.transact(lambda tx: tx.workers.save([make_row("a")]))
     await store.transact(lambda tx: tx.workers.save([row]))
     assert await store.read(lambda tx: tx.workers.list_recent(NOW)) == [row]
+
+
+async def test_only_changed_workers_are_parsed_again(store: Store) -> None:
+    def list_views(tx: Transaction, now: datetime = NOW) -> list[WorkerView]:
+        return build_worker_views(tx, tx.workers.list_recent(now), now)
+
+    await store.transact(lambda tx: tx.workers.save([make_row(f"w{n:02}") for n in range(100)]))
+    await store.read(list_views)
+    await store.transact(lambda tx: tx.workers.save([make_row("w07", free=1)]))
+    with (
+        patch.object(workers, "_decode", wraps=workers._decode) as decode,
+        patch.object(WorkerView, "from_row", wraps=WorkerView.from_row) as build,
+    ):
+        assert [view.free for view in await store.read(list_views)] == [3] * 7 + [1] + [3] * 92
+    assert (decode.call_count, build.call_count) == (1, 1)
+    later = await store.read(lambda tx: list_views(tx, NOW + timedelta(minutes=5)))
+    assert {view.state for view in later} == {"silent"}
+    assert await store.read(lambda tx: tx.workers.list_recent(NOW, ["w07", "absent"])) == [make_row("w07", free=1)]
 
 
 async def test_workers_are_listed_by_kind_and_name(store: Store) -> None:

@@ -5,15 +5,16 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Sequence
 from datetime import datetime
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 
 import structlog
 from pydantic import TypeAdapter
 from sqlalchemy import ColumnElement, Row, select
 
+from warrener.core.caches import LatestResultCache
 from warrener.db.queries.base import BaseQueries
-from warrener.db.rows.workers import WORKER_RETENTION, WorkerCrashRow, WorkerRow
+from warrener.db.rows.workers import MAX_CACHED_WORKERS, WORKER_RETENTION, WorkerCrashRow, WorkerRow
 from warrener.db.tables import quarantines, tasks, worker_crashes, workers
 from warrener.messages.heartbeats import HostAttributes
 from warrener.scheduling.fleet.quarantine import HostQuarantine
@@ -22,6 +23,7 @@ log = structlog.get_logger(__name__)
 
 _JSON_COLUMNS = ("apps", "dedicated", "standby_hosts", "cached")
 _ROW_ADAPTER = TypeAdapter(WorkerRow)
+_decoded_rows = LatestResultCache[WorkerRow](MAX_CACHED_WORKERS)
 # Schedulers poll with this query, so it is built once.
 _SELECT_QUARANTINES = select(quarantines).order_by(quarantines.c.host)
 
@@ -29,12 +31,16 @@ _SELECT_QUARANTINES = select(quarantines).order_by(quarantines.c.host)
 class WorkerQueries(BaseQueries):
     """Queries for workers, their crashes, and the quarantines of their hosts."""
 
-    def list_recent(self, now: datetime) -> list[WorkerRow]:
-        """Return the workers that sent a heartbeat within `WORKER_RETENTION`, sorted by kind and name."""
-        found = []
-        for row in self._connection.execute(select(workers).where(_is_recent(now))):
+    def list_recent(self, now: datetime, names: Collection[str] | None = None) -> list[WorkerRow]:
+        """Return the workers that sent a heartbeat within `WORKER_RETENTION`, sorted by kind and name.
+
+        With `names`, only these workers are read. Callers share the rows, and must not modify their lists.
+        """
+        found, query = [], select(workers).where(_is_recent(now))
+        query = query if names is None else query.where(self._is_in(workers.c.name, names))
+        for row in self._connection.execute(query).all():
             try:
-                found.append(_decode(row))
+                found.append(_decoded_rows.get(row.name, tuple(row), partial(_decode, row)))
             except (ValueError, RecursionError) as error:  # The worker's next heartbeat replaces the row.
                 log.warning("skipped a worker row that cannot be read", worker=row.name, reason=str(error))
         return sorted(found, key=lambda worker: (worker.kind, worker.name))

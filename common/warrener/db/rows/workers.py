@@ -22,6 +22,8 @@ WORKER_TABLE_SHARD = 0
 """The shard whose leader writes the table."""
 WORKER_RETENTION = timedelta(hours=1)
 """How long a worker stays listed after its last heartbeat."""
+MAX_CACHED_WORKERS = 10_000
+"""The number of workers that readers keep in parsed form. With the default `max_workers`, the table has no more."""
 
 
 class WorkerRow(NamedTuple):

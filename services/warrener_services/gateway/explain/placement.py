@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import cache, cached_property
 
-from warrener.api.admin import FairShareView, LimitView
+from warrener.api.admin import FairShareView, LimitView, WorkerView
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.core.field_types import MAX_DURATION_S
 from warrener.core.ids import TaskRef, WorkerName
@@ -23,6 +23,7 @@ from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.suspensions import ActiveSuspensions, SuspensionKey, list_worker_suspension_keys
 from warrener.db.rows.tasks import TaskRow
+from warrener.db.rows.workers import WorkerRow
 from warrener.messages.control import SchedulerDemand
 from warrener.scheduling.ordering import compute_decay, get_share_weight
 from warrener.scheduling.placement.costs import PlacementCandidate, PlacementNode, itemize_cost_ms
@@ -117,11 +118,8 @@ class PlacementExplainer:
         now: datetime,
         demands: Sequence[tuple[SchedulerDemand, datetime]] = (),
     ) -> None:
-        """Read the workers. `demands` are the latest reports of the schedulers, each with its time of arrival."""
+        """Create an explainer. `demands` are the latest reports of the schedulers, each with its time of arrival."""
         self.tx, self.policy, self.now, self._demands = tx, policy, now, demands
-        self._worker_rows = tx.workers.list_recent(now)
-        self.workers = build_worker_views(tx, self._worker_rows, now)
-        self.by_name = {worker.name: worker for worker in self.workers}
         self.list_nodes = cache(self._list_nodes)
         self.describe_candidates = cache(self._describe_candidates)
         self.get_mean_durations_s = cache(self._load_mean_durations_s)
@@ -132,6 +130,19 @@ class PlacementExplainer:
         self._reserved = {
             name: (at, reservation) for value, at in demands for name, reservation in value.reserved.items()
         }
+
+    @cached_property
+    def _worker_rows(self) -> Sequence[WorkerRow]:
+        return self.tx.workers.list_recent(self.now)
+
+    @cached_property
+    def workers(self) -> Sequence[WorkerView]:
+        """All workers. They are read on first use, because many explanations need none."""
+        return build_worker_views(self.tx, self._worker_rows, self.now)
+
+    @cached_property
+    def by_name(self) -> dict[str, WorkerView]:
+        return {worker.name: worker for worker in self.workers}
 
     def describe_pause(self, keys: Iterable[SuspensionKey]) -> Explanation | None:
         """Describe the pause that blocks a task, and how to end it. Return `None` if there is no such pause.

@@ -131,7 +131,8 @@ def _check_alerting(tx: Transaction, now: datetime) -> ServiceHealthView:
 def build_host_failures(tx: Transaction, since: datetime, now: datetime) -> HostFailureList:
     """Group the attempts that have failed at or after `since` by the host on which their worker runs now."""
     attempts = tx.monitoring.list_failed_attempts(since, MAX_EXAMINED_ATTEMPTS + 1)
-    hosts: dict[str, str] = {worker.name: worker.host for worker in tx.workers.list_recent(now)}
+    workers = tx.workers.list_recent(now, {attempt.worker for attempt in attempts})
+    hosts: dict[str, str] = {worker.name: worker.host for worker in workers}
     quarantines = {item.host: item.until for item in tx.workers.list_quarantines() if item.is_quarantined(now)}
     groups = defaultdict[tuple[bool, str], list[FailedAttempt]](list)
     for attempt in attempts[:MAX_EXAMINED_ATTEMPTS]:

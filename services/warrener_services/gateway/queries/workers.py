@@ -5,20 +5,25 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from datetime import datetime
+from functools import partial
 
 from warrener.api.admin import SuspensionView, WorkerTaskView, WorkerView
+from warrener.core.caches import LatestResultCache
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Transaction
 from warrener.db.rows.shards import ShardLeaseRow
 from warrener.db.rows.suspensions import ActiveSuspensions, SuspensionRow, list_worker_suspension_keys
-from warrener.db.rows.workers import WORKER_TABLE_SHARD, WorkerRow
+from warrener.db.rows.workers import MAX_CACHED_WORKERS, WORKER_TABLE_SHARD, WorkerRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, get_worker_resources
 from warrener.scheduling.fleet.quarantine import QUARANTINE_THRESHOLD, HostQuarantine, get_allowed_slots
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.placement.costs import PlacementNode, get_host_cost_ms
 from warrener.workflows.worker_matching import get_worker_attributes
 from warrener_services.gateway.explanation_formatting import format_time
+
+_views = LatestResultCache[WorkerView](MAX_CACHED_WORKERS)
+"""Most live pages need all workers about once a second, but an idle worker's row changes only every 10 s."""
 
 
 def build_worker_views(tx: Transaction, workers: Sequence[WorkerRow], now: datetime) -> list[WorkerView]:
@@ -53,8 +58,12 @@ def add_worker_tasks(tx: Transaction, workers: Sequence[WorkerView]) -> list[Wor
     return [worker.model_copy(update={"tasks": by_worker[worker.name]}) for worker in workers]
 
 
-def _build_view(worker: WorkerRow, now: datetime) -> WorkerView:
+def _get_view(worker: WorkerRow, now: datetime) -> WorkerView:
     is_silent = worker.is_silent(now)
+    return _views.get(worker.name, (worker, is_silent), partial(_build_view, worker, is_silent=is_silent))
+
+
+def _build_view(worker: WorkerRow, *, is_silent: bool) -> WorkerView:
     return WorkerView.from_row(
         worker,
         free=0 if is_silent or worker.state == "leaving" else worker.free,
@@ -97,7 +106,7 @@ def describe_planned_drain(drain: SuspensionRow, now: datetime) -> str:
 def _build_restricted_view(
     row: WorkerRow, suspensions: ActiveSuspensions, quarantine: HostQuarantine | None, now: datetime
 ) -> WorkerView:
-    worker, keys = _build_view(row, now), list_worker_suspension_keys(row)
+    worker, keys = _get_view(row, now), list_worker_suspension_keys(row)
     if (drain := suspensions.find_active(keys)) is not None:
         ended = worker.limit == 0 and not worker.attempts
         state = ("drained" if ended else "draining") if worker.state in ("up", "draining") else worker.state

@@ -55,7 +55,7 @@ async def _read_workers(gateway: GatewayContext, name: str | None = None, *, wit
     now = gateway.clock.now()
 
     def read(tx: Transaction) -> list[WorkerView]:
-        views = build_worker_views(tx, [row for row in tx.workers.list_recent(now) if name in (None, row.name)], now)
+        views = build_worker_views(tx, tx.workers.list_recent(now, None if name is None else [name]), now)
         return add_worker_tasks(tx, views) if with_tasks else views
 
     return [gateway.members.add_gossip_status(worker) for worker in await gateway.read(read)]
