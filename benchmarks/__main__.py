@@ -145,10 +145,10 @@ async def _run_ui(options: argparse.Namespace, directory: Path) -> None:
     """Measure the web UI in Chromium: first paint, live updates, the list of 1,000,000 runs, and 50 viewers."""
     from benchmarks.ui import PARTS, UiOptions
 
-    sizes = UiOptions(options.on, options.tasks or 100_000, options.runs, options.seconds or 30)
+    sizes = UiOptions(options.on, options.tasks or 100_000, options.runs, options.seconds or 30, options.viewer_rounds)
     directory.chmod(0o755)  # The PostgreSQL user must be able to reach its data directory.
     for part in dict.fromkeys(options.part):
-        async with asyncio.timeout(max(options.timeout, 900)):
+        async with asyncio.timeout(max(options.timeout, 1_800)):
             async for metrics in PARTS[part](sizes, directory / part):
                 _print_metrics(options, {"part": part, **metrics})
 
@@ -240,10 +240,13 @@ def _parse_options() -> argparse.Namespace:
         "--part", nargs="+", choices=_UI_PARTS, default=_UI_PARTS, help="ui: what to measure (default all)"
     )
     parser.add_argument("--runs", type=int, default=1_000_000, help="ui: the runs in the list (default 1,000,000)")
+    parser.add_argument(
+        "--viewer-rounds", type=int, default=4, help="ui: the rounds of four runs that compare viewers (default 4)"
+    )
     parser.add_argument("--minutes", type=float, default=60, help="soak: the duration (default 60)")
     parser.add_argument("--rate", type=float, default=20, help="soak: runs per second (default 20)")
     parser.add_argument(
-        "--timeout", type=float, default=300, help="abort after this many seconds (default 300; ui 900)"
+        "--timeout", type=float, default=300, help="abort after this many seconds (default 300; ui 1,800)"
     )
     parser.set_defaults(missed=False)
     return _validate_options(parser)
@@ -257,8 +260,8 @@ def _validate_options(parser: argparse.ArgumentParser) -> argparse.Namespace:
         parser.error(f"--minutes must be positive, and --rate must be positive and at most {_MAX_RUNS_PER_S}")
     if options.clients < 1 or (options.plain and options.by == "amqp"):
         parser.error("--clients must be at least 1, and --plain requires --by rest")
-    if options.name == "ui" and (0 < options.tasks < 100 or options.runs < 100):
-        parser.error("ui needs --tasks and --runs of at least 100")
+    if options.name == "ui" and (0 < options.tasks < 100 or options.runs < 100 or options.viewer_rounds < 1):
+        parser.error("ui needs --tasks and --runs of at least 100, and --viewer-rounds of at least 1")
     if min(options.slots, options.repeats) < 1 or not 0 < options.bound < float("inf"):
         parser.error("--slots and --repeats must be at least 1, and --bound must be positive")
     return options
