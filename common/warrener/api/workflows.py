@@ -7,6 +7,7 @@ from typing import Annotated
 from pydantic import Field
 
 from warrener.api.base import AttributedRequest, ResponseList, ResponseModel
+from warrener.api.runs import RunView
 from warrener.api.schedules import ScheduleDetailView, ScheduleView
 from warrener.core.field_types import Int64, LongString, UtcDatetime
 from warrener.core.json_utils import Json
@@ -28,7 +29,10 @@ class WorkflowView(ResponseModel):
     name: LongString
     deployment: ScheduleView | None = Field(default=None, description="Its deployed version and its schedule, if any.")
     recent_runs: ResponseList[RecentRunView] = Field(description="Its latest runs, newest first.")
-    unfinished: Int64 = Field(description="The number of its runs among the 10,000 newest unfinished runs.")
+    unfinished: Int64 = Field(description="The number of its unfinished runs.")
+    active_run: RunView | None = Field(
+        default=None, description="Its latest run with its `wait_reason`, if that was requested and it is unfinished."
+    )
     is_sub_workflow: bool = Field(description="Whether it is not deployed, and its latest runs are all child runs.")
 
 

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from cachetools import LRUCache
 
-from warrener.api.runs import SubmittedRun
+from warrener.api.runs import RunPage, SubmittedRun
 from warrener.api.schedules import ScheduleDetailView, TriggerRunRequest
 from warrener.api.workflows import (
     ParamView,
@@ -39,12 +39,13 @@ from warrener.workflows.spec.params import ParamSpec, apply_env_values, parse_pa
 from warrener.workflows.spec.schedule import try_load_schedule
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import build_schedule_view, load_schedule_details, trigger_run
-from warrener_services.gateway.queries.runs import build_views, find_run
+from warrener_services.gateway.explain.placement import PlacementExplainer
+from warrener_services.gateway.explain.runs import add_wait_reasons
+from warrener_services.gateway.queries.runs import build_views, find_run, load_run_views
 from warrener_services.gateway.submission_admission import accept_submission
 
 MAX_WORKFLOWS = 10_000
 """The maximum number of workflows with runs, and of deployed workflows, that can be listed."""
-_MAX_COUNTED_UNFINISHED = 10_000
 _LISTED_RUNS, _EXAMINED_RUNS = 20, 100
 """How many of a workflow's latest runs are listed with it, and how many are examined for its definitions."""
 _UPCOMING_OCCURRENCES = 5
@@ -77,14 +78,17 @@ class _WorkflowSource(NamedTuple):
         return None if self.schedule is None else self.schedule.deployed.digest
 
 
-async def list_workflows(gateway: GatewayContext, project: str, search: str, after: str, limit: int) -> WorkflowPage:
-    """List the workflows whose names contain `search` and follow `after`."""
+async def list_workflows(
+    gateway: GatewayContext, project: str, search: str, after: str, limit: int, *, wait_reason: bool = False
+) -> WorkflowPage:
+    """List the workflows whose names contain `search` and follow `after`. `wait_reason` sets their `active_run`."""
+    create_explainer = await gateway.get_explainer_factory() if wait_reason else None
 
     def read(tx: Transaction) -> tuple[list[WorkflowView], dict[str, ScheduleRow], str | None]:
         deployed = {row.deployed.workflow: row for row in tx.schedules.list_by_project(project, "", MAX_WORKFLOWS)}
         known = {*deployed, *map(str, tx.monitoring.list_workflow_names(MAX_WORKFLOWS))}
         names = sorted(name for name in known if name > after and search.lower() in name.lower())
-        unfinished = tx.monitoring.count_unfinished_by_workflow(_MAX_COUNTED_UNFINISHED)
+        unfinished = tx.monitoring.count_unfinished_by_workflow()
 
         def build(name: str) -> WorkflowView:
             recent = tx.monitoring.list_recent_runs(name, _LISTED_RUNS)
@@ -95,7 +99,10 @@ async def list_workflows(gateway: GatewayContext, project: str, search: str, aft
                 is_sub_workflow=name not in deployed and all(run.parent for run in recent),
             )
 
-        return build_views(names[:limit], build), deployed, names[limit - 1] if len(names) > limit else None
+        views = build_views(names[:limit], build)
+        if create_explainer is not None and any(view.unfinished for view in views):
+            views = _add_active_runs(create_explainer(tx), views)
+        return views, deployed, names[limit - 1] if len(names) > limit else None
 
     (views, deployed, cursor), now = await gateway.read(read), gateway.clock.now()
 
@@ -105,6 +112,13 @@ async def list_workflows(gateway: GatewayContext, project: str, search: str, aft
 
     # Parsing a schedule can take a while, so it must not hold up the database or the event loop.
     return WorkflowPage(workflows=await asyncio.to_thread(build_views, views, add_deployment), next=cursor)
+
+
+def _add_active_runs(explainer: PlacementExplainer, views: Sequence[WorkflowView]) -> list[WorkflowView]:
+    ids = [run.id for view in views for run in view.recent_runs[:1] if run.finished_at is None]
+    page = add_wait_reasons(explainer, RunPage(runs=[*load_run_views(explainer.tx, ids).values()]))
+    by_workflow = {run.workflow: run for run in page.runs}
+    return [view.model_copy(update={"active_run": by_workflow.get(view.name)}) for view in views]
 
 
 async def describe_workflow(

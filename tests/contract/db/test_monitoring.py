@@ -89,6 +89,28 @@ async def test_pages_by_end_time_list_each_matching_run_once(store: Store, monke
     await store.read(check)
 
 
+@pytest.mark.parametrize("workflow", [None, "w"])
+async def test_run_that_finishes_between_two_pages_is_listed_once(store: Store, workflow: str | None) -> None:
+    rng = Random(2)
+    rows = [
+        make_run_row(f"k{n}", n % SHARDS, id=new_run_id(at(n), n % SHARDS, rng), state="running", accepted_at=at(n))
+        for n in range(20)
+    ]
+    await insert_runs(store, *rows)
+    unfinished, found = rng.sample(rows, len(rows)), list[str]()
+    criteria = RunFilter(since=NOW, workflow=workflow, limit=3)
+    while criteria.before or not found:
+        ended = [
+            replace(unfinished.pop(), state=RunState.SUCCEEDED, finished_at=at(100 + len(found)))
+            for _ in range(min(4, len(unfinished)))
+        ]
+        await store.transact(lambda tx, ended=ended: tx.write(ChangeSet(runs=RunChanges(updated=ended))))
+        page, cursor = await store.read(lambda tx, criteria=criteria: tx.runs.search(criteria))
+        found += [row.id for row in page]
+        criteria = replace(criteria, before=cursor)
+    assert sorted(found) == sorted(row.id for row in rows)
+
+
 async def test_first_failure_is_found_inside_maps_and_child_runs(store: Store) -> None:
     run = make_run_row("a", state="failed")
     child = make_run_row("b", state="failed", parent=run.id, parent_n=6)

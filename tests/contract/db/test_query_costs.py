@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from datetime import timedelta
 from functools import partial
@@ -10,17 +11,19 @@ from random import Random
 from typing import Any
 
 import pytest
-from sqlalchemy import Connection
+from sqlalchemy import Connection, event
 
 from tests.support.databases import NOW, POSTGRESQL, SHARDS, insert_tasks, make_run_row, make_task_row
-from warrener.core.ids import new_run_id
+from warrener.core.ids import RunId, new_run_id
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, MapTaskChanges, RunChanges
 from warrener.db.queries import runs
+from warrener.db.rows.events import DatasetReadRow, DatasetVersionRow
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.runs import RunFilter, RunRow, build_annotations
 from warrener.db.rows.tasks import TaskFilter
+from warrener_services.gateway.queries import datasets
 from warrener_services.gateway.queries.runs import get_task
 
 pytestmark = pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
@@ -98,11 +101,37 @@ async def test_work_of_queries_across_runs_does_not_grow_with_history(
         **queries,
         "workflows": lambda tx: tx.monitoring.list_workflow_names(10),
         "recent": lambda tx: tx.monitoring.list_recent_runs("w", 10),
-        "unfinished": lambda tx: (tx.monitoring.count_unfinished_by_workflow(10), tx.runs.count_unfinished_by_state()),
+        "unfinished": lambda tx: (tx.monitoring.count_unfinished_by_workflow(), tx.runs.count_unfinished_by_state()),
         "by owner": lambda tx: tx.runs.count_unfinished_by_owner(),
         "hourly": lambda tx: tx.monitoring.count_finished_runs(NOW - timedelta(seconds=50), NOW, 1_000),
     }
     assert not await find_growing(store, queries, lambda: insert_history(store, range(300, 3_000)))
+
+
+async def test_search_finds_its_candidates_without_the_indexes_on_random_ids(store: Store) -> None:
+    await insert_history(store, range(300))
+
+    def check(connection: Connection) -> None:
+        tx, statements = Transaction(connection), list[Any]()
+        work = measure_work(
+            {
+                tags: lambda tx, tags=tags: tx.runs.search(RunFilter(tags=tags, params=[("a", "1")]))
+                for tags in (("t",), ("t", "t", "t"))
+            },
+            connection,
+        )
+        # No run has the parameter, so no tag is checked. The further tags only add the counting of their candidates.
+        assert work["t", "t", "t"] < 2.5 * work["t",]
+        event.listen(connection, "before_cursor_execute", lambda *args: statements.append(args[2:4]))
+        for states in ((), ("failed",)):
+            criteria = RunFilter(states, "me", "w", tags=["t"], outputs=[("a", "1")])
+            assert tx.runs.search(criteria) == ([], None)
+        prefix = "EXPLAIN QUERY PLAN" if connection.dialect.name == "sqlite" else "EXPLAIN"
+        plans = str([connection.exec_driver_sql(f"{prefix} {sql}", bound).all() for sql, bound in [*statements]])
+        assert "runs_created" in plans
+        assert not re.search(r"autoindex_(runs|run_annotations)_|\b(runs|run_annotations)_pkey", plans)
+
+    await store._run(check, "transact")
 
 
 async def test_work_for_one_run_does_not_grow_with_its_succeeded_and_waiting_tasks(store: Store) -> None:
@@ -146,3 +175,44 @@ async def test_repeated_lookup_by_name_finds_the_item_that_has_replaced_another(
         await insert_tasks(store, make_task_row(run.id, n, name="m[0]", parent=0))
         await store.transact(lambda tx, maps=maps: tx.write(ChangeSet(maps=maps)))
         assert await store.read(lambda tx: [get_task(tx, run, "m[0]").n for _ in range(2)]) == [n, n]
+
+
+async def test_lineage_takes_one_query_for_each_distance_and_bounded_work(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(datasets, "MAX_LINEAGE_LINKS", 150)
+
+    def make_version(offset: int) -> DatasetVersionRow:
+        return DatasetVersionRow(
+            offset, "data:default/d", "", offset, "ready", "{}", 1, "", "", "me", NOW, root=RunId(f"run{offset}")
+        )
+
+    def write(tx: Transaction) -> None:  # The versions 2 to 51 derive from version 1, and version 100 from them.
+        tx.events.versions.put(*map(make_version, [*range(1, 52), 100]))
+        tx.events.reads.put(*(DatasetReadRow(RunId(f"run{offset}"), 1, 1) for offset in range(2, 52)))
+        tx.events.reads.put(*(DatasetReadRow(RunId("run100"), offset, 99) for offset in range(2, 52)))
+
+    def check_complete(tx: Transaction) -> None:
+        statements: list[object] = []
+        event.listen(tx._connection, "before_cursor_execute", lambda *args: statements.append(args[2]))
+        for start, direction in ((1, "downstream"), (100, "upstream")):
+            views, is_truncated = datasets.get_lineage(tx.events, make_version(start), direction)
+            assert {view.offset: view.sources for view in views} == {
+                1: [],
+                **{offset: [1] for offset in range(2, 52)},
+                100: [*range(2, 52)],
+            }
+            assert not is_truncated
+        assert len(statements) == 6
+
+    async def add_readers(numbers: range) -> None:
+        await store.transact(lambda tx: tx.events.reads.put(*(DatasetReadRow(RunId(f"r{n}"), 1, 1) for n in numbers)))
+
+    def follow(tx: Transaction) -> bool:
+        return datasets.get_lineage(tx.events, make_version(1), "downstream")[1]
+
+    await store.transact(write)
+    await store.read(check_complete)
+    await add_readers(range(200))
+    assert await store.read(follow)
+    assert not await find_growing(store, {"lineage": follow}, lambda: add_readers(range(200, 3_000)))

@@ -76,6 +76,7 @@ from warrener.db.tables import (
     interests,
     journal,
     metadata,
+    reads,
     results,
     run_commands,
     run_outcomes,
@@ -177,6 +178,20 @@ def _build_select_in(
 
 
 @lru_cache
+def _build_select_lineage_links(dialect: str, *, is_upstream: bool) -> tuple[Select[Any], SqlRowListParameter]:
+    derives_from_read = (versions.c.root == reads.c.run) & (versions.c.offset > reads.c.since)
+    if is_upstream:
+        known, other = versions, versions.alias("source")
+        links = versions.join(reads, derives_from_read).outerjoin(other, other.c.offset == reads.c.offset)
+        query = select(versions.c.offset.label("known"), other).select_from(links)
+    else:
+        known = reads
+        query = select(reads.c.offset.label("known"), versions).outerjoin_from(reads, versions, derives_from_read)
+    is_known, bound = build_in_condition(known, dialect, ("offset",))
+    return query.where(is_known).limit(LIMIT_PARAMETER), bound
+
+
+@lru_cache
 def _build_delete(table: Table, dialect: str) -> tuple[Executable, SqlRowListParameter]:
     condition, bound = build_in_condition(table, dialect, _get_key_columns(table))
     return delete(table).where(condition), bound
@@ -275,6 +290,21 @@ class EventQueries(BaseQueries):
         """Return the cache entry that a task has computed or used most recently, in any run."""
         query = select(results).where(results.c.task_id == task_id, results.c.output.is_not(None))
         return self._fetch_first(ResultCacheEntryRow, query.order_by(results.c.used_at.desc(), results.c.key))
+
+    def list_lineage_links(
+        self, offsets: Collection[int], limit: int, *, is_upstream: bool
+    ) -> list[tuple[int, DatasetVersionRow | None]]:
+        """Return the dataset versions from which some versions directly derive, or those that derive from them.
+
+        Each result has one of the `offsets` and a related version. A read that leads to no version has `None` instead,
+        so that `limit` also bounds the number of reads. The results are sorted, but the limit applies before that.
+        """
+        query, bound = _build_select_lineage_links(self._dialect, is_upstream=is_upstream)
+        rows = self._connection.execute(query, {**bound.bind_values(offsets), "limit": limit})
+        return [
+            (offset, None if other[0] is None else DatasetVersionRow(*other))
+            for offset, *other in sorted(rows, key=lambda row: (row[0], row[1] or 0))
+        ]
 
     def set_offset(self, offset: int) -> None:
         self._connection.execute(update(journal), {"offset": offset})

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import cached_property, lru_cache
 from heapq import merge
 from itertools import islice
@@ -55,6 +55,7 @@ from warrener.db.queries.base import (
 from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_REPLACED, VISIBLE_STATE
 from warrener.db.queries.tasks import HAS_FAILED, STARTED_AT
 from warrener.db.rows.monitoring import (
+    NO_RUN_END,
     FailedAttempt,
     FinishedTaskTimes,
     ReadyTaskCount,
@@ -94,6 +95,7 @@ MAX_EXAMINED_TASKS = 100_000
 """The number of tasks after which a query examines no further runs."""
 _SLICE_SIZE = 5_000
 _MIN_SHARD_SHARE = 8
+_MICROSECOND = timedelta(microseconds=1)
 _INDEXED_RUN_STATES = {RunState.FAILED: IS_FAILED, RunState.CANCELLED: IS_CANCELLED}
 MAX_COUNTED_TASKS = 300
 """The default for the number of tasks up to which the progress of a run is counted task by task."""
@@ -127,7 +129,7 @@ class MonitoringQueries(BaseQueries):
         until: datetime | None = None,
         before: RunEndPosition | None = None,
         expected: int = MAX_EXAMINED_RUNS,
-    ) -> Iterator[RunCandidate]:
+    ) -> Iterator[RunEndPosition]:
         """Yield the unfinished runs, newest first, and then the finished runs, latest end first.
 
         Args:
@@ -138,14 +140,13 @@ class MonitoringQueries(BaseQueries):
             expected: About how many runs the caller will take. Fewer are then read in advance.
         """
         size = min(expected, _SLICE_SIZE)
-        if until is None and not (states and FINAL_RUN_STATES.issuperset(states)):
-            while before is None or before.is_unfinished:
-                found = self._list_candidates(build_select_unfinished(before).limit(size), is_unfinished=True)
-                yield from found
-                if len(found) < size:
-                    break
-                before = found[-1].position
-        before = None if before is None or before.is_unfinished else before
+        if before is None or before.is_unfinished:
+            if until is None and not (states and FINAL_RUN_STATES.issuperset(states)):
+                has_finished = not states or not FINAL_RUN_STATES.isdisjoint(states)
+                as_of, ended = self._list_ended_meanwhile(before, since) if has_finished else (NO_RUN_END, [])
+                yield from merge(self._iter_unfinished(before, size, as_of), ended, reverse=True)
+                until = as_of + _MICROSECOND
+            before = None
         if not states or RunState.SUCCEEDED in states:
             yield from self._iter_finished(since, until, before, size, None)
         else:
@@ -154,6 +155,36 @@ class MonitoringQueries(BaseQueries):
                 *(self._iter_finished(since, until, before, size, item) for item in conditions), reverse=True
             )
 
+    def get_latest_end(self) -> datetime:
+        """Return the latest time at which a run has ended, or a time before all runs if none has."""
+        in_shard = select(func.max(runs.c.finished_at))
+        in_shard = in_shard.where(runs.c.shard == shards.c.shard, runs.c.finished_at.is_not(None))
+        return self._connection.scalar(select(func.max(in_shard.scalar_subquery())).select_from(shards)) or NO_RUN_END
+
+    def _list_ended_meanwhile(
+        self, before: RunEndPosition | None, since: datetime | None
+    ) -> tuple[datetime, list[RunEndPosition]]:
+        """Return `as_of` for a list, and its remaining runs that have ended since then, positioned as if unfinished.
+
+        If too many runs have ended, the list continues in the current order, and may repeat some of them.
+        """
+        if before is not None:
+            query = select(*runs.c["accepted_at", "id"]).limit(MAX_EXAMINED_RUNS + 1)
+            first_end = max(before.as_of + _MICROSECOND, since or NO_RUN_END)
+            query = query.where(runs.c.shard.in_(self._shards), runs.c.finished_at >= first_end)
+            if len(ended := self._list_positions(query, before.as_of)) <= MAX_EXAMINED_RUNS:
+                return before.as_of, sorted((position for position in ended if position < before), reverse=True)
+        return self.get_latest_end(), []
+
+    def _iter_unfinished(self, before: RunEndPosition | None, size: int, as_of: datetime) -> Iterator[RunEndPosition]:
+        """Yield unfinished runs, newest first, reading at most `size` at a time."""
+        while True:
+            found = self._list_positions(build_select_unfinished(before).limit(size), as_of)
+            yield from found
+            if len(found) < size:
+                return
+            before = found[-1]
+
     def _iter_finished(
         self,
         since: datetime | None,
@@ -161,17 +192,17 @@ class MonitoringQueries(BaseQueries):
         before: RunEndPosition | None,
         size: int,
         state_condition: TextClause | None,
-    ) -> Iterator[RunCandidate]:
+    ) -> Iterator[RunEndPosition]:
         """Yield finished runs, latest first, reading at most `size` at a time."""
         while True:
             if state_condition is None:
                 query = self._build_select_slice(since, until, before, size)
             else:
                 query = build_select_finished(since, until, before).where(state_condition)
-            if not (found := self._list_candidates(query.limit(size))):
+            if not (found := self._list_positions(query.limit(size))):
                 return
             yield from found
-            before = found[-1].position
+            before = found[-1]
 
     def _build_select_slice(
         self, since: datetime | None, until: datetime | None, before: RunEndPosition | None, size: int
@@ -187,9 +218,18 @@ class MonitoringQueries(BaseQueries):
     def _shards(self) -> tuple[int, ...]:
         return to_shard_tuple(self._connection.scalars(select(shards.c.shard)).all())
 
-    def _list_candidates(self, query: Select[Any], *, is_unfinished: bool = False) -> list[RunCandidate]:
-        rows = self._connection.execute(query)
-        return [RunCandidate(RunEndPosition(is_unfinished, at, run), number) for at, run, number in rows]
+    def _list_positions(self, query: Select[Any], as_of: datetime | None = None) -> list[RunEndPosition]:
+        """Return the positions for a query of times and IDs. With `as_of`, they are those of unfinished runs."""
+        rows = self._connection.execute(query).all()
+        return [RunEndPosition(as_of is not None, at, run, as_of or NO_RUN_END) for at, run in rows]
+
+    def _add_sizes(self, positions: Sequence[RunEndPosition]) -> list[RunCandidate]:
+        """Read the numbers of tasks of some runs. The queries for positions leave them out, to read only an index."""
+        keys = (get_creation_key(position.run) for position in positions)
+        sizes = self._fetch_dict(
+            select(runs.c.id, runs.c.tasks).where(self._is_in(build_creation_key(runs.c.id), keys))
+        )
+        return [RunCandidate(position, sizes.get(position.run, 0)) for position in positions]
 
     def count_progress(
         self, roots: Collection[RunRow], max_tasks: int = MAX_COUNTED_TASKS
@@ -337,10 +377,11 @@ class MonitoringQueries(BaseQueries):
         }
         return counts if total <= limit else None
 
-    def count_unfinished_by_workflow(self, limit: int) -> Counter[str]:
-        """Count the unfinished runs of each workflow, among the `limit` newest unfinished runs."""
-        query = build_select_unfinished(None).with_only_columns(runs.c.workflow).limit(limit)
-        return Counter(self._connection.scalars(query))
+    def count_unfinished_by_workflow(self) -> Counter[str]:
+        """Count the unfinished runs of each workflow."""
+        # OFFSET keeps the database from merging the queries, and then reading all runs in the order of their workflows.
+        unfinished = select(runs.c.workflow).where(runs.c.finished_at.is_(None)).offset(0).subquery()
+        return Counter(self._fetch_dict(select(unfinished.c.workflow, func.count()).group_by(unfinished.c.workflow)))
 
     def list_workflow_names(self, limit: int) -> Sequence[str]:
         """Return the names of the workflows that have runs. It needs one index lookup per workflow, not per run."""
@@ -489,7 +530,7 @@ class MonitoringQueries(BaseQueries):
         """Return the oldest unfinished runs that have tasks, and whether these are all of them."""
         query = build_select_unfinished(None).where(runs.c.tasks > 0).order_by(None).order_by(runs.c.accepted_at)
         query = query if workflow is None else query.where(runs.c.workflow == workflow)
-        found = self._list_candidates(query.limit(MAX_EXAMINED_RUNS + 1), is_unfinished=True)
+        found = self._add_sizes(self._list_positions(query.limit(MAX_EXAMINED_RUNS + 1), NO_RUN_END))
         ids = _take_within_budget(found[:MAX_EXAMINED_RUNS])
         return ids, len(ids) == len(found)
 
@@ -497,7 +538,7 @@ class MonitoringQueries(BaseQueries):
         """Return the unfinished runs and the latest that ended at or after `since`, and whether these are all."""
         unfinished, is_complete = self._list_oldest_unfinished(workflow)
         if workflow is None:
-            finished = [*islice(self.iter_by_end_time(FINAL_RUN_STATES, since), MAX_EXAMINED_RUNS + 1)]
+            finished = self._add_sizes([*islice(self.iter_by_end_time(FINAL_RUN_STATES, since), MAX_EXAMINED_RUNS + 1)])
         else:
             finished = []
             for query in build_select_by_workflow(workflow):
@@ -592,7 +633,7 @@ def _take_within_budget(candidates: Sequence[RunCandidate]) -> list[RunId]:
 
 
 def _select_slice(moment: ColumnElement[datetime], before: RunEndPosition | None) -> Select[Any]:
-    query = select(moment, runs.c.id, runs.c.tasks).order_by(moment.desc(), runs.c.id.desc()).limit(_SLICE_SIZE)
+    query = select(moment, runs.c.id).order_by(moment.desc(), runs.c.id.desc()).limit(_SLICE_SIZE)
     return query if before is None else query.where(tuple_(moment, runs.c.id) < (before.at, before.run))
 
 

@@ -5,6 +5,9 @@ them. The candidates are the runs of a tag, a workflow or an owner, whichever ha
 of their creation or their end. An index on parameters and outputs, or on each combination of criteria, would slow down
 every run. A search therefore checks a bounded number of candidates, and returns a cursor for the next search.
 
+A run ID starts with random characters, so thousands of candidates would be on as many different pages of an index on
+IDs. They are looked up by their creation keys instead, which are close together.
+
 Parameters and outputs are stored as compact JSON, in which a name is directly followed by its value. The search looks
 for that substring instead of parsing the JSON, so a corrupt row cannot make it fail.
 """
@@ -32,6 +35,7 @@ from sqlalchemy import (
     case,
     exists,
     func,
+    literal_column,
     or_,
     select,
     true,
@@ -97,6 +101,10 @@ class _CandidateIndex(NamedTuple):
         query = self.ids.order_by(self.created.desc()).limit(limit)
         return query if before is None else query.where(self.created < get_creation_key(before))
 
+    def select_entries(self, limit: int) -> Select[Any]:
+        """Return a query with a row for each of the newest runs. Unlike their IDs, it needs only the index."""
+        return self.select_newest(limit).with_only_columns(literal_column("1"), maintain_column_froms=True)
+
 
 _ALL_RUNS = _CandidateIndex(select(runs.c.id), _CREATED)
 
@@ -119,18 +127,18 @@ def _list_candidate_indexes(criteria: RunFilter) -> list[_CandidateIndex]:
 
 
 def build_search_conditions(criteria: RunFilter, dialect: str) -> Iterator[ColumnElement[bool]]:
-    """Yield the conditions on a run's tags, parameters and outputs."""
+    """Yield the conditions on a run's parameters, tags and outputs, cheapest first."""
     find_position = func.strpos if dialect == "postgresql" else func.instr
 
     def contains(column: ColumnElement[str], name: str, value: str) -> ColumnElement[bool]:
         return or_(*(find_position(column, fragment) > 0 for fragment in _iter_json_fragments(name, value)))
 
-    for tag in criteria.tags:
-        # Unlike EXISTS, a count is never answered by reading all runs that have the tag.
-        has_tag = run_annotations.c.run == runs.c.id, run_annotations.c.text == tag, run_annotations.c.n != 0
-        yield select(func.count()).where(*has_tag).scalar_subquery() > 0
     for name, value in criteria.params:
         yield contains(runs.c.params, name, value)
+    for tag in criteria.tags:
+        # Unlike EXISTS, a count is never answered by reading all runs that have the tag.
+        has_tag = IS_TAG, run_annotations.c.text == tag, build_creation_key(run_annotations.c.run) == _CREATED
+        yield select(func.count()).select_from(run_annotations).where(*has_tag).scalar_subquery() > 0
     for name, value in criteria.outputs:
         has_output = tasks.c.run == runs.c.id, contains(tasks.c.output, name, value), ~IS_REPLACED
         yield select(tasks.c.n).where(*has_output).limit(1).scalar_subquery().is_not(None)
@@ -377,7 +385,7 @@ class RunQueries(BaseQueries):
         indexes = _list_candidate_indexes(criteria)
         if not indexes or (len(indexes) == 1 and not criteria.is_by_end_time):
             return next(iter(indexes), _ALL_RUNS)
-        sizes = [self._count(index.select_newest(MAX_SEARCHED_RUNS)) for index in indexes]
+        sizes = [self._count(index.select_entries(MAX_SEARCHED_RUNS)) for index in indexes]
         if criteria.is_by_end_time and min(sizes) == MAX_SEARCHED_RUNS:
             return _ALL_RUNS
         return indexes[sizes.index(min(sizes))]
@@ -396,27 +404,35 @@ class RunQueries(BaseQueries):
         conditions = [_build_select_filtered(replace(criteria, before=None)).whereclause]
         conditions += build_search_conditions(criteria, self._dialect)
         is_match = and_(true(), *(condition for condition in conditions if condition is not None))
-        is_matching = self._fetch_dict(select(runs.c.id, is_match).where(self._is_in(runs.c.id, ids)))
+        # Outside of CASE and WHERE, SQLite evaluates every operand of AND.
+        is_matching = self._fetch_dict(select(runs.c.id, case((is_match, 1))).where(self._is_candidate(ids)))
         page = [run for run in ids if is_matching.get(run)][: criteria.limit]
         last = page[-1] if len(page) == criteria.limit else ids[-1] if has_more else None
         return page, positions[last].format() if last in positions else last
 
+    def _is_candidate(self, ids: Sequence[RunId]) -> ColumnElement[bool]:
+        """Return the condition that a run has one of these IDs. It uses the index `runs_created`."""
+        return self._is_in(_CREATED, map(get_creation_key, ids))
+
     def _count_affordable(self, ids: Sequence[RunId]) -> int:
         """Return how many of these runs have at most `MAX_SEARCHED_TASKS` tasks together, but at least 1."""
-        sizes = self._fetch_dict(select(runs.c.id, runs.c.tasks).where(self._is_in(runs.c.id, ids)))
+        sizes = self._fetch_dict(select(runs.c.id, runs.c.tasks).where(self._is_candidate(ids)))
         return max(1, bisect_right([*accumulate(sizes.get(run, 0) for run in ids)], MAX_SEARCHED_TASKS))
 
     def _list_by_end_time(self, criteria: RunFilter, index: _CandidateIndex, size: int) -> Sequence[RunEndPosition]:
         """Return the next candidates that are within the time range, latest end first."""
         before = None if criteria.before is None else self._get_end_position(criteria.before)
-        since, until = criteria.since, criteria.until
+        since, until, monitoring = criteria.since, criteria.until, MonitoringQueries(self._connection)
         if index is _ALL_RUNS:
-            found = MonitoringQueries(self._connection).iter_by_end_time(criteria.states, since, until, before, size)
-            return [candidate.position for candidate in islice(found, size)]
+            found = monitoring.iter_by_end_time(criteria.states, since, until, before, size)
+            return [*islice(found, size)]
         ids = self._connection.scalars(index.select_newest(size)).all()
-        query = select(*runs.c["id", "accepted_at", "finished_at"]).where(self._is_in(runs.c.id, ids))
+        query = select(*runs.c["id", "accepted_at", "finished_at"]).where(self._is_candidate(ids))
+        as_of = before.as_of if before is not None and before.is_unfinished else monitoring.get_latest_end()
         positions = [
-            RunEndPosition(finished_at is None, finished_at or accepted_at, run)
+            RunEndPosition(True, accepted_at, run, as_of)
+            if finished_at is None or finished_at > as_of
+            else RunEndPosition(False, finished_at, run)
             for run, accepted_at, finished_at in self._connection.execute(query)
             if (until is None or (finished_at is not None and finished_at < until))
             and (since is None or finished_at is None or finished_at >= since)
@@ -428,7 +444,9 @@ class RunQueries(BaseQueries):
         if position := RunEndPosition.parse(before):
             return position
         for run in self.load([RunId(before)]).values():
-            return RunEndPosition(run.finished_at is None, run.finished_at or run.accepted_at, run.id)
+            if run.finished_at is not None:
+                return RunEndPosition(False, run.finished_at, run.id)
+            return RunEndPosition(True, run.accepted_at, run.id, MonitoringQueries(self._connection).get_latest_end())
         raise InvalidRequestError(f"before: there is no run {before}; pass `next` from the previous page")
 
     def list(self, criteria: RunFilter) -> Sequence[RunRow]:

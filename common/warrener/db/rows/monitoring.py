@@ -13,8 +13,10 @@ from warrener.scheduling.alerts import MAX_LINE_LENGTH, to_single_line
 from warrener.scheduling.scheduling_key import SchedulingKey
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+NO_RUN_END = _EPOCH
+"""A time before the end of every run."""
 _MICROSECOND = timedelta(microseconds=1)
-_CURSOR_PATTERN = re.compile(r"([uf])([0-9]{1,17})-([0-9a-z]{16})")
+_CURSOR_PATTERN = re.compile(r"([uf])([0-9]{1,17})-([0-9a-z]{16})(?:-([0-9]{1,17}))?")
 
 
 class RunEndPosition(NamedTuple):
@@ -24,21 +26,27 @@ class RunEndPosition(NamedTuple):
         is_unfinished: Whether the run has not ended.
         at: When the run ended or, if it is unfinished, when it was accepted.
         run: The ID of the run.
+        as_of: For an unfinished run, the latest end of any run when the first page was read. A run that ends later
+            keeps its position on the following pages, so that it is listed exactly once.
     """
 
     is_unfinished: bool
     at: datetime
     run: RunId
+    as_of: datetime = NO_RUN_END
 
     def format(self) -> str:
         """Return the position as a pagination cursor, which stays valid if its run is rerun or deleted."""
-        return f"{'u' if self.is_unfinished else 'f'}{(self.at - _EPOCH) // _MICROSECOND}-{self.run}"
+        at_us, as_of_us = ((moment - _EPOCH) // _MICROSECOND for moment in (self.at, self.as_of))
+        return f"u{at_us}-{self.run}-{as_of_us}" if self.is_unfinished else f"f{at_us}-{self.run}"
 
     @classmethod
     def parse(cls, cursor: str) -> RunEndPosition | None:
         """Parse the result of `format`. Return `None` for any other text."""
-        found = _CURSOR_PATTERN.fullmatch(cursor)
-        return found and cls(found[1] == "u", _EPOCH + int(found[2]) * _MICROSECOND, RunId(found[3]))
+        if (found := _CURSOR_PATTERN.fullmatch(cursor)) is None:
+            return None
+        at, as_of = (_EPOCH + int(text or 0) * _MICROSECOND for text in (found[2], found[4]))
+        return cls(found[1] == "u", at, RunId(found[3]), as_of)
 
 
 class RunCandidate(NamedTuple):

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
@@ -27,6 +28,8 @@ from warrener.events.topics import format_topic, get_display_name, split_data_pa
 from warrener.scheduling.dataset_partitions import matches_partition
 
 MAX_LINEAGE_VERSIONS = 500
+MAX_LINEAGE_LINKS = 5_000
+"""The maximum number of links between versions, and of reads that lead to no version, that one lineage examines."""
 _MAX_LISTED_RUNS = 20
 
 
@@ -119,27 +122,22 @@ def get_lineage(
 ) -> tuple[list[DatasetVersionView], bool]:
     """Return a data set version and the versions that it derives from (upstream) or that derive from it.
 
-    The nearest versions come first. The second result says whether the list was truncated.
+    The nearest versions come first, and each distance takes one query. The second result says whether the list was truncated.
     """
-    found, sources = [start], {start.offset: list[int]()}
-    for version in found:
-        for other in (_list_upstream_versions if direction == "upstream" else _list_downstream_versions)(rows, version):
-            if other.offset not in sources:
+    found, sources = {start.offset: start}, defaultdict[int, list[int]](list)
+    level, remaining_links, is_truncated = [start.offset], MAX_LINEAGE_LINKS, False
+    while level and not is_truncated:
+        links = rows.list_lineage_links(level, remaining_links + 1, is_upstream=direction == "upstream")
+        remaining_links -= len(links)
+        level, is_truncated = [], remaining_links < 0
+        for offset, other in links:
+            if other is None:
+                continue
+            if other.offset not in found:
                 if len(found) == MAX_LINEAGE_VERSIONS:
-                    return [build_version_view(item, sources=sources[item.offset]) for item in found], True
-                found.append(other)
-            sources.setdefault(other.offset, [])
-            sources[max(version.offset, other.offset)].append(min(version.offset, other.offset))
-    return [build_version_view(item, sources=sources[item.offset]) for item in found], False
-
-
-def _list_upstream_versions(rows: EventQueries, version: DatasetVersionRow) -> Sequence[DatasetVersionRow]:
-    reads = rows.reads.find(MAX_LINEAGE_VERSIONS, run=version.root) if version.root else ()
-    return rows.versions.list_where_in("offset", (item.offset for item in reads if item.since < version.offset))
-
-
-def _list_downstream_versions(rows: EventQueries, version: DatasetVersionRow) -> Iterable[DatasetVersionRow]:
-    reads = rows.reads.find(MAX_LINEAGE_VERSIONS, offset=version.offset)
-    return (
-        item for read in reads for item in rows.versions.find(MAX_LINEAGE_VERSIONS, after=read.since, root=read.run)
-    )
+                    is_truncated = True
+                    continue
+                found[other.offset] = other
+                level.append(other.offset)
+            sources[max(offset, other.offset)].append(min(offset, other.offset))
+    return [build_version_view(item, sources=sources[item.offset]) for item in found.values()], is_truncated

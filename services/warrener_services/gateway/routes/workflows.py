@@ -25,9 +25,11 @@ async def list_workflows(
     search: Annotated[str, Query(description="Only workflows whose name contains this text, in any case.")] = "",
     after: Annotated[str, Query(description="The pagination cursor. Pass `next` from the previous page.")] = "",
     limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = 50,
+    *,
+    wait_reason: Annotated[bool, Query(description="Whether to set each workflow's `active_run`.")] = False,
 ) -> WorkflowPage:
     """List the workflows that are deployed in a project or have runs, by name, with their schedules and latest runs."""
-    return await workflows.list_workflows(gateway, project, search, after, limit)
+    return await workflows.list_workflows(gateway, project, search, after, limit, wait_reason=wait_reason)
 
 
 @router.get("/{name}", summary="Get a workflow and its parameters")

@@ -101,6 +101,21 @@ async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiS
     assert get_text(page, "pre") == MARKUP
 
 
+async def test_pages_do_not_mistake_the_newest_unfinished_runs_for_all_of_them(ui_server: UiServer):
+    client, fetch = ui_server.client, ui_server.fetch
+    gated = await create_gated_run(client)
+    for _ in range(35):
+        run = await client.submit({"workflow": "many", "tasks": {"call": {"call": {"function": "absent.f"}}}})
+    await wait_for_run(client, run.id, "running")
+    overview = await wait_until(lambda: fetch("/"), lambda page: "20" in get_text(page, ".page-title"))
+    assert "At least 20 runs are stuck" in get_text(overview, ".page-title")
+    assert get_text(overview, "#waiting .pager") == "And at least 12 other runs"
+    assert get_text(overview, "#totals .stat:first-child .stat-value") == "36"
+    workflows = await fetch("/workflows")
+    assert get_text(workflows, f".latest-run [href$='{gated}']") == "Waiting"
+    assert get_text(workflows, "#workflow-many .latest-run").endswith("35 active")
+
+
 async def test_targets_show_their_pauses_but_not_their_configuration(ui_server: UiServer):
     await ui_server.client.apply_targets(
         {"targets": {"hpc": {"max": {"cpus": 8}, "init": ["export KEY=hunter2"]}}}, after=0

@@ -9,7 +9,6 @@ from fastapi import APIRouter, Path, Request, Response
 from warrener.api.schedules import MAX_UNCONFIRMED_RUNS, BackfillRequest
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.field_types import SanitizeForStorage, UtcDatetime
-from warrener.core.run_states import RunState
 from warrener.db.rows.schedules import build_schedule_name
 from warrener_services.gateway.request_errors import MalformedRequestError, parse_query
 from warrener_services.gateway.routes import runs, schedules, workflows
@@ -30,12 +29,8 @@ async def show_workflows(
     request: Request, project: ProjectDep, gateway: GatewayDep, search: str = "", after: str = ""
 ) -> Response:
     """Show a page of the workflows whose names contain `search`."""
-    page = await workflows.list_workflows(project, gateway, search.strip(), after)
-    # Only a list of runs says whether a run is waiting.
-    query = runs.ListRunsRequest(state=[RunState.ACCEPTED, RunState.RUNNING], wait_reason=True, limit=_LISTED_RUNS)
-    has_unfinished = any(workflow.unfinished for workflow in page.workflows)
-    unfinished = {run.id: run for run in (await runs.list_runs(query, gateway)).runs} if has_unfinished else {}
-    return render(request, "workflows.html", page=page, unfinished=unfinished, search=search, is_first_page=not after)
+    page = await workflows.list_workflows(project, gateway, search.strip(), after, wait_reason=True)
+    return render(request, "workflows.html", page=page, search=search, is_first_page=not after)
 
 
 @router.get("/{name}")
