@@ -229,7 +229,7 @@ class LivePage:
         if self.run != ANY_RUN:
             idle_interval_s = min(max(idle_interval_s, self.cost_s / IDLE_SHARE), MAX_IDLE_INTERVAL_S)
         self.earliest_render_s = max(started_s + self._registry.compute_interval_s(self), self.rendered_s + rest_s)
-        self._idle_render_s = max(self.earliest_render_s, started_s + idle_interval_s)
+        self._idle_render_s = max(self.earliest_render_s, self.rendered_s + idle_interval_s)
 
 
 class LivePageRegistry:

@@ -129,7 +129,7 @@ async def test_search_finds_its_candidates_without_the_indexes_on_random_ids(sto
         prefix = "EXPLAIN QUERY PLAN" if connection.dialect.name == "sqlite" else "EXPLAIN"
         plans = str([connection.exec_driver_sql(f"{prefix} {sql}", bound).all() for sql, bound in [*statements]])
         assert "runs_created" in plans
-        assert not re.search(r"autoindex_(runs|run_annotations)_|\b(runs|run_annotations)_pkey", plans)
+        assert not re.search(r"autoindex_(runs|run_annotations)_|\b(runs|run_annotations)_pkey", plans), plans
 
     await store._run(check, "transact")
 
