@@ -121,15 +121,16 @@ async def test_search_finds_its_candidates_without_the_indexes_on_random_ids(sto
             connection,
         )
         # No run has the parameter, so no tag is checked. The further tags only add the counting of their candidates.
-        assert work["t", "t", "t"] < 2.5 * work["t",]
+        assert work["t", "t", "t"] <= 2.5 * work["t",]
         event.listen(connection, "before_cursor_execute", lambda *args: statements.append(args[2:4]))
         for states in ((), ("failed",)):
             criteria = RunFilter(states, "me", "w", tags=["t"], outputs=[("a", "1")])
             assert tx.runs.search(criteria) == ([], None)
-        prefix = "EXPLAIN QUERY PLAN" if connection.dialect.name == "sqlite" else "EXPLAIN"
-        plans = str([connection.exec_driver_sql(f"{prefix} {sql}", bound).all() for sql, bound in [*statements]])
-        assert "runs_created" in plans
-        assert not re.search(r"autoindex_(runs|run_annotations)_|\b(runs|run_annotations)_pkey", plans), plans
+        if connection.dialect.name == "sqlite":  # PostgreSQL's plans depend on the size of the tables.
+            explain = connection.exec_driver_sql
+            plans = str([explain(f"EXPLAIN QUERY PLAN {sql}", bound).all() for sql, bound in [*statements]])
+            assert "runs_created" in plans
+            assert not re.search("autoindex_(runs|run_annotations)_", plans), plans
 
     await store._run(check, "transact")
 

@@ -122,7 +122,8 @@ def get_lineage(
 ) -> tuple[list[DatasetVersionView], bool]:
     """Return a data set version and the versions that it derives from (upstream) or that derive from it.
 
-    The nearest versions come first, and each distance takes one query. The second result says whether the list was truncated.
+    The nearest versions come first, and each distance takes one query. The second result says whether the list was
+    truncated.
     """
     found, sources = {start.offset: start}, defaultdict[int, list[int]](list)
     level, remaining_links, is_truncated = [start.offset], MAX_LINEAGE_LINKS, False

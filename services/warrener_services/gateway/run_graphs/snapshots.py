@@ -137,9 +137,10 @@ def _build_block_times(attempts: AttemptColumns, members: bytes, numbers: range)
         if group == NO_GROUP:
             continue
         rows = [*same]
-        own_numbers, ready_s, start_s, end_s, states = (
-            attempts if len(rows) == len(groups) else ([column[row] for row in rows] for column in attempts)
-        )
+        own = attempts
+        if len(rows) < len(groups):
+            own = AttemptColumns._make([column[row] for row in rows] for column in attempts)
+        own_numbers, ready_s, start_s, end_s, states = own
         times_s = array("d", ready_s), array("d", start_s), array("d", end_s)
         by_group[group] = AttemptColumns(array("i", own_numbers), *times_s, tuple(map(sys.intern, states)))
         ends_s.update(zip(own_numbers, end_s, strict=True))

@@ -177,9 +177,9 @@ async def _load_view(request: Request, gateway: GatewayContext, graph: RunGraphV
             return {"chart": render_graph(graph, base_path)}
         case "timeline":
             zoom = parse_query(run_graphs.TimelineRequest, _read_query(request, "group", "from_s", "to_s"))
-            if _is_timeline_deferred(request, gateway, graph, zoom.group):
-                return {"chart": None}
-            return {"chart": render_timeline(await run_graphs.get_timeline(run, zoom, gateway), base_path)}
+            is_deferred = _is_timeline_deferred(request, gateway, graph, zoom.group)
+            timeline = None if is_deferred else await run_graphs.get_timeline(run, zoom, gateway)
+            return {"chart": timeline and render_timeline(timeline, base_path)}
         case "resources":
             return {"chart": render_resources(await run_graphs.get_resources(run, gateway), base_path)}
         case "tasks" | "outputs":
