@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import count
@@ -12,10 +11,9 @@ from random import Random
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from tests.support.cache_harness import CacheHarness
+from tests.support.sampling import SEED
 from tests.support.scheduler_harness import FakeWorker, force_chunking
 from warrener.client.run_summary import summarize_run
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
@@ -319,8 +317,10 @@ def assert_fresh(harness: Pipelines, tasks: dict[str, Any]) -> None:
     assert results == compute_fresh_results(tasks, harness.project)
 
 
-def check_random_pipeline(seed: int, directory: Path) -> None:
-    rng, harness, tasks = Random(seed), Pipelines(directory), dict[str, Any]()
+@pytest.mark.slow
+@pytest.mark.parametrize("index", range(25))
+def test_random_pipelines_and_edits_give_the_results_of_a_fresh_run(index: int, tmp_path: Path) -> None:
+    rng, harness, tasks = Random(f"{SEED}:{index}"), Pipelines(tmp_path), dict[str, Any]()
     for name in "abcde"[: rng.randint(3, 5)]:
         tasks[name] = generate_task(rng, name, tasks)
     harness.random = {name for name in tasks if rng.random() < 0.3} if rng.random() < 0.5 else set()
@@ -348,11 +348,3 @@ def check_random_pipeline(seed: int, directory: Path) -> None:
         assert_fresh(harness, tasks)
     assert harness.begin(tasks).complete(rng) == []
     assert_fresh(harness, tasks)
-
-
-@pytest.mark.slow
-@settings(max_examples=25, deadline=None)
-@given(seed=st.integers(0, 2**32))
-def test_random_pipelines_and_edits_give_the_results_of_a_fresh_run(seed: int) -> None:
-    with tempfile.TemporaryDirectory() as directory:
-        check_random_pipeline(seed, Path(directory))
