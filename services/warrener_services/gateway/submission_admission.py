@@ -16,6 +16,7 @@ from warrener.core.errors import ConflictError, InvalidWorkflowError, Overloaded
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import WorkflowDefinitionRow
 from warrener.events.workflow_links import validate_run_windows
+from warrener.runtime.subprocesses import kill_and_wait
 from warrener.scheduling.limits import check_limit_uses
 from warrener.workflows.planning.run_admission import get_concurrency_rejection
 from warrener.workflows.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
@@ -223,9 +224,7 @@ async def _validate_in_subprocess(
     try:
         output, _ = await process.communicate(pickle.dumps((body, files)))
     finally:
-        if process.returncode is None:
-            process.kill()
-            await process.wait()
+        await kill_and_wait(process)
     if process.returncode:
         raise InvalidWorkflowError(["workflow: validation ran out of memory; split the workflow into smaller ones"])
     # Unpickling is safe, because the gateway's own subprocess wrote the data.

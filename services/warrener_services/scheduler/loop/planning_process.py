@@ -14,6 +14,7 @@ from warrener.core.errors import FencedError, UnavailableError, describe_error
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet
 from warrener.db.store import open_store
+from warrener.runtime.subprocesses import kill_and_wait
 from warrener_services.scheduler.state.runs import ExpansionChunk
 
 _LENGTH_BYTES = 4
@@ -68,10 +69,7 @@ def create_subprocess_runner(store_url: str) -> PlanningRunner:
                 process.stdin.close()
             yield _read_chunks(process.stdout)
         finally:
-            if process.returncode is None:
-                with suppress(ProcessLookupError):
-                    process.kill()
-                await process.wait()
+            await kill_and_wait(process)
 
     return run_job
 
