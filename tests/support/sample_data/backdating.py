@@ -9,11 +9,25 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from random import Random
 
-from sqlalchemy import BigInteger, Connection, Double, Table, bindparam, cast, select, type_coerce, update
+from sqlalchemy import (
+    BigInteger,
+    ColumnElement,
+    Connection,
+    Double,
+    Table,
+    bindparam,
+    case,
+    cast,
+    func,
+    select,
+    type_coerce,
+    update,
+)
 
 from warrener.core.ids import get_creation_key
 from warrener.db import tables
 from warrener.messages.usage_and_progress import ResourceUsage
+from warrener.scheduling.alerts import AlertKind
 
 _DURATIONS = {
     "variant-calling": timedelta(minutes=95),
@@ -22,13 +36,14 @@ _DURATIONS = {
     "daily-sales": timedelta(minutes=11),
 }
 _DEFAULT_DURATION = timedelta(minutes=3)
+_RUN_ID_LENGTH = 16
 _RUN_COLUMNS = ("root", "run")
 """The columns that say to which run a row belongs."""
 _UNCHANGED_COLUMNS = ("logical_time", "due_at", "deadline_at", "not_before", "expires_at")
 
 
 def backdate_runs(connection: Connection) -> None:
-    """Change the times of all runs in the database, and make the resource usage of jobs fit the new times."""
+    """Change the times of all runs and their alerts, and make the resource usage of jobs fit the new times."""
     rng, now, runs = Random(0), datetime.now(UTC), tables.runs
     rows = sorted(connection.execute(select(runs)), key=lambda row: get_creation_key(row.id))
     finished = [row for row in rows if row.parent is None and row.finished_at]
@@ -55,7 +70,7 @@ def backdate_runs(connection: Connection) -> None:
 
 def _move_times(connection: Connection, table: Table, moves: Sequence[Mapping[str, object]]) -> None:
     """In the rows of each `run_id`, move the time `old_us` to `new_us`, and multiply distances from it by `factor`."""
-    run = table.c.id if table is tables.runs else next((table.c[n] for n in _RUN_COLUMNS if n in table.c), None)
+    run = _find_run_id(table)
     old_us, new_us = bindparam("old_us", type_=BigInteger), bindparam("new_us", type_=BigInteger)
     factor = bindparam("factor", type_=Double)
     values = {
@@ -64,6 +79,19 @@ def _move_times(connection: Connection, table: Table, moves: Sequence[Mapping[st
     }
     if run is not None and values:
         connection.execute(update(table).where(run == bindparam("run_id")).values(values), moves)
+
+
+def _find_run_id(table: Table) -> ColumnElement[str] | None:
+    """Return the expression for the run to which a table's row belongs, or `None` if the table has no such rows."""
+    if table is tables.runs:
+        return table.c.id
+    if table is tables.alerts:
+        # The subject is `RUN` or `RUN/TASK`, except that an unmet requirement names its run only in its command.
+        explained_run = func.replace(table.c.suggested_command, "warrener why ", "")
+        return case(
+            (table.c.kind == AlertKind.NO_MATCH, explained_run), else_=func.substr(table.c.subject, 1, _RUN_ID_LENGTH)
+        )
+    return next((table.c[name] for name in _RUN_COLUMNS if name in table.c), None)
 
 
 def _list_time_columns(table: Table) -> list[str]:

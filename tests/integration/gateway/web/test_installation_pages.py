@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from datetime import timedelta
 
 import pytest
 from bs4 import BeautifulSoup
@@ -251,3 +252,10 @@ async def test_each_question_is_answered_within_two_clicks(sample: UiServer, sam
     # Where did the time go?
     page = await walk(f"#failure-{runs['failed']} [data-row-link]", ".tabs [href$=timeline]")
     assert page.select(".timeline-summary")
+
+
+@pytest.mark.slow
+async def test_sample_alert_is_as_old_as_its_failure(sample: UiServer, sample_server: SampleServer):
+    run = await sample.client.get_status(sample_server.runs["failed"])
+    (alert,) = (alert for alert in await sample.client.list_alerts() if alert.subject == f"{run.id}/transform")
+    assert run.accepted_at < alert.at < run.finished_at + timedelta(minutes=5)
