@@ -19,7 +19,7 @@ from playwright.async_api import Browser, Page
 
 from tests.support.browser import BrowserProblems, launch_browser, log_in, open_page
 from tests.support.sample_data.server import SampleServer
-from tests.support.servers.nginx import NginxServer
+from tests.support.servers.nginx import NginxServer, TlsNginxServer
 from tests.support.servers.process import HOST, find_free_port
 from tests.support.servers.proxy import FaultyProxy
 from tests.support.web_ui import UiServer, connect_to_ui_server, start_ui_server
@@ -62,9 +62,11 @@ def ui_options() -> dict[str, Any]:
 
 @pytest.fixture
 def nginx(request: pytest.FixtureRequest, tmp_path: Path, ui_port: int) -> Iterator[NginxServer]:
-    """Put `ui_server` under a base path behind nginx. Its indirect parameter is `"buffering"` or `"rewriting"`."""
+    """Put `ui_server` under a base path behind nginx. Its indirect parameter is `buffering`, `rewriting` or `tls`."""
     mode = getattr(request, "param", "")
-    server = NginxServer(tmp_path / "nginx", ui_port, buffering=mode == "buffering", rewriting=mode == "rewriting")
+    options = {"buffering": mode == "buffering", "rewriting": mode == "rewriting"}
+    directory = tmp_path / "nginx"
+    server = TlsNginxServer(directory, ui_port) if mode == "tls" else NginxServer(directory, ui_port, **options)
     try:
         server.start()
         yield server

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
+from tests.support.mail_server import CertificateAuthority
 from tests.support.servers.process import HOST, ManagedProcess, find_free_port, find_program, is_listening
 
+_DOCUMENTATION = Path(__file__).parents[3] / "docs/operating/web-ui.md"
 _CONFIGURATION = """
 daemon off;
 master_process off;
@@ -18,6 +21,10 @@ http {{
     fastcgi_temp_path temp;
     scgi_temp_path temp;
     uwsgi_temp_path temp;
+    {server}
+}}
+"""
+_SERVER = """
     server {{
         listen {host}:{port};
         location {base_path}/ {{
@@ -30,7 +37,6 @@ http {{
             return 404;
         }}
     }}
-}}
 """
 _FORCED_BUFFERING = """
             proxy_ignore_headers X-Accel-Buffering;
@@ -79,10 +85,7 @@ class NginxServer:
         nginx = find_program("nginx", package="nginx", search_dirs=[Path("/usr/sbin")])
         self.directory.mkdir(parents=True, exist_ok=True)
         file = self.directory / "nginx.conf"
-        buffering = _FORCED_BUFFERING if self.buffering else ""
-        upstream_path, host_header = ("/", "$proxy_host") if self.rewriting else ("", "$http_host")
-        values = {"host": HOST, "buffering": buffering, "upstream_path": upstream_path, "host_header": host_header}
-        file.write_text(_CONFIGURATION.format_map(vars(self) | values))
+        file.write_text(_CONFIGURATION.format(server=self._build_server_block()))
         command = [nginx, "-p", self.directory, "-c", file, "-e", "stderr"]
         self._process = ManagedProcess.start("nginx", command, log=self.directory / "nginx.log")
         self._process.wait_until(lambda: is_listening(self.port))
@@ -90,3 +93,34 @@ class NginxServer:
     def stop(self) -> None:
         if self._process is not None:
             self._process.stop()
+
+    def _build_server_block(self) -> str:
+        buffering = _FORCED_BUFFERING if self.buffering else ""
+        upstream_path, host_header = ("/", "$proxy_host") if self.rewriting else ("", "$http_host")
+        values = {"host": HOST, "buffering": buffering, "upstream_path": upstream_path, "host_header": host_header}
+        return _SERVER.format_map(vars(self) | values)
+
+
+class TlsNginxServer(NginxServer):
+    """An nginx with the `server` block from the documentation, and a certificate from a private authority.
+
+    Browsers resolve its host name to the loopback address by themselves.
+    """
+
+    host_name = "warrener.localhost"
+
+    def __init__(self, directory: Path, upstream_port: int) -> None:
+        super().__init__(directory, upstream_port, base_path="/warrener")
+        directory.mkdir(parents=True, exist_ok=True)
+        self.authority = CertificateAuthority(directory)
+
+    @property
+    def url(self) -> str:
+        return f"https://{self.host_name}:{self.port}{self.base_path}"
+
+    def _build_server_block(self) -> str:
+        (block,) = re.findall(r"```nginx\n(.*?)```", _DOCUMENTATION.read_text(), re.DOTALL)
+        certificate = self.authority.issue_certificate(self.host_name)
+        block = block.replace("listen 443 ", f"listen {HOST}:{self.port} ")
+        block = block.replace("127.0.0.1:8080", f"{HOST}:{self.upstream_port}")
+        return re.sub(r"/etc/ssl/[^;]+", str(certificate), block).replace("example.org", self.host_name)
