@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from fastapi import Request
-from playwright.async_api import Browser, Page, expect
+from playwright.async_api import Browser, Page, Route, expect
 
-from tests.support.browser import BrowserProblems, find_axe_violations, log_in, open_page
+from tests.support.browser import RECORD_CONNECTION_STATES, BrowserProblems, find_axe_violations, log_in, open_page
 from tests.support.custom_page import CustomPage, serve_custom_page
 from tests.support.servers.nginx import NginxServer
 from tests.support.servers.proxy import FaultyProxy
@@ -99,6 +100,32 @@ async def test_run_is_shown_as_finished_when_its_server_stops(
         await expect(page.locator("#connection")).to_contain_text("warrener ui")
         async with start_ui_server(tmp_path / "state", port=ui_port):
             await expect_connection(page, "live")
+
+
+async def test_slow_change_of_servers_causes_neither_a_notice_nor_polling(
+    page: Page, custom: CustomPage, problems: BrowserProblems
+) -> None:
+    problems.allow("^HTTP 503")
+    # The old server stops and rejects a poll. Each of two new ones is too slow for the first stream that it gets.
+    answers = iter(["stopped", "503", "silence", "real", "silence", "real"])
+    is_stream: list[bool] = []
+
+    async def answer(route: Route) -> None:
+        is_stream.append(route.request.resource_type == "eventsource")
+        match next(answers, "real"):
+            case "stopped":
+                await route.fulfill(content_type="text/event-stream", body="event: stopped\ndata: {}\n\n")
+            case "503":
+                await route.fulfill(status=503)
+            case "real":
+                await route.continue_()
+
+    await page.goto("about:blank")
+    await page.route(re.compile(r"/live\?"), answer)
+    await page.add_init_script(RECORD_CONNECTION_STATES)
+    await open_live(page)
+    assert is_stream[:7] == [True, False, True, False, True, False, True]
+    assert {*await page.evaluate("connectionStates")} == {"connecting", "polling", "live"}
 
 
 async def test_cut_connection_shows_a_notice_and_recovers(

@@ -7,7 +7,6 @@ import re
 import signal
 import socket
 import stat
-import subprocess
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -56,22 +55,6 @@ def wait_for_read_only_server(terminal: Terminal) -> ServerRecord:
 
 
 @contextmanager
-def start_until(terminal: Terminal, text: str, *args: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
-    """Start a command, and yield it with its output once that contains `text`."""
-    with terminal.start(*args) as process:
-        try:
-            assert process.stdout is not None
-            seen = ""
-            while text not in seen:
-                line = process.stdout.readline()
-                assert line, seen
-                seen += line
-            yield process, seen
-        finally:
-            process.kill()
-
-
-@contextmanager
 def log_in(screen: str) -> Iterator[httpx.Client]:
     """Yield a client that has opened the login link on a screen, and that sends what a browser's script would."""
     link = re.search(r"(http://\S+)/login\S*#code=(\w+)", screen)
@@ -97,11 +80,11 @@ def test_browser_follows_servers_and_looking_resumes_nothing(terminal: Terminal)
         terminal.directory / "starts",
         Terminal(terminal.directory, terminal.environment | {"GREETING": "hi"}),
     )
-    with start_until(other, "wait | begun", "run", "gated.yaml") as (command, output):
+    with other.start_until("wait | begun", "run", "gated.yaml") as (command, output):
         assert re.search(
             r"^Web UI: http://127.0.0.1:\d+/runs/(\w+) \(to log in: warrener ui \1\)$", output, re.MULTILINE
         )
-        with start_until(terminal, "Ctrl-C to stop", "ui", "last") as (ui, screen), log_in(screen) as browser:
+        with terminal.start_until("Ctrl-C to stop", "ui", "last") as (ui, screen), log_in(screen) as browser:
             run = get_last_run(browser)
             assert (run["state"], run["interruption"], f"/runs/{run['id']}#" in screen) == ("running", "", True)
 
@@ -111,7 +94,7 @@ def test_browser_follows_servers_and_looking_resumes_nothing(terminal: Terminal)
             assert (run["state"], "warrener run" in run["interruption"]) == ("running", True)
             assert wait_for_read_only_server(terminal)
 
-            with start_until(other, "wait | begun", "run", "gated.yaml") as (resumed, _):
+            with other.start_until("wait | begun", "run", "gated.yaml") as (resumed, _):
                 assert get_last_run(browser)["interruption"] == ""
                 resumed.send_signal(signal.SIGINT)
                 assert resumed.wait() == 130
@@ -144,7 +127,7 @@ def test_directory_without_state_gets_advice_and_no_state(terminal: Terminal, tm
 def test_other_commands_neither_use_stale_settings_nor_end_the_ui(terminal: Terminal) -> None:
     (terminal.directory / "go").touch()
     assert "To see it in a browser: warrener ui " in terminal.check_output("run", "gated.yaml")
-    with start_until(terminal, "Ctrl-C to stop", "ui") as (ui, screen), log_in(screen) as browser:
+    with terminal.start_until("Ctrl-C to stop", "ui") as (ui, screen), log_in(screen) as browser:
         first = get_server(terminal)
         terminal.check_output("runs")
         assert "#code=" in terminal.check_output("ui")
@@ -173,7 +156,7 @@ def test_browser_is_opened_without_the_code_and_stopped_up_keeps_its_directory(t
     port = urlsplit(over_ssh.stdout).port
     assert f"ssh -N -L {port}:127.0.0.1:{port} -p 2222 " in over_ssh.stderr
     assert not (state / "login.html").exists()
-    with start_until(terminal, "Ctrl-C to stop", "ui") as (ui, _):
+    with terminal.start_until("Ctrl-C to stop", "ui") as (ui, _):
         wait_until_sync(lambda: opened.exists() and opened.read_text(), timeout_s=90)
         assert opened.read_text() == f"file://{state}/login.html\n"
         assert stat.S_IMODE((state / "login.html").stat().st_mode) == 0o600
@@ -204,7 +187,7 @@ def test_read_only_server_of_a_cloned_project_keeps_its_author_out_of_a_watched_
     (state / "server.lock").touch()
     (clone := terminal.directory.with_name("clone")).mkdir()
     (clone / "warrener.toml").write_text(f"state = '{state}'\ntoken = '{token}'\n")
-    with start_until(terminal, "Ctrl-C to stop", "ui") as (_, screen), log_in(screen) as browser:
+    with terminal.start_until("Ctrl-C to stop", "ui") as (_, screen), log_in(screen) as browser:
         first = get_server(terminal)
         with pytest.MonkeyPatch.context() as patch:
             patch.delenv("WARRENER_STATE", raising=False)

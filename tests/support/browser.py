@@ -37,6 +37,13 @@ _TIMEOUT_MS = 60_000
 # Without a GPU, emulating one takes more CPU time than all the rest.
 _CHROMIUM_OPTIONS = ("--disable-gpu", "--disable-software-rasterizer", "--disable-gpu-rasterization")
 
+RECORD_CONNECTION_STATES = """{
+    window.connectionStates = [];
+    new MutationObserver(() => connectionStates.push(document.getElementById("connection").dataset.state))
+        .observe(document, { subtree: true, attributeFilter: ["data-state"] });
+}"""
+"""A script after which `connectionStates` lists the states that a page's live connection has had."""
+
 _FIND_OVERFLOW = """() => {
     const width = document.documentElement.clientWidth;
     if (document.documentElement.scrollWidth <= width) return [];

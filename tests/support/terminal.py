@@ -59,6 +59,21 @@ class Terminal:
         )  # fmt: skip
 
     @contextmanager
+    def start_until(self, text: str, *args: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
+        """Start a command, and yield it with its output once that contains `text`."""
+        with self.start(*args) as process:
+            try:
+                assert process.stdout is not None
+                seen = ""
+                while text not in seen:
+                    line = process.stdout.readline()
+                    assert line, seen
+                    seen += line
+                yield process, seen
+            finally:
+                process.kill()
+
+    @contextmanager
     def run_up(self, *options: str) -> Iterator[str]:
         """Run `warrener up` and yield its startup output. On exit, check that it shuts down gracefully."""
         up = self.start("up", *options)

@@ -17,6 +17,7 @@ import { formatTime } from "./times.js";
 
 const FIRST_EVENT_TIMEOUT_MS = 3_000; // The server sends a heartbeat at once.
 const SILENCE_TIMEOUT_MS = 15_000; // It then sends an event at least every 10 s.
+const MAX_STREAM_FAILURES = 2; // A single silent stream may have been waiting for a server to start.
 const STREAM_RETRY_MS = 60_000;
 const POLL_INTERVAL_MS = 2_000;
 const POLL_TIMEOUT_MS = 60_000;
@@ -41,6 +42,7 @@ let confirmedAt = performance.timeOrigin;
 let isOutdated = false;
 let isAfterAction = false;
 let hasServerStopped = false;
+let isFailureExpected = false;
 let streamRetryAt = 0;
 
 /** Wait for some time, or until a signal is aborted. */
@@ -273,6 +275,7 @@ function followStream(signal) {
     });
     listen("stopped", () => {
       hasServerStopped = true;
+      isFailureExpected = true; // The next request may still reach the server that is stopping.
       setState("connecting"); // Another gateway may take over.
       finish();
     });
@@ -299,22 +302,25 @@ async function poll(signal) {
   clearTimeout(watchdog);
   if (signal.aborted) return false;
   if (update) applyUpdate(update, "polling");
-  else showUnreachable();
+  else if (!isFailureExpected) showUnreachable();
+  isFailureExpected = false;
   return Boolean(update);
 }
 
 async function stayConnected(signal) {
   let reconnectDelay = MIN_RECONNECT_DELAY_MS;
+  let streamFailures = 0;
   while (!signal.aborted) {
     if (Date.now() >= streamRetryAt) {
       const hasDelivered = await followStream(signal);
       if (signal.aborted) return;
-      streamRetryAt = hasDelivered ? 0 : Date.now() + STREAM_RETRY_MS;
+      streamFailures = hasDelivered ? 0 : streamFailures + 1;
+      streamRetryAt = streamFailures < MAX_STREAM_FAILURES ? 0 : Date.now() + STREAM_RETRY_MS;
       if (hasDelivered) reconnectDelay = MIN_RECONNECT_DELAY_MS;
     }
     const wasReachable = state !== "lost" && !hasServerStopped;
     if (await poll(signal)) {
-      if (!wasReachable) streamRetryAt = 0; // The outage explains why the stream failed.
+      if (!wasReachable) [streamFailures, streamRetryAt] = [0, 0]; // The outage explains why the stream failed.
       await sleep(streamRetryAt ? POLL_INTERVAL_MS : MIN_RECONNECT_DELAY_MS, signal);
     } else {
       await sleep(reconnectDelay * (0.5 + Math.random() / 2), signal);
