@@ -35,7 +35,6 @@ _PARAM_TYPES: tuple[tuple[tuple[type, ...], ParamType], ...] = (
     ((Mapping,), "object"),
     ((Sequence, AbstractSet), "list"),
 )
-_DATE_PATTERN = r"\d{4}-\d{2}-\d{2}"
 
 
 @dataclass(frozen=True)
@@ -109,7 +108,7 @@ def _declare_type(hint: Any) -> dict[str, Json]:
         types = {type(choice) for choice in choices}
         return {**(_declare_type(types.pop()) if len(types) == 1 else {}), "choices": choices}
     if cls is date:
-        return {"type": "string", "pattern": _DATE_PATTERN}
+        return {"type": "date"}
     if cls in (Any, object) or not isinstance(cls, type):
         return {}
     if is_record_type(cls):

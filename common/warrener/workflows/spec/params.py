@@ -17,6 +17,8 @@ import math
 import posixpath
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from datetime import date
 from functools import lru_cache
 from itertools import islice
 from typing import Annotated, Literal
@@ -113,7 +115,7 @@ _PARAM_NAME_RULE = NameSyntaxRule(
     "a parameter name must have 1 to 64 letters, digits and _, and must not begin with a digit",
 )
 PARAMS_PATH: JsonPath = ("params",)
-ParamType = Literal["string", "integer", "number", "boolean", "list", "object", "file", "url", "secret"]
+ParamType = Literal["string", "integer", "number", "boolean", "list", "object", "date", "file", "url", "secret"]
 _PYTHON_TYPES: dict[ParamType, tuple[type, ...]] = {
     "boolean": (bool,),
     "string": (str,),
@@ -121,17 +123,18 @@ _PYTHON_TYPES: dict[ParamType, tuple[type, ...]] = {
     "number": (int, float),
     "list": (list, tuple),
     "object": (dict,),
+    "date": (str,),
     "file": (str,),
     "url": (str,),
     "secret": (str,),
 }
-STRING_PARAM_TYPES: frozenset[ParamType | None] = frozenset({"string", "file", "url", "secret"})
+STRING_PARAM_TYPES: frozenset[ParamType | None] = frozenset({"string", "date", "file", "url", "secret"})
 """The parameter types whose values are strings."""
 _NUMERIC_PARAM_TYPES = ("integer", "number")
 _TYPE_DESCRIPTIONS = {
     "boolean": "true or false", "string": "text", "integer": "a whole number", "number": "a number",
     "list": "a list", "object": "a mapping", "file": "the path of a file", "url": "a URL",
-    "secret": "a secret, as secret://NAME",
+    "date": "a date such as 2026-03-31", "secret": "a secret, as secret://NAME",
 }  # fmt: skip
 _MAX_LISTED_CHOICES = 10
 _MAX_PATH_LENGTH = 4096
@@ -153,7 +156,7 @@ class ParamSpec(SpecModel):
     """A parameter declaration. The parameter is required unless it has a default or `required: false`."""
 
     type: ParamType | None = None
-    """The type. A `file` is a path, a `url` uses HTTP or HTTPS, and a `secret` is `secret://NAME`."""
+    """The type. A `date` is YYYY-MM-DD, a `file` is a path, a `url` uses HTTP(S), and a `secret` is `secret://NAME`."""
     default: Json = None
     """The default value."""
     required: bool = Field(default=False, strict=True)
@@ -360,6 +363,14 @@ def _validate_choice(choices: tuple[Json, ...], value: Json, path: JsonPath) -> 
 # ── Validation of file, URL and secret values ───────────────────────────────────────────────────────────────
 
 
+def _validate_date_value(value: str) -> str | None:
+    with suppress(ValueError):
+        # `fromisoformat` also accepts other forms, such as 20260331.
+        if date.fromisoformat(value).isoformat() == value:
+            return None
+    return f"expected {_TYPE_DESCRIPTIONS['date']}, got {describe_value(value)}"
+
+
 def _validate_file_value(value: str) -> str | None:
     parts = re.sub(r"^(?:\.\./)+", "", value).split("/")
     if ".." not in parts and parts[-1] not in ("", ".") and value.isprintable() and not has_scheme(value):
@@ -390,6 +401,7 @@ def _validate_secret_value(value: str) -> str | None:
 
 
 _VALUE_VALIDATORS: dict[ParamType | None, Callable[[str], str | None]] = {
+    "date": _validate_date_value,
     "file": _validate_file_value,
     "url": _validate_url_value,
     "secret": _validate_secret_value,

@@ -15,6 +15,8 @@ from warrener.workflows.spec.params import (
     InvalidPatternError,
     ParamSpec,
     matches_pattern,
+    parse_params,
+    resolve_params,
     validate_param_value,
     validate_pattern,
 )
@@ -155,3 +157,11 @@ def test_any_pattern_is_accepted_or_rejected_with_message(pattern):
 
 def test_pattern_matching_does_not_backtrack_catastrophically():
     assert not matches_pattern("(a+)+b", "a" * MAX_MATCH_LENGTH)
+
+
+@pytest.mark.parametrize("value", ["2026-13-45", "2026-02-29", "30.12.2026", "20261230", "2026-W01-1", "2026-1-1", ""])
+def test_date_must_exist_and_have_the_iso_form(value: str) -> None:
+    specs = parse_params({"day": {"type": "date"}}, [])
+    assert resolve_params(specs, {"day": "2028-02-29"}) == {"day": "2028-02-29"}
+    with pytest.raises(InvalidWorkflowError, match=r"params\.day: expected a date such as 2026-03-31"):
+        resolve_params(specs, {"day": value})
