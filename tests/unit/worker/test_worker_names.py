@@ -1,0 +1,21 @@
+"""The default name of a worker is valid whatever its host is called."""
+
+from __future__ import annotations
+
+from hypothesis import example, given
+from hypothesis import strategies as st
+from pydantic import TypeAdapter
+
+from warrener.config.settings import WorkerSettings
+from warrener.core.task_kinds import TaskKind
+from warrener.messages.base import WorkerNameText
+from warrener.worker.startup import get_worker_name
+
+NAME_ADAPTER = TypeAdapter(WorkerNameText)
+
+
+@given(host=st.text(min_size=1, max_size=255))
+@example(host="Node_1.example.org")
+def test_default_worker_name_is_valid(host: str) -> None:
+    settings = WorkerSettings.model_construct(host=host, worker=None)
+    NAME_ADAPTER.validate_python(get_worker_name(settings, TaskKind.JOB))
