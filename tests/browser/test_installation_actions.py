@@ -14,6 +14,8 @@ from tests.support.page_scenarios import SCHEDULED, create_dead_letters, create_
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer
 from warrener.api.links import quote_segment
+from warrener.messages.heartbeats import Heartbeat
+from warrener.worker.protocol import heartbeats
 from warrener_services.gateway.web.rendering import NAVIGATION
 
 
@@ -127,13 +129,20 @@ async def test_drain_and_resume_a_worker_and_its_host(page: Page, ui_server: UiS
         assert await read(ui_server, "/suspensions") == []
 
 
+@pytest.fixture
+def reported_host(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the workers report a host name that the settings would not allow, as a hostile worker could."""
+    monkeypatch.setattr(heartbeats, "Heartbeat", lambda **fields: Heartbeat(**fields | {"host": request.param}))
+
+
 @pytest.mark.parametrize("nginx", ["rewriting"], indirect=True)
 @pytest.mark.parametrize(
-    ("ui_options", "is_drained"),
-    [({"host": "a/../../owner/ada"}, False), ({"host": "a?b#c%2F{by}"}, True)],
+    ("reported_host", "is_drained"),
+    [("a/../../owner/ada", False), ("a?b#c%2F{by}", True)],
+    indirect=["reported_host"],
     ids=["slashes", "other characters"],
 )
-@pytest.mark.usefixtures("nginx")
+@pytest.mark.usefixtures("reported_host", "nginx")
 async def test_name_of_a_host_cannot_redirect_its_drain(
     page: Page, ui_server: UiServer, problems: BrowserProblems, is_drained: bool
 ):

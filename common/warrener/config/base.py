@@ -79,9 +79,13 @@ Retention = Annotated[PositiveDuration | None, ACCEPTS_FOREVER]
 """A retention period. `None`, written as `forever`, means that the data is never deleted."""
 
 
+def _normalize_host(name: str) -> str:
+    """Return a host's name in a form that can be part of the names of workers and services."""
+    return re.sub(r"[^a-z0-9-]+", "-", name.lower()).strip("-") or "localhost"
+
+
 def _get_default_host() -> str:
-    name = re.sub(r"[^a-z0-9-]+", "-", platform.node().lower()).strip("-")[:40]
-    return name or "localhost"
+    return _normalize_host(_normalize_host(platform.node())[:40])
 
 
 class CommonSettings(BaseModel):
@@ -123,8 +127,13 @@ class CommonSettings(BaseModel):
     """
     keys: OptionalPath = None
     """The directory that contains the installation's keys. The default is `<state>/keys`."""
-    host: str = Field(default_factory=_get_default_host, min_length=1, max_length=255)
-    """The name under which this host is shown to users."""
+    host: Annotated[str, Field(min_length=1, max_length=54), AfterValidator(_normalize_host)] = Field(
+        default_factory=_get_default_host
+    )
+    """The name under which this host is shown to users.
+
+    It is part of the names of workers and services, so `Node1.example.org` becomes `node1-example-org`.
+    """
     log: Literal["debug", "info", "warning", "error"] = "info"
     """The minimum level of log messages. Services log to standard error."""
     health: str = ""

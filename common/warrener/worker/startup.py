@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import re
 from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Sequence
 from contextlib import AsyncExitStack, nullcontext
@@ -57,8 +56,8 @@ log = structlog.get_logger("warrener.worker")
 
 def get_worker_name(settings: WorkerSettings, kind: TaskKind, apps: Sequence[str] = ()) -> WorkerName:
     """Return the configured worker name, or else `<kind>-<host>`, or `call-<app>-<host>` for a function worker."""
-    name = re.sub(r"[^a-z0-9-]+", "-", "-".join((str(kind), *apps, settings.host)).lower())
-    return WorkerName(settings.worker or name[:64].strip("-"))
+    parts = (str(kind), *apps, settings.host)
+    return WorkerName(settings.worker or "-".join(parts)[:64].strip("-"))
 
 
 def get_site(settings: SiteSettings) -> SiteLayout:

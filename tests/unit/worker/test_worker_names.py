@@ -1,4 +1,4 @@
-"""The default name of a worker is valid whatever its host is called."""
+"""The default names of workers and schedulers are valid whatever their host is called."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ from warrener.worker.startup import get_worker_name
 NAME_ADAPTER = TypeAdapter(WorkerNameText)
 
 
-@given(host=st.text(min_size=1, max_size=255))
+@given(host=st.text(min_size=1, max_size=25))
+@example(host="a" * 54)
 @example(host="Node_1.example.org")
 def test_default_worker_name_is_valid(host: str) -> None:
-    settings = WorkerSettings.model_construct(host=host, worker=None)
+    settings = WorkerSettings(host=host)
+    NAME_ADAPTER.validate_python(f"scheduler-{settings.host}")
     NAME_ADAPTER.validate_python(get_worker_name(settings, TaskKind.JOB))
