@@ -145,7 +145,10 @@ class ScheduleSpec(SpecModel):
     catch_up: PositiveDuration | None = None
     """Missed occurrences that are older than this never run."""
     overlap: Annotated[OverlapPolicy | int, BeforeValidator(_validate_overlap)] = "queue"
-    """What happens to an occurrence while an earlier run is active, or the maximum number of concurrent runs."""
+    """What happens to an occurrence while an earlier run is active, or the maximum number of concurrent runs.
+
+    If the workflow's `concurrency` allows several active runs, the default is that number.
+    """
     order: OccurrenceOrder = "oldest_first"
     """Which waiting occurrence starts next."""
     max_waiting: int | None = Field(default=None, ge=1, le=MAX_WAITING_OCCURRENCES, strict=True)
@@ -330,7 +333,20 @@ load_schedule = cache_by_text(_load_schedule_uncached, capacity_chars=2 * _MAX_R
 
 def _extract_schedule_fields(definition: Mapping[str, Json]) -> dict[str, Json]:
     fields = {name: definition[name] for name in ScheduleWithCalendarsSpec.model_fields if name in definition}
-    return {**fields, "schedule": {"cron": fields["schedule"]}} if isinstance(fields["schedule"], str) else fields
+    schedule = {"cron": fields["schedule"]} if isinstance(fields["schedule"], str) else fields["schedule"]
+    if isinstance(schedule, dict) and "overlap" not in schedule and (maximum := _get_default_overlap(definition)):
+        schedule = {**schedule, "overlap": maximum}
+    return {**fields, "schedule": schedule}
+
+
+def _get_default_overlap(definition: Mapping[str, Json]) -> int | None:
+    """Return the maximum of a workflow's `concurrency`, if it is valid and allows more than one active run.
+
+    Otherwise the default of `overlap`, which the author never chose, would override that maximum.
+    """
+    concurrency = definition.get("concurrency")
+    maximum = concurrency.get("max") if isinstance(concurrency, dict) else None
+    return maximum if type(maximum) is int and 1 < maximum <= MAX_OVERLAPPING_RUNS else None
 
 
 class _ScheduleParser:

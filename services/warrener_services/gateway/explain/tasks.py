@@ -300,9 +300,12 @@ def _explain_blocked_run(run: RunRow, others: Sequence[RunRow], now: datetime) -
             else "limited by its schedule's `overlap` policy"
         )
         active = ", ".join(sorted(item.id for item in others)[:3]) or "none"
+        hint = " To allow more at once, set `overlap` in the schedule to a higher number." * (
+            run.origin == SCHEDULE_ORIGIN
+        )
         return Explanation(
             "Queued behind other runs",
-            f"It is queued behind other runs of {run.workflow} ({bound}). Active runs: {active}.",
+            f"It is queued behind other runs of {run.workflow} ({bound}). Active runs: {active}.{hint}",
         )
     ahead = sum(bool(item.blocked) and _get_queue_rank(item) < _get_queue_rank(run) for item in others)
     active_runs = [item for item in others if item.blocked is False]

@@ -157,6 +157,21 @@ def test_concurrency_limits_hold_for_any_mix_of_starts_and_restarts(seed: int, m
     )
 
 
+@pytest.mark.parametrize(
+    ("overlap", "maximum", "active"), [({}, 2, 2), ({}, 1, 1), ({"overlap": "queue"}, 2, 1), ({"overlap": 3}, 2, 2)]
+)
+def test_concurrency_is_the_default_of_overlap(overlap: dict[str, Any], maximum: int, active: int) -> None:
+    events_harness = EventsHarness()
+    top = {"schedule": {"cron": "@hourly", **overlap}, "concurrency": {"key": "k", "max": maximum}}
+    events_harness.deploy_workflow("w", {"a": call()}, **top)
+    trigger(events_harness.gateway, "first")
+    events_harness.advance_and_settle(hours=1)
+    last = trigger(events_harness.gateway, "last")
+    events_harness.advance_and_settle()
+    assert len(list_active_runs(events_harness)) == active
+    assert ("set `overlap`" in why(events_harness, last)) == (overlap != {"overlap": 3})
+
+
 def test_retried_and_triggered_runs_of_schedule_respect_overlap() -> None:
     events_harness = EventsHarness()
     events_harness.deploy_workflow("w", {"a": call(retry=0)}, schedule="@hourly")
