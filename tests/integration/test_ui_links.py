@@ -16,6 +16,7 @@ from warrener import Client
 from warrener.client.ui_links import describe_run_page
 from warrener.config.settings import Settings
 from warrener_services.cli.doctor.gateway_and_mail import check_public_url
+from warrener_services.cli.launch import up
 
 RUN = "0" * 16
 
@@ -47,6 +48,21 @@ async def test_only_a_terminal_outside_ci_gets_a_login_code(tmp_path: Path, monk
 async def test_server_without_ui_gives_no_link_and_no_error(tmp_path: Path) -> None:
     async with run_gateway(settings := make_settings(tmp_path, ui_listen="off")):
         assert await describe(settings, is_terminal=True) == []
+
+
+async def test_banner_names_the_ui_although_services_are_late(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def is_ready(_: object) -> bool:
+        return False
+
+    monkeypatch.setattr(up, "_READY_TIMEOUT_S", 0)
+    async with run_gateway(settings := make_settings(tmp_path, public_url="https://example.org/w")):
+        await up._print_banner_when_ready(settings, [], [], is_ready)
+    assert "web UI      https://example.org/w (to log in: warrener ui)" in capsys.readouterr().out
+    monkeypatch.setattr(up, "_LINK_TIMEOUT_S", 0)
+    await up._print_banner_when_ready(settings, [], [], is_ready)
+    assert "web UI      not ready yet (to open it: warrener ui)" in capsys.readouterr().out
 
 
 async def test_doctor_notices_public_url_that_does_not_lead_to_the_login_page(tmp_path: Path) -> None:

@@ -103,6 +103,7 @@ _SERVICES = ("scheduler", "gossip", "gateway")
 _WORKERS = tuple(SERVICE_BY_KIND.values())
 _READY_POLL_S = 0.05
 _READY_TIMEOUT_S = 15.0
+_LINK_TIMEOUT_S = 5.0
 _WORKER_START_TIMEOUT_S = 5.0
 """How long clients wait for the workers, so that they learn of a worker that fails. A target may be slow to respond."""
 _EMBEDDED_STOP_TIMEOUT = timedelta(seconds=5)
@@ -470,15 +471,20 @@ async def _print_banner_when_ready(
     from warrener.client.async_client import AsyncClient
     from warrener.client.ui_links import format_link
 
-    link: list[str] = []
-    try:
-        async with asyncio.timeout(_READY_TIMEOUT_S), AsyncClient(settings.listen_url, token=settings.token) as client:
-            while not await is_ready(client):  # noqa: ASYNC110 - the gateway can only be polled
-                await asyncio.sleep(_READY_POLL_S)
-            with suppress(WarrenerError):  # The UI may be turned off.
+    async with AsyncClient(settings.listen_url, token=settings.token) as client:
+        try:
+            async with asyncio.timeout(_READY_TIMEOUT_S):
+                while not await is_ready(client):  # noqa: ASYNC110 - the gateway can only be polled
+                    await asyncio.sleep(_READY_POLL_S)
+        except TimeoutError:
+            _warn("Not all services have started yet; use --verbose to see their logs.")
+        try:  # The UI does not need the workers, so it can have a link even if they are late.
+            async with asyncio.timeout(_LINK_TIMEOUT_S):
                 link = format_link(await client.create_login_url(), sys.stdout)
-    except TimeoutError:
-        _warn("Not all services have started yet; use --verbose to see their logs.")
+        except (TimeoutError, UnavailableError):
+            link = [] if settings.ui_listen == "off" else ["not ready yet (to open it: warrener ui)"]
+        except WarrenerError:  # The UI is turned off.
+            link = []
     for line in format_banner(settings, apps, plugin_workers, link):
         _show(line)
     sys.stdout.flush()
