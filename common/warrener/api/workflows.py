@@ -21,6 +21,7 @@ class RecentRunView(ResponseModel):
     state: LongString
     accepted_at: UtcDatetime
     finished_at: UtcDatetime | None = None
+    task_count: Int64 = Field(default=0, description="The number of tasks. It is 0 until a scheduler starts the run.")
 
 
 class WorkflowView(ResponseModel):
@@ -52,7 +53,8 @@ class ParamView(ResponseModel):
     required: bool = Field(description="Whether a new run must be given a value.")
     default: LongString | None = Field(default=None, description="What a new run gets without a value, if anything.")
     is_scheduled: bool = Field(
-        default=False, description="Whether the default comes from the schedule, in which case it may be a template."
+        default=False,
+        description="Whether the default comes from the schedule. It is then the value for a run that starts now.",
     )
     value: LongString | None = Field(default=None, description="The value that `source_run` was given, if any.")
     choices: ResponseList[LongString] | None = None

@@ -36,7 +36,8 @@ from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
 from warrener.workflows.loader import format_param_text, parse_param_text
 from warrener.workflows.spec.notify import hide_webhook_paths
 from warrener.workflows.spec.params import ParamSpec, apply_env_values, parse_params
-from warrener.workflows.spec.schedule import try_load_schedule
+from warrener.workflows.spec.schedule import render_schedule_params, try_load_schedule
+from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import build_schedule_view, load_schedule_details, trigger_run
 from warrener_services.gateway.explain.placement import PlacementExplainer
@@ -94,7 +95,7 @@ async def list_workflows(
             recent = tx.monitoring.list_recent_runs(name, _LISTED_RUNS)
             return WorkflowView(
                 name=name,
-                recent_runs=build_views(recent, RecentRunView.from_row),
+                recent_runs=build_views(recent, lambda run: RecentRunView.from_row(run, task_count=run.tasks)),
                 unfinished=unfinished[name],
                 is_sub_workflow=name not in deployed and all(run.parent for run in recent),
             )
@@ -132,9 +133,8 @@ async def describe_workflow(
     """
     source = await gateway.read(lambda tx: _find_source(tx, project, name, source_run))
     summary = None if source.digest is None else await _get_summary(gateway, source.digest)
-    deployment = (
-        None if source.schedule is None else await _describe_deployment(gateway, source.schedule, gateway.clock.now())
-    )
+    now = gateway.clock.now()
+    deployment = None if source.schedule is None else await _describe_deployment(gateway, source.schedule, now)
     return WorkflowDetailView(
         name=name,
         description=summary.description if summary else "",
@@ -142,7 +142,7 @@ async def describe_workflow(
         source_run=source.run and source.run.id,
         can_start=summary is not None,
         definition=summary and summary.redacted,
-        params=_build_param_views(summary.params, source) if summary else [],
+        params=await asyncio.to_thread(_build_param_views, summary.params, source, now) if summary else [],
         run_definitions=_list_run_definitions(source.recent),
     )
 
@@ -218,10 +218,20 @@ async def _describe_deployment(gateway: GatewayContext, row: ScheduleRow, now: d
     return ScheduleDetailView(**dict(view), **await gateway.read(lambda tx: load_schedule_details(tx, row)))
 
 
-def _build_param_views(params: Mapping[str, ParamSpec], source: _WorkflowSource) -> list[ParamView]:
-    given = {} if source.run is None else parse_json_object(source.run.params)
+def _render_scheduled_params(source: _WorkflowSource, now: datetime) -> Mapping[str, Json]:
+    """Return the values that the schedule gives to a run that is started now."""
     schedule = try_load_schedule(source.schedule.deployed.rule) if source.schedule and source.run is None else None
-    scheduled = {} if schedule is None else schedule.params
+    if schedule is None:
+        return {}
+    try:
+        return render_schedule_params(schedule, now.replace(microsecond=0), TemplateCostBudget())
+    except InvalidWorkflowError:  # Starting the run reports the problem.
+        return schedule.params
+
+
+def _build_param_views(params: Mapping[str, ParamSpec], source: _WorkflowSource, now: datetime) -> list[ParamView]:
+    given = {} if source.run is None else parse_json_object(source.run.params)
+    scheduled = _render_scheduled_params(source, now)
 
     def build(name: str) -> ParamView:
         param = params[name]

@@ -37,6 +37,7 @@ def test_list_has_deployed_workflows_and_those_that_were_only_run(harness: Event
     rest = harness.client.list_workflows(after=first.next)
     adhoc, inner, nightly = first.workflows + rest.workflows
     assert ([item.id for item in adhoc.recent_runs], adhoc.unfinished, adhoc.deployment) == ([run], 1, None)
+    assert adhoc.recent_runs[0].task_count == 1
     assert [view.is_sub_workflow for view in (adhoc, inner, nightly)] == [False, True, False]
     assert (nightly.deployment.description, nightly.recent_runs, rest.next) == ("At 02:30 every day", [], None)
     assert harness.client.list_workflows(search="NIGHT").workflows == [nightly]
@@ -73,6 +74,13 @@ def test_deployed_workflow_takes_missing_values_from_its_schedule(harness: Event
     assert (count.required, count.default, count.is_scheduled, view.source_run) == (False, "5", True, None)
     assert (len(view.deployment.next), len(view.deployment.versions)) == (5, 1)
     assert start_from_form(harness, "w", label="b").params == {"count": 5, "label": "b"}
+
+
+def test_default_from_the_schedule_is_the_value_that_the_run_gets(harness: EventsHarness) -> None:
+    schedule = {"cron": "@daily", "zone": "Pacific/Kiritimati", "params": {"day": "{{ logical | date }}"}}
+    harness.deploy_workflow("w", params={"day": {"type": "date"}}, schedule=schedule)
+    (day,) = harness.client.get_workflow("w").params
+    assert day.default == start_from_form(harness, "w").params["day"] == "2026-03-02"
 
 
 _TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=8) | st.sampled_from(["true", "1.10", "null", "~"])

@@ -127,6 +127,7 @@ class RecentRun(NamedTuple):
     state: str
     accepted_at: datetime
     finished_at: datetime | None
+    tasks: int
     digest: str
     project: str
     parent: RunId | None

@@ -94,8 +94,10 @@ def build_page_path(kind: str, name: str) -> str:
 
 
 def get_run_duration_s(run: RunView | RecentRunView) -> float:
-    """Return the time from a run's submission to its end, or 0 if it is unfinished."""
-    return 0 if run.finished_at is None else max(0, (run.finished_at - run.accepted_at).total_seconds())
+    """Return the time from a run's submission to its end, or 0 if it is unfinished or never started."""
+    if run.finished_at is None or not run.task_count:
+        return 0
+    return max(0, (run.finished_at - run.accepted_at).total_seconds())
 
 
 def is_for_another_time(run: RunView) -> bool:

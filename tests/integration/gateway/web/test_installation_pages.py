@@ -164,6 +164,33 @@ async def test_workflow_shows_its_schedule_and_previews_a_backfill(ui_server: Ui
     assert not (await fetch("/workflows/report?view=backfills")).select("#workflow-view table")
 
 
+async def test_duration_chart_measures_only_runs_that_have_run(ui_server: UiServer):
+    client, fetch = ui_server.client, ui_server.fetch
+    await client.deploy(SCHEDULED, owner="ada")
+    assert not (await fetch("/workflows/report")).select(".duration-chart")
+    active = await client.trigger("report")
+    await wait_for_run(client, active.id, "running")
+    queued = await client.trigger("report")
+    await client.cancel(queued.id)
+    await wait_for_run(client, queued.id, "cancelled")
+    for path, minimum in (("/workflows/report", "5%"), ("/workflows", "20%")):
+        page = await fetch(path)
+        assert [bar["height"] for bar in page.select(".run-bars a rect")] == [minimum] * 2
+        assert list_texts(page, ".run-bars title")[0].startswith("Cancelled before it started")
+
+
+async def test_backfill_preview_warns_about_manual_runs_apart_from_its_times(ui_server: UiServer):
+    client, fetch = ui_server.client, ui_server.fetch
+    await client.deploy(SCHEDULED | {"tasks": {"a": {"argv": ["true"]}}}, owner="ada")
+    run = await client.trigger("report", {"day": "2024-01-01"})
+    await wait_for_run(client, run.id, "succeeded")
+    page = await fetch("/workflows/report/backfill?from=2024-01-01&to=2024-02-29")
+    assert list_texts(page, "#backfill-preview li") == ["Mon 2024-01-01 02:30", "Thu 2024-02-01 02:30"]
+    assert list_texts(page, "#manual-runs p")[1].startswith("Thu 2024-02-01 02:30: run")
+    assert get_link(page, "#manual-runs a") == f"/runs/{run.id}"
+    assert "typically" not in get_text(await fetch("/workflows/report"), "#workflow-cards")
+
+
 async def test_dataset_shows_what_made_it_and_what_it_was_made_from(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     task = {"awaits": [{"dataset": "raw/monday"}], "argv": ["true"], "produces": ["clean/monday"]}
