@@ -7,7 +7,7 @@ import re
 from playwright.async_api import Browser, Page, expect
 
 from tests.support.browser import BrowserProblems, log_in, open_page
-from tests.support.page_scenarios import create_failed_run, create_gated_run, wait_for_run
+from tests.support.page_scenarios import GATED, create_failed_run, create_gated_run, wait_for_run
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer
 
@@ -104,6 +104,7 @@ async def test_bulk_actions_apply_to_what_the_preview_has_checked(page: Page, ui
     await page.get_by_label(f"Select run {spared}").uncheck()
     await page.get_by_role("button", name="Cancel 2 selected").click()
     await page.wait_for_url("**/runs?workflow=release")
+    await expect(page.locator("#bulk-result")).to_have_text("Cancellation requested for 2 runs.")
     await expect(page.locator("#runs .state")).to_have_text(["Cancelled", "Cancelled", "Waiting"])
 
     await page.get_by_role("link", name="Rerun all matching").click()
@@ -111,6 +112,27 @@ async def test_bulk_actions_apply_to_what_the_preview_has_checked(page: Page, ui
     for run in chosen:
         await wait_for_run(client, run, "running")
     assert not (await client.get_status(spared)).audit_log
+
+
+async def test_bulk_action_names_a_run_that_finished_during_its_preview(page: Page, ui_server: UiServer):
+    client, workflow = ui_server.client, GATED | {"params": {"day": "monday"}}
+    finished, _ = [(await client.submit(workflow, {"day": day})).id for day in ("2026-03-04", "2026-03-05")]
+    await page.goto("runs/cancel?workflow=release")
+    await client.cancel(finished)
+    await wait_for_run(client, finished, "cancelled")
+    await page.get_by_role("button", name="Cancel 2 selected").click()
+    await expect(page.locator("#bulk-result p")).to_have_text("Cancellation requested for 1 of 2 runs.")
+    await expect(page.locator("#bulk-result li")).to_contain_text(f"(day 2026-03-04): run {finished} has already")
+    await page.reload()
+    await expect(page.locator("#bulk-result")).to_be_empty()
+
+
+async def test_list_of_runs_fits_on_a_phone(page: Page, ui_server: UiServer):
+    await create_failed_run(ui_server.client, params={"day": "2026-03-04"})
+    await page.set_viewport_size({"width": 420, "height": 800})
+    for path in ("runs", "runs/rerun?state=failed"):
+        await page.goto(path)
+        assert await page.locator(".table-scroll").evaluate("list => list.scrollWidth <= list.clientWidth"), path
 
 
 async def test_new_run_does_not_move_the_row_under_the_pointer(page: Page, ui_server: UiServer):

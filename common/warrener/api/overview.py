@@ -7,7 +7,7 @@ from typing import Literal
 from pydantic import Field
 
 from warrener.api.base import ResponseDict, ResponseList, ResponseModel
-from warrener.api.runs import RunFailureView
+from warrener.api.runs import RunFailureView, RunView
 from warrener.api.tasks import WaitReasonView
 from warrener.core.field_types import Int64, LongString, UtcDatetime
 
@@ -21,6 +21,7 @@ class FailureGroupView(ResponseModel):
         description="How many of them have since been repeated successfully with the same logical time and parameters."
     )
     runs: ResponseList[LongString] = Field(description="The IDs of the runs, latest first.")
+    latest: ResponseList[RunView] = Field(description="The first few of `runs`.")
     last_at: UtcDatetime
     failure: RunFailureView | None = Field(description="The failure of the latest run, if it is known.")
 
@@ -90,6 +91,16 @@ class HostFailuresView(ResponseModel):
     host: LongString | None
     workers: ResponseList[LongString] = Field(description="The workers on which the attempts failed.")
     count: Int64
+    succeeded: Int64 | None = Field(
+        default=None, description="The number of attempts that succeeded in the latest runs. It is set only on request."
+    )
+    failure_rate: float | None = Field(
+        default=None,
+        ge=0,
+        le=1,
+        allow_inf_nan=False,
+        description="The fraction of the attempts in those runs that failed. It is set only on request.",
+    )
     task_count: Int64 = Field(
         description="The number of different tasks among them. One task that fails repeatedly says little about a host."
     )

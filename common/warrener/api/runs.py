@@ -267,7 +267,7 @@ class RunFailureView(ResponseModel):
 
 
 class RunProgressView(ResponseModel):
-    """How many of the tasks that the user wrote have succeeded. A map counts as its items, a child run as its tasks.
+    """How many of a run's tasks have succeeded. A map counts as its items, and a child run as its tasks.
 
     In a large run, every task other than a map counts as one, even if it has a child run or has been replaced.
     """
@@ -318,6 +318,10 @@ class RunView(ResponseModel):
         default=None,
         description="For a failed run in a list: a run that later succeeded with the same logical time and parameters.",
     )
+    param_summary: ResponseDict[LongString] = Field(
+        default={},
+        description="In lists: the first parameters that the run was given, dates first, as short and redacted texts.",
+    )
     progress: RunProgressView | None = Field(default=None, description="It is set only on request.")
     wait_reason: WaitReasonView | None = Field(
         default=None,
@@ -353,7 +357,9 @@ class BulkCommandResult(ResponseModel):
 
     run: LongString
     problem: LongString = Field(default="", description="Why the request has no effect on this run.")
-    summary: RunView | None = Field(default=None, description="In a dry run, the run, unless it does not exist.")
+    summary: RunView | None = Field(
+        default=None, description="In a dry run, the run as lists show it, unless it does not exist."
+    )
 
 
 class RunCommandResponse(RunView):

@@ -20,6 +20,7 @@ from itertools import islice
 from types import MappingProxyType
 
 from warrener.core.control_characters import strip_control_characters
+from warrener.core.errors import FailureCause
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json, dump_json_unicode
 from warrener.core.redaction import redact_param, redact_secrets
@@ -253,6 +254,23 @@ def to_single_line(text: str, max_length: int) -> str:
         return text.strip()
     line = " ".join(strip_control_characters(text[: 4 * max_length]).split())
     return line if len(line) <= max_length else f"{line[: max_length - 1]}…"
+
+
+CAUSE_EXPLANATIONS: dict[str, str] = {
+    FailureCause.EXIT: "The command failed or was killed, for example because it ran out of memory.",
+    FailureCause.OOM: "The task needed more memory than it requested, or more than its host had.",
+    FailureCause.ERROR: "The function raised an exception, or the command could not be started.",
+    FailureCause.TIMEOUT: "The task exceeded its timeout. It is hanging, or needs more time than expected.",
+    FailureCause.BEFORE: "The `before` command failed, so the main command did not run.",
+    FailureCause.AFTER: "The main command finished, but the `after` command failed.",
+    FailureCause.STAGE: "A source file is missing or corrupt, or a disk is full.",
+    FailureCause.ENV: "The environment could not be built: a package is missing, or the package index is unreachable.",
+    FailureCause.TEMPLATE: "A workflow template could not be rendered with the upstream outputs that it received.",
+    FailureCause.LOST: "The task's worker crashed or lost its connection.",
+    FailureCause.REJECTED: "The worker rejected the task, for example because the function is unknown, an "
+    "argument has the wrong type, or a path is outside its allowed directories.",
+}
+"""What the common failure causes mean, for alerts and pages."""
 
 
 def summarize_params(params: Mapping[str, Json]) -> dict[str, str]:

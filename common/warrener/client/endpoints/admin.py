@@ -128,9 +128,12 @@ class AdminApi(CodePackageApi):
         """List the task queues with their backlogs, starting with the one whose oldest task has waited longest."""
         return await self._get(list[QueueView], "/queues")
 
-    async def list_host_failures(self, *, since: datetime | None = None) -> HostFailureList:
-        """List the attempts that have failed since a time (by default 24 hours ago), grouped by host."""
-        return await self._get(HostFailureList, "/host-failures", since=since and since.isoformat())
+    async def list_host_failures(self, *, since: datetime | None = None, rates: bool = False) -> HostFailureList:
+        """List the attempts that have failed since a time (by default 24 hours ago), grouped by host.
+
+        With `rates`, each host also has its `failure_rate` and the number of attempts that `succeeded`.
+        """
+        return await self._get(HostFailureList, "/host-failures", since=since and since.isoformat(), rates=rates)
 
     async def list_workers(self, *, tasks: bool = False) -> list[WorkerView]:
         """List the workers that have sent a heartbeat within the last hour, optionally with their `tasks`."""

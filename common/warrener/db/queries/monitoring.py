@@ -39,7 +39,7 @@ from sqlalchemy import (
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, TaskRef, get_creation_key
 from warrener.core.run_states import COUNTS_AS_FAILED, FINAL_RUN_STATES, RunState
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskFlag, TaskState
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
@@ -234,10 +234,11 @@ class MonitoringQueries(BaseQueries):
     def count_progress(
         self, roots: Collection[RunRow], max_tasks: int = MAX_COUNTED_TASKS
     ) -> dict[RunId, RunProgressCounts]:
-        """Count the tasks of each run as the summary of a run counts them.
+        """Count the tasks of each run, for its progress.
 
-        A map counts as its items, and a task with a child run as the tasks of that run. The tasks that Warrener adds
-        are left out, and so are those that had nothing to run, such as switches.
+        A map counts as its items, and a task with a child run as the tasks of that run. The tasks that read a map's
+        items are left out, and so are those that had nothing to run, such as switches. The task that publishes files
+        counts, because a run would otherwise look complete while that task is running, or after it has failed.
 
         That requires reading each task. If a run has more than `max_tasks` tasks, or its child runs at one depth do
         together, then their counts come from their counters and from indexes instead. Only maps are left out there.
@@ -263,7 +264,7 @@ class MonitoringQueries(BaseQueries):
         return counts
 
     def _count_each_task(self, ids: Collection[RunId]) -> dict[RunId, RunProgressCounts]:
-        """Count the tasks of these runs that users wrote, except for those that have started child runs."""
+        """Count the tasks of these runs one by one, except for those that have started child runs."""
         if not ids:
             return {}
         query, bound = _build_select_progress(self._dialect)
@@ -431,6 +432,22 @@ class MonitoringQueries(BaseQueries):
         ]
         return sorted(found, key=lambda attempt: attempt.at, reverse=True)[:limit]
 
+    def count_successes_by_worker(self, since: datetime) -> tuple[dict[str, int], set[RunId]]:
+        """Count the attempts that have succeeded at or after `since`, by worker, and return the runs that were read.
+
+        No index has the workers of succeeded tasks, so only the latest runs are examined.
+        """
+        ids, _ = self._list_latest(None, since)
+        succeeded = select(tasks.c.worker).where(
+            self._is_in(tasks.c.run, ids),
+            tasks.c.state == TaskState.SUCCEEDED,
+            tasks.c.finished_at >= since,
+            tasks.c.worker.is_not(None),
+            ~IS_CACHE_HIT,
+        )
+        rows = succeeded.limit(2 * MAX_EXAMINED_TASKS).subquery()
+        return self._fetch_dict(select(rows.c.worker, func.count()).group_by(rows.c.worker)), {*ids}
+
     def list_manual_successes(self, deployed: WorkflowDeploymentRow) -> list[tuple[RunId, datetime | None, str]]:
         """Return the ID, logical time and JSON parameters of a workflow's successful runs that users started.
 
@@ -559,7 +576,7 @@ def _build_select_progress(dialect: str) -> tuple[Select[Any], SqlRowListParamet
     has_items = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n, maps.c.size > 0).correlate(tasks)
     in_list = tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1)
     is_item = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, in_list).correlate(tasks)
-    is_top_level = and_(tasks.c.parent.is_(None), tasks.c.name != PUBLISH_TASK_NAME, ~has_items)
+    is_top_level = and_(tasks.c.parent.is_(None), ~has_items)
     is_empty = and_(tasks.c.parent.is_(None), has_succeeded, tasks.c.attempt == 0, ~IS_CACHE_HIT)
     has_child = exists().where(_HAS_STARTED_CHILD).correlate(tasks)
     is_counted = and_(or_(is_top_level, is_item), ~is_empty, or_(tasks.c.kind != TaskKind.WORKFLOW, ~has_child))

@@ -35,6 +35,7 @@ MAX_EXAMINED_ATTEMPTS = 2_000
 _HOUR = timedelta(hours=1)
 _ALERTING_OVERDUE_AFTER = timedelta(minutes=1)
 _LISTED_ATTEMPTS_PER_HOST = 10
+_LISTED_RUNS_PER_FAILURE = 3
 _ITEM_KEY = re.compile(r"\[[^\[\]]*\]")
 _VARIABLE_PART = re.compile(r"\[[^\[\]]*\]|\b[^\W\d]*\d\w*")
 """Item keys, numbers and IDs, in which the errors of runs that failed for the same reason differ."""
@@ -75,6 +76,7 @@ def _group_failures(runs: Sequence[RunView]) -> list[FailureGroupView]:
             count=len(group),
             superseded=sum(run.superseded_by is not None for run in group),
             runs=[run.id for run in group],
+            latest=group[:_LISTED_RUNS_PER_FAILURE],
             last_at=group[0].finished_at or group[0].accepted_at,
             failure=group[0].failure,
         )
@@ -128,22 +130,41 @@ def _check_alerting(tx: Transaction, now: datetime) -> ServiceHealthView:
     return ServiceHealthView(name="alerting", is_healthy=True)
 
 
-def build_host_failures(tx: Transaction, since: datetime, now: datetime) -> HostFailureList:
-    """Group the attempts that have failed at or after `since` by the host on which their worker runs now."""
+def build_host_failures(
+    tx: Transaction, since: datetime, now: datetime, *, with_rates: bool = False
+) -> HostFailureList:
+    """Group the attempts that have failed at or after `since` by the host on which their worker runs now.
+
+    `with_rates` also counts the attempts that succeeded, which requires reading the tasks of the latest runs.
+    """
     attempts = tx.monitoring.list_failed_attempts(since, MAX_EXAMINED_ATTEMPTS + 1)
-    workers = tx.workers.list_recent(now, {attempt.worker for attempt in attempts})
+    # A rate must compare failures and successes from the same period and the same runs.
+    start = since if len(attempts) <= MAX_EXAMINED_ATTEMPTS else attempts[-1].at
+    successes, examined = tx.monitoring.count_successes_by_worker(start) if with_rates and attempts else ({}, set())
+    workers = tx.workers.list_recent(now, {*successes, *(attempt.worker for attempt in attempts)})
     hosts: dict[str, str] = {worker.name: worker.host for worker in workers}
     quarantines = {item.host: item.until for item in tx.workers.list_quarantines() if item.is_quarantined(now)}
+
+    def get_group_key(worker: str) -> tuple[bool, str]:
+        return worker in hosts, hosts.get(worker, worker)
+
     groups = defaultdict[tuple[bool, str], list[FailedAttempt]](list)
     for attempt in attempts[:MAX_EXAMINED_ATTEMPTS]:
-        groups[attempt.worker in hosts, hosts.get(attempt.worker, attempt.worker)].append(attempt)
+        groups[get_group_key(attempt.worker)].append(attempt)
+    successes_by_group = Counter[tuple[bool, str]]()
+    for name, number in successes.items():
+        successes_by_group[get_group_key(name)] += number
 
     def build(group: Sequence[FailedAttempt]) -> HostFailuresView:
         host = hosts.get(group[0].worker)
+        succeeded = successes_by_group[get_group_key(group[0].worker)]
+        failed = sum(attempt.run in examined for attempt in group)
         return HostFailuresView(
             host=host,
             workers=sorted({attempt.worker for attempt in group}),
             count=len(group),
+            succeeded=succeeded if with_rates else None,
+            failure_rate=failed / (failed + succeeded) if failed else None,
             task_count=len({(attempt.run, attempt.task) for attempt in group}),
             causes=dict(Counter(attempt.cause or "error" for attempt in group).most_common()),
             quarantined_until=quarantines.get(host or ""),

@@ -13,7 +13,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple, TypeVar
 
 import structlog
-from cachetools import LRUCache
+from cachetools import LRUCache, cached
 from pydantic import ValidationError
 
 from warrener.api.runs import (
@@ -47,6 +47,7 @@ from warrener.db.rows.tasks import (
     to_visible_attempt,
 )
 from warrener.messages.usage_and_progress import ProgressSnapshot, RequestedResources, parse_progress, parse_usage
+from warrener.scheduling.alerts import summarize_params
 from warrener.scheduling.wait_state import CHECKING_CACHE
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener.workflows.spec.params import parse_params
@@ -66,6 +67,7 @@ _MAX_SUGGESTION_CANDIDATES = 1_000
 _MAX_COUNTED_TASKS = 10_000
 """The number of tasks up to which the progress of a single run is counted task by task."""
 _RUN_ID_PREFIX = re.compile(r"[0-9a-hjkmnp-tv-z]{1,16}")
+_DATE_PREFIX = re.compile(r"\d{4}-\d\d-\d\d")
 _MAX_SCANNED_TASKS = 1_000
 """The size of a run up to which it is scanned whenever a task is looked up by name."""
 
@@ -190,14 +192,32 @@ def is_resume_pending(tx: Transaction, run: RunRow) -> bool:
 
 
 def build_run_view(run: RunRow, *, resume_pending: bool = False, failure: RunFailureView | None = None) -> RunView:
-    """Build the summary view of a run that is used in lists."""
+    """Build the summary view of a run."""
     return RunView.from_row(run, task_count=run.tasks, resume_pending=resume_pending, failure=failure)
+
+
+def is_date_text(value: object) -> bool:
+    """Return whether a parameter's value is a date or a time in ISO format."""
+    return isinstance(value, str) and _DATE_PREFIX.match(value) is not None
+
+
+# Parameters can have megabytes, and live pages list the same runs again and again.
+@cached(LRUCache(2_000), key=lambda run: (run.id, hash(run.params)), lock=threading.Lock())
+def _summarize_run_params(run: RunRow) -> dict[str, str]:
+    """Summarize a run's parameters. Dates come first, because they usually tell the runs of a workflow apart."""
+    params = _parse_stored_json(run.params)
+    items = params.items() if isinstance(params, dict) else ()
+    return summarize_params(dict(sorted(items, key=lambda item: not is_date_text(item[1]))))
+
+
+def _build_listed_run_view(run: RunRow, failure: RunFailureView | None = None) -> RunView:
+    return RunView.from_row(run, task_count=run.tasks, failure=failure, param_summary=_summarize_run_params(run))
 
 
 def load_run_views(tx: Transaction, ids: Collection[str]) -> dict[str, RunView]:
     """Return the summaries of some runs by ID, without those that have been archived."""
     rows = tx.runs.load([RunId(run) for run in ids]).values()
-    return {view.id: view for view in build_views(rows, build_run_view)}
+    return {view.id: view for view in build_views(rows, _build_listed_run_view)}
 
 
 def build_failure_view(tx: Transaction, run: RunRow) -> RunFailureView | None:
@@ -212,7 +232,7 @@ def build_listed_run_views(tx: Transaction, rows: Sequence[RunRow]) -> list[RunV
 
     def build(run: RunRow) -> RunView:
         failure = RunFailureView.from_row(failures[run.id]) if run.id in failures else None
-        view, root = build_run_view(run, failure=failure), run
+        view, root = _build_listed_run_view(run, failure), run
         if run.state != RunState.FAILED:
             return view
         # A child run is superseded together with its top-level run.
@@ -223,15 +243,20 @@ def build_listed_run_views(tx: Transaction, rows: Sequence[RunRow]) -> list[RunV
     return build_views(rows, build)
 
 
+def add_progress(tx: Transaction, rows: Sequence[RunRow], views: Sequence[RunView]) -> list[RunView]:
+    """Return the views of these rows with their `progress`."""
+    progress = {
+        str(run): RunProgressView.from_row(counts) for run, counts in tx.monitoring.count_progress(rows).items()
+    }
+    return [view.model_copy(update={"progress": progress[view.id]}) for view in views]
+
+
 def build_run_page(tx: Transaction, criteria: RunFilter, *, with_progress: bool = False) -> RunPage:
     """Build a page of runs, with the first failure of each failed run."""
     rows, cursor = tx.runs.search(criteria)
     views = build_listed_run_views(tx, rows)
     if with_progress:
-        progress = {
-            str(run): RunProgressView.from_row(counts) for run, counts in tx.monitoring.count_progress(rows).items()
-        }
-        views = [view.model_copy(update={"progress": progress[view.id]}) for view in views]
+        views = add_progress(tx, rows, views)
     is_cut_short = cursor is not None and len(rows) < criteria.limit
     return RunPage(
         runs=views, next=cursor, searched_until=_get_cursor_time(tx, cursor) if cursor and is_cut_short else None

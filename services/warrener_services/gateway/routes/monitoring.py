@@ -71,10 +71,15 @@ async def list_queues(gateway: GatewayDep) -> list[QueueView]:
 
 
 @router.get("/host-failures", tags=["installation"], summary="List recent failed attempts by host")
-async def list_host_failures(gateway: GatewayDep, since: _SinceParam = None) -> HostFailureList:
+async def list_host_failures(
+    gateway: GatewayDep,
+    since: _SinceParam = None,
+    *,
+    rates: Annotated[bool, Query(description="Whether to set `succeeded` and `failure_rate`.")] = False,
+) -> HostFailureList:
     """List the hosts on which attempts have recently failed or been lost, including attempts that were retried.
 
     An attempt records only its worker. The host is the one on which that worker has run within the last hour.
     """
     now = gateway.clock.now()
-    return await gateway.read(lambda tx: build_host_failures(tx, since or now - _DEFAULT_PERIOD, now))
+    return await gateway.read(lambda tx: build_host_failures(tx, since or now - _DEFAULT_PERIOD, now, with_rates=rates))

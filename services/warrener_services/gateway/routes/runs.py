@@ -46,7 +46,9 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import add_wait_reasons, build_run_explanation
 from warrener_services.gateway.explain.tasks import MAX_EXPLAINED
 from warrener_services.gateway.queries.runs import (
+    add_progress,
     build_archived_run_view,
+    build_listed_run_views,
     build_run_detail,
     build_run_page,
     build_run_view,
@@ -362,12 +364,15 @@ async def _submit_bulk_command(
     """Store a command for each of the runs for which `check` returns no problem, unless the request is a dry run."""
     now, ids = gateway.clock.now(), await _resolve_run_ids(gateway, request.runs)
     actor = format_actor(request.name)
+    create_explainer = await gateway.get_explainer_factory() if request.dry_run else None
 
     def work(tx: Transaction) -> list[BulkCommandResult]:
         rows = tx.runs.load(ids)
         problems = {run: check(tx, rows[run]) if run in rows else format_run_not_found(run) for run in ids}
-        if request.dry_run:
-            views = {view.id: view for view in build_views(rows.values(), build_run_view)}
+        if create_explainer is not None:
+            found = [rows[run] for run in ids if run in rows]
+            page = RunPage(runs=add_progress(tx, found, build_listed_run_views(tx, found)))
+            views = {view.id: view for view in add_wait_reasons(create_explainer(tx), page).runs}
             return [BulkCommandResult(run=run, problem=problems[run], summary=views.get(run)) for run in ids]
         commands = [
             NewRunCommand(run, action, now, request.reason or None, get_detail(rows[run]), actor)

@@ -29,6 +29,7 @@ from warrener.core.durations import format_duration
 from warrener.core.redaction import redact_urls
 from warrener.core.sizes import format_binary_size, format_size
 from warrener_services.gateway.middleware.browsers import CSRF_TOKEN_SCOPE_KEY
+from warrener_services.gateway.queries.runs import is_date_text
 from warrener_services.gateway.web import formatting
 from warrener_services.gateway.web.static_files import get_static_version
 from warrener_services.gateway.web.template_cache import TemplateCache
@@ -216,6 +217,7 @@ def get_environment() -> Environment:
         tolerated=formatting.is_tolerated,
         redacted_param=formatting.is_redacted_param,
         unbounded=formatting.is_unbounded,
+        date_text=is_date_text,
         for_another_time=formatting.is_for_another_time,
     )
     return environment

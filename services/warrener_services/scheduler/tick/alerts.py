@@ -16,24 +16,9 @@ from warrener.core.task_states import TaskState
 from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.alerts import Alert, AlertKind
+from warrener.scheduling.alerts import CAUSE_EXPLANATIONS, Alert, AlertKind
 
 _ALERT_KIND_BY_STATE = {TaskState.FAILED: AlertKind.TASK_FAILED, TaskState.EXPIRED: AlertKind.START_TIMEOUT}
-
-_CAUSE_EXPLANATIONS: dict[str, str] = {
-    FailureCause.EXIT: "The command failed or was killed, for example because it ran out of memory.",
-    FailureCause.OOM: "The task needed more memory than it requested, or more than its host had.",
-    FailureCause.ERROR: "The function raised an exception, or the command could not be started.",
-    FailureCause.TIMEOUT: "The task exceeded its timeout. It is hanging, or needs more time than expected.",
-    FailureCause.BEFORE: "The `before` command failed, so the main command did not run.",
-    FailureCause.AFTER: "The main command finished, but the `after` command failed.",
-    FailureCause.STAGE: "A source file is missing or corrupt, or a disk is full.",
-    FailureCause.ENV: "The environment could not be built: a package is missing, or the package index is unreachable.",
-    FailureCause.TEMPLATE: "A workflow template could not be rendered with the upstream outputs that it received.",
-    FailureCause.LOST: "The task's worker crashed or lost its connection.",
-    FailureCause.REJECTED: "The worker rejected the task, for example because the function is unknown or a path is "
-    "outside its allowed directories.",
-}
 
 
 def build_task_end_alerts(row: TaskRow, run: RunRow) -> list[Alert]:
@@ -89,7 +74,7 @@ def _build_failure_alert(kind: AlertKind, row: TaskRow, run: RunRow) -> Alert:
             "or its dependencies took too long."
         )
     else:
-        cause = _CAUSE_EXPLANATIONS.get(row.cause or "", "")
+        cause = CAUSE_EXPLANATIONS.get(row.cause or "", "")
     return _build_task_alert(
         kind,
         row,

@@ -60,6 +60,14 @@ async def test_new_installation_explains_itself_and_its_example_runs(ui_server: 
     assert get_text(await fetch("/workflows"), "#workflow-hello .fill") == "Not deployed"
 
 
+async def test_overview_without_runs_shows_the_deployed_workflows(ui_server: UiServer):
+    await ui_server.client.deploy(SCHEDULED, owner="ada")
+    page = await ui_server.fetch("/")
+    assert not page.select("#first-steps")
+    assert re.search(r"\(Asia/Tokyo\) · Next run .* 17:30:00 UTC$", get_text(page, "#workflow-report .row-text"))
+    assert (await click(ui_server, page, "#workflow-report .button")).select("[name='param_texts.day']")
+
+
 async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiServer, monkeypatch: pytest.MonkeyPatch):
     client, fetch = ui_server.client, ui_server.fetch
     _, failed = await create_failed_run(client), await create_failed_run(client)
@@ -80,6 +88,7 @@ async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiS
         patch.setattr(overview_page, "_EXAMINED_RUNS", 1)
         assert "only the 1 newest of 2 active runs" in get_text(await fetch("/"), "#more-runs")
 
+    assert [get_link(overview, f"{part} .wait-cause") for part in ("#waiting", "#backlog")] == ["/limits/licence"] * 2
     limit = await click(ui_server, overview, "#waiting .chip")
     assert get_text(limit, "#holders .row-text") == MARKUP
     assert get_link(limit, "#waiters [data-row-link]") == build_task_path(limited.id, "draw")
@@ -89,6 +98,9 @@ async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiS
 
     hosts = await fetch("/workers?view=failures")
     assert get_text(hosts, "#worker-view .progress") == "2"
+    assert (await client.get_task(failed, "extract")).cache_hit  # Only the first run's `extract` was an attempt.
+    assert get_text(hosts, ".failure-rate") == "67 % (1 succeeded)"
+    assert get_text(hosts, "#causes").startswith("Exit: The command failed")
     worker = await click(ui_server, hosts, "#worker-view [data-row-link]")
     assert get_link(worker, "#failures [data-row-link]") == build_task_path(failed, "transform")
 

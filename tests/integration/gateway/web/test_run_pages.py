@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import gzip
 import traceback
+from datetime import UTC, datetime
+from pathlib import Path
 from unittest.mock import patch
 from urllib.parse import urldefrag
 
@@ -69,6 +71,51 @@ async def test_list_of_runs_filters_pages_and_previews(ui_server: UiServer):
         assert other in get_text(await fetch(f"/runs/{action}?run={other}"), "#unaffected")
     assert get_text(await fetch("/runs/cancel?state=failed"), "h1") == "Nothing to cancel"
     assert [(await client.get_status(run)).audit_log for run in (failed, gated)] == [[], []]
+
+
+async def test_lists_and_previews_say_what_each_run_is_for(ui_server: UiServer):
+    client, fetch = ui_server.client, ui_server.fetch
+    older, failed = [await create_failed_run(client, params={"day": day}) for day in ("2026-03-03", "2026-03-04")]
+    params = {"api_token": "hunter2", "b": MARKUP, "c": ["x" * 100] * 500, "when": "2026-03-05"}
+    gated = (await client.submit(GATED | {"params": params | {"when": ""}}, params)).id
+    dated = await create_gated_run(client, logical_time=datetime(2026, 3, 6, tzinfo=UTC))
+    await wait_until(lambda: client.list_tasks(gated, state=["deferred"]), lambda page: page.tasks)
+    subjects = {
+        dated: "For 2026-03-06 00:00:00 UTC",
+        gated: f"when 2026-03-05 api_token *** b {MARKUP} …",
+        failed: "day 2026-03-04",
+        older: "day 2026-03-03",
+    }
+    for path, selector, runs in (
+        ("/runs", "#runs", [*subjects]),
+        ("/workflows/etl", "#run-rows", [failed, older]),
+        ("/", "#failures", [failed, older]),
+        ("/", "#waiting", [dated, gated]),
+        ("/", "#finished", [failed, older]),
+        ("/runs/cancel?since=1h", "#bulk", [dated, gated]),
+        ("/runs/rerun?since=1h", "#bulk", [failed, older]),
+        (f"/runs/cancel?run={failed}", "#unaffected", [failed]),
+    ):
+        page = await fetch(path)
+        assert list_texts(page, f"{selector} .run-subject") == [subjects[run] for run in runs], (path, selector)
+        assert not [text for text in ("hunter2", "x" * 200) if text in str(page)], path
+        assert not page.select("x-hostile"), path
+
+    cells = ":is(.state-cell, .progress-cell)"
+    previews = [await fetch(f"/runs/{action}?since=1h") for action in ("cancel", "rerun")]
+    assert [text for page in previews for text in list_texts(page, cells)] == list_texts(await fetch("/runs"), cells)
+    assert list_texts(previews[0], ".state-cell") == ["Waiting", "Waiting"]
+    assert list_texts(previews[0], ".fill")[0] == "Cancels the tasks that are still waiting"
+    assert list_texts(previews[1], ".fill")[0] == "Reruns its failed and cancelled tasks, and keeps 1 succeeded task"
+
+
+async def test_list_counts_the_task_that_publishes_files(ui_server: UiServer, tmp_path: Path):
+    tasks = {"write": {"shell": "echo rows > rows.csv", "outputs": ["rows.csv"], "needs": ["review"]}}
+    workflow = GATED | {"tasks": GATED["tasks"] | tasks, "publish": ["rows.csv"], "directory": str(tmp_path)}
+    run = await ui_server.client.submit(workflow)
+    await wait_for_run(ui_server.client, run.id, "running")
+    assert get_text(await ui_server.fetch("/runs"), ".progress") == "0/3"
+    assert get_text(await ui_server.fetch(f"/runs/{run.id}"), "[href$='view=tasks'] .tab-count") == "3"
 
 
 async def test_failed_run_leads_to_its_error_its_tasks_and_its_files(ui_server: UiServer):

@@ -6,8 +6,8 @@ from fastapi import APIRouter, Request, Response
 
 from warrener.api.runs import RunView
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener_services.gateway.routes import alerts, monitoring, runs
-from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.routes import alerts, monitoring, runs, workflows
+from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 from warrener_services.gateway.web.rendering import render
 
 router = APIRouter()
@@ -19,8 +19,8 @@ _LISTED_ALERTS = 4
 
 
 @router.get("/")
-async def show_overview(request: Request, gateway: GatewayDep) -> Response:
-    """Show the overview or, if there are no runs at all, how to start one."""
+async def show_overview(request: Request, project: ProjectDep, gateway: GatewayDep) -> Response:
+    """Show the overview or, if there are no runs at all, the deployed workflows or how to write one."""
     overview = await monitoring.get_overview(gateway)
     query = runs.ListRunsRequest(state=_UNFINISHED_STATES, progress=True, wait_reason=True, limit=_EXAMINED_RUNS)
     unfinished = _omit_children((await runs.list_runs(query, gateway)).runs)
@@ -28,6 +28,7 @@ async def show_overview(request: Request, gateway: GatewayDep) -> Response:
     query = runs.ListRunsRequest(until=gateway.clock.now(), limit=_EXAMINED_RUNS)
     finished = _omit_children((await runs.list_runs(query, gateway)).runs)
     open_alerts = await alerts.list_alerts(alerts.ListAlertsRequest(open_only=True), gateway)
+    known = [] if unfinished or finished else (await workflows.list_workflows(project, gateway)).workflows
     return render(
         request,
         "overview.html",
@@ -37,6 +38,7 @@ async def show_overview(request: Request, gateway: GatewayDep) -> Response:
         examined_runs=_EXAMINED_RUNS,
         has_more_unfinished=sum(overview.unfinished.values()) > _EXAMINED_RUNS,
         finished=finished,
+        deployments=[item.deployment for item in known if item.deployment and item.deployment.state != "removed"],
         backlog=[queue for queue in await monitoring.list_queues(gateway) if queue.ready],
         alerts=sorted(open_alerts, key=lambda alert: alert.severity.rank)[:_LISTED_ALERTS],
         unfinished_states=_UNFINISHED_STATES,

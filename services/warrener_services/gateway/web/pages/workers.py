@@ -11,6 +11,7 @@ from fastapi import APIRouter, Query, Request, Response
 
 from warrener.api.admin import WorkerView
 from warrener.core.errors import NotFoundError
+from warrener.scheduling.alerts import CAUSE_EXPLANATIONS
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.workers import add_worker_tasks
 from warrener_services.gateway.routes import cluster_status, monitoring
@@ -38,7 +39,8 @@ async def show_workers(
     """Show a summary of all workers, and a page of one tab. `search` is part of a name, a host, a queue or a label."""
     workers, text = await cluster_status.list_workers(gateway), search.strip().lower()
     members = [member for member in await cluster_status.list_members(gateway) if not member.is_query_only]
-    pools, failures = await cluster_status.list_pools(gateway), await monitoring.list_host_failures(gateway)
+    pools = await cluster_status.list_pools(gateway)
+    failures = await monitoring.list_host_failures(gateway, rates=view == "failures")
     matching: Sequence[object]
     rows: Sequence[object] | None = None
     if view == "workers":
@@ -67,6 +69,7 @@ async def show_workers(
         host_count=len({worker.host for worker in workers if worker.state != "gone"}),
         members=members,
         pools=pools,
+        cause_explanations=CAUSE_EXPLANATIONS,
         failures=failures,
     )
 

@@ -9,6 +9,8 @@
  * - `data-confirm`: a question to ask first. `{count}` is the number of requests.
  * - `data-success`: the message to announce afterwards.
  * - `data-redirect`: the page to open afterwards. `{runs.0.id}` is a value of the response.
+ * - `data-bulk-summary`: for a command on several runs, how the report of its results begins. The page that
+ *   `data-redirect` opens shows the report in `#bulk-result`.
  * - `data-each`: the name of a field. One request is sent for each of its values, such as checked boxes.
  *
  * The fields form a JSON object. `a.b` names a nested value, `a[]` an item of a list, and `\.` is a literal dot. A
@@ -28,6 +30,7 @@
 const REQUEST_TIMEOUT_MS = 60_000;
 const STATUS_DURATION_MS = 6_000;
 const MAX_CONCURRENT_REQUESTS = 3; // A browser has six connections to a host, and other tabs need some of them.
+const BULK_RESULT_KEY = "warrener-bulk-result";
 const PLACEHOLDER = /\{([^{}]+)\}/g;
 
 /**
@@ -296,6 +299,34 @@ function showItemResults(form, requests, outcomes) {
   showResult(form, state, `${summary}.`, [...failed, ...pending, ...succeeded]);
 }
 
+/** Keep the results of a command on several runs for the next page. A run may have changed since its preview. */
+function saveBulkResult(form, start, results) {
+  const items = results.filter(({ problem }) => problem).map(({ run, problem }) => {
+    const row = form.querySelector(`[value="${CSS.escape(run)}"]`)?.closest("tr");
+    const subject = row?.querySelector(".run-subject")?.textContent.trim();
+    return `Not affected${subject ? ` (${subject})` : ""}: ${problem}`;
+  });
+  const total = `${results.length} ${results.length === 1 ? "run" : "runs"}`;
+  const summary = `${start} for ${items.length ? `${results.length - items.length} of ` : ""}${total}.`;
+  try {
+    sessionStorage.setItem(BULK_RESULT_KEY, JSON.stringify({ summary, items }));
+  } catch {
+    alert([summary, ...items].join("\n")); // The browser blocks storage, so the next page cannot show the results.
+  }
+}
+
+/** Show once what `saveBulkResult` has kept. */
+function showBulkResult(container) {
+  let saved;
+  try {
+    saved = JSON.parse(sessionStorage.getItem(BULK_RESULT_KEY));
+    sessionStorage.removeItem(BULK_RESULT_KEY);
+  } catch {
+    return; // The browser blocks storage.
+  }
+  if (saved) showResult(container, saved.items.length ? "error" : "success", saved.summary, saved.items);
+}
+
 /** Ask a question in a modal dialog, and return whether the user confirmed. */
 function askForConfirmation(question, submitter) {
   const label = submitter?.textContent.trim() || "Confirm";
@@ -372,6 +403,8 @@ async function submit(form, submitter) {
 
   if (outcomes.every((outcome) => outcome.state === "success")) {
     if (redirect) {
+      const bulkSummary = getOption(form, submitter, "bulk-summary");
+      if (bulkSummary) saveBulkResult(form, bulkSummary, body);
       location.assign(fillFromResponse(redirect, body));
       return true;
     }
@@ -388,6 +421,8 @@ async function submit(form, submitter) {
 }
 
 document.body.append(status);
+const bulkResult = document.getElementById("bulk-result");
+if (bulkResult) showBulkResult(bulkResult);
 
 document.addEventListener("submit", async (event) => {
   const { target: form, submitter } = event;
