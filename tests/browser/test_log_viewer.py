@@ -13,6 +13,7 @@ from playwright.async_api import Page, expect
 
 from tests.support.browser import THEMES, find_axe_violations, find_horizontal_overflow
 from tests.support.custom_page import CustomPage, serve_custom_page
+from tests.support.page_scenarios import wait_for_run
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer
 from warrener.core.errors import NotFoundError
@@ -160,3 +161,20 @@ async def test_new_attempt_is_shown_or_offered(
         await page.get_by_role("button", name="Show attempt 2").click()
     await expect(page.locator(".log-line")).to_have_text(["second"])
     await expect(page.locator("#log-status")).to_have_text("Attempt 2. End of the log.")
+
+
+async def test_task_page_keeps_the_end_of_the_log_and_matches_in_the_window(page: Page, ui_server: UiServer) -> None:
+    task = {"shell": "seq 200; echo 'bad amount'; exit 1", "retry": {"count": 1, "delay": "0s"}}
+    run = await ui_server.client.submit({"workflow": "w", "tasks": {"a": task}})
+    await wait_for_run(ui_server.client, run.id, "failed")
+    await page.set_viewport_size({"width": 1366, "height": 800})
+    await page.goto(f"runs/{run.id}/tasks/a")
+    await expect(page.locator("#L201")).to_be_in_viewport(ratio=1)
+    await expect(page.locator("h1")).to_be_in_viewport()
+
+    # This window has room for the search field, but not for the lines below it.
+    top = await page.locator("#log-lines").evaluate("(box) => box.getBoundingClientRect().top")
+    await page.set_viewport_size({"width": 1366, "height": int(top) + 80})
+    await expect(page.locator("#L201")).not_to_be_in_viewport()
+    await page.keyboard.type("/bad amount")
+    await expect(page.locator("#L201 mark")).to_be_in_viewport(ratio=1)

@@ -15,6 +15,8 @@ const PAGE_LINES = 500;
 const MAX_VISIBLE_LINES = 2_000;
 const MAX_MARKS_PER_LINE = 200;
 const LOAD_MARGIN_PX = 400;
+const TOP_BAR_PX = 48;
+const BOTTOM_MARGIN_PX = 8;
 const WAIT_S = 20;
 const REQUEST_TIMEOUT_MS = 60_000;
 const RETRY_MS = 2_000;
@@ -142,6 +144,7 @@ function refresh() {
   getPart("count").textContent = formatCount(log.lines.length, "line");
   getPart("download").search = new URLSearchParams({ ...(attempt && { attempt }), ...(stream && { stream }) });
   showMatchCount();
+  fitToWindow();
 }
 
 function showMatchCount() {
@@ -164,6 +167,16 @@ function scrollToLine(line) {
   box.scrollTop += place.top - view.top - box.clientHeight / 3;
   if (place.left < view.left || place.right > view.right) box.scrollLeft += place.left - view.left - box.clientWidth / 3;
   lastScrollTop = box.scrollTop;
+  const { top, bottom } = target.getBoundingClientRect();
+  if (top < TOP_BAR_PX || bottom > innerHeight) viewer.scrollIntoView({ block: "nearest" });
+}
+
+/** Let the viewer end at the window's edge, so that its last lines are visible. It grows as the page scrolls down. */
+function fitToWindow() {
+  const { top, bottom } = box.getBoundingClientRect();
+  const footerHeight = viewer.getBoundingClientRect().bottom - bottom;
+  box.style.setProperty("--available-height", `${Math.floor(innerHeight - top - footerHeight - BOTTOM_MARGIN_PX)}px`);
+  if (follow.checked) box.scrollTop = box.scrollHeight;
 }
 
 function showStatus() {
@@ -210,9 +223,7 @@ function selectLinkedLine() {
 }
 
 function goToLinkedLine() {
-  if (!filtered.includes(selectLinkedLine())) return;
-  scrollToLine(linkedLine);
-  viewer.scrollIntoView({ block: "nearest" });
+  if (filtered.includes(selectLinkedLine())) scrollToLine(linkedLine);
 }
 
 // Loading
@@ -366,5 +377,8 @@ getPart("new-attempt").addEventListener("click", () => {
 document.addEventListener("selectionchange", () => hasSelectedText() && (follow.checked = false));
 document.addEventListener("visibilitychange", reconnect);
 addEventListener("hashchange", goToLinkedLine);
+for (const name of ["scroll", "resize"]) addEventListener(name, fitToWindow, { passive: true });
+document.addEventListener("warrener:updated", fitToWindow);
+fitToWindow();
 updateWrapping();
 reconnect();
