@@ -1,4 +1,4 @@
-"""The charts of a run in a real browser, as a report shows them."""
+"""The charts of a run in a real browser, as a report and the Run page show them."""
 
 from __future__ import annotations
 
@@ -6,12 +6,14 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from playwright.async_api import Browser
+from playwright.async_api import Browser, Page
 
 from tests.support.browser import THEMES, BrowserProblems, find_axe_violations, find_horizontal_overflow, open_page
 from tests.support.databases import NOW
+from tests.support.page_scenarios import wait_for_run
 from tests.support.run_shapes import Shape, make_chain, make_independent, make_mosaic, simulate_run
 from tests.support.scheduler_harness import memory_store
+from tests.support.web_ui import UiServer
 from warrener_services.gateway.queries.runs import build_run_detail
 from warrener_services.gateway.run_graphs.reader import RunGraphReader
 from warrener_services.gateway.web.report import RunReport, render_report
@@ -53,3 +55,12 @@ async def test_report_is_readable_and_accessible_without_a_network(
             assert await find_axe_violations(page) == []
         await page.set_viewport_size({"width": 390, "height": 800})
         assert await find_horizontal_overflow(page) == []
+
+
+async def test_graph_fits_the_run_page_on_a_laptop(page: Page, ui_server: UiServer) -> None:
+    tasks = {f"t{n}": {"argv": ["true"], "needs": [f"t{n - 1}"] if n else []} for n in range(5)}
+    run = await ui_server.client.submit({"workflow": "w", "tasks": tasks})
+    await wait_for_run(ui_server.client, run.id, "succeeded")
+    await page.set_viewport_size({"width": 1366 - 15, "height": 800})  # A headless browser has no scroll bar.
+    await page.goto(f"runs/{run.id}")
+    assert await page.locator("#graph").evaluate("(graph) => graph.scrollWidth <= graph.clientWidth")
