@@ -28,9 +28,10 @@ from warrener.client.audit_log import format_audit_action
 from warrener.core.durations import format_duration
 from warrener.core.redaction import redact_urls
 from warrener.core.sizes import format_binary_size, format_size
+from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener_services.gateway.middleware.browsers import CSRF_TOKEN_SCOPE_KEY
 from warrener_services.gateway.queries.runs import is_date_text
-from warrener_services.gateway.web import formatting
+from warrener_services.gateway.web import formatting, outputs
 from warrener_services.gateway.web.static_files import get_static_version
 from warrener_services.gateway.web.template_cache import TemplateCache
 
@@ -180,6 +181,7 @@ def get_environment() -> Environment:
         task_url=_build_task_url,
         page_url=_build_page_url,
         navigation=NAVIGATION,
+        publish_task_name=PUBLISH_TASK_NAME,
         split_bar=formatting.split_bar,
         state_order=formatting.STATE_ORDER,
     )
@@ -201,6 +203,7 @@ def get_environment() -> Environment:
         utc_time=formatting.format_utc_time,
         segment=quote_segment,
         shell_quote=lambda value: escape(formatting.quote_argument(value)),
+        output_preview=outputs.format_output_preview,
         prose=formatting.format_prose,
         run_state=formatting.get_run_state,
         group_state=formatting.get_group_state,

@@ -168,6 +168,23 @@ async def test_failed_run_leads_to_its_error_its_tasks_and_its_files(ui_server: 
     assert "The column is optional." in get_text(await fetch(f"/runs/{run}?view=details"), "#audit-log")
 
 
+async def test_returned_files_and_dates_are_readable(ui_server: UiServer):
+    client, fetch, stored = ui_server.client, ui_server.fetch, f".values/{'d' * 64}"
+    file = {"$type": "file", "value": {"$type": "stored", "value": "d" * 64, "format": "file", "name": "a.txt"}}
+    tasks = {"file": {"shell": f"mkdir -p {stored}; echo rows > {stored}/a.txt; false"}, "day": {"argv": ["false"]}}
+    run = (await client.submit({"workflow": "w", "tasks": tasks})).id
+    await wait_for_run(client, run, "failed")
+    for name, output in (("file", file), ("day", {"$type": "date", "value": "2026-12-30"})):
+        await client.skip(run, name, succeeded=True, output=output)
+    await wait_for_run(client, run, "succeeded")
+
+    page = await fetch(f"/runs/{run}?view=outputs")
+    assert {*list_texts(page, "#output-rows .fill")} == {"a.txt", '"2026-12-30"'}
+    link = get_link(page, "#output-rows .fill a")
+    assert get_link(await fetch(build_task_path(run, "file")), "#output .link-list a") == link
+    assert (await ui_server.http.get(get_link(await fetch(link), "#files a[download]"))).text == "rows\n"
+
+
 async def test_waiting_runs_maps_and_child_runs(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     workflow = {

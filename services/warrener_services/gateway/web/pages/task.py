@@ -24,6 +24,7 @@ from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.routes.tasks import AttemptParam
 from warrener_services.gateway.web.formatting import get_task_state
 from warrener_services.gateway.web.log_viewer import load_log
+from warrener_services.gateway.web.outputs import format_output
 from warrener_services.gateway.web.pages.run import list_overrides, load_run, show_archived_run
 from warrener_services.gateway.web.rendering import get_base_path, render
 
@@ -91,7 +92,7 @@ async def show_task(
         command_line=_pop_command(inputs),
         inputs=inputs,
         inputs_problem=inputs_problem,
-        output=to_readable(task.output),
+        output=None if task.output is None else format_output(task.output, indent=2),
         items=items,
         neighbours=await tasks.get_task_dependencies(run, name, gateway, _MAX_NEIGHBOURS),
         explanation=None if task.state in FINAL_TASK_STATES else await tasks.explain_task(run, name, gateway),
