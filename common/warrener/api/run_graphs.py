@@ -122,6 +122,9 @@ class CriticalGroupView(PhaseTimesView):
 
     group: LongString
     task: LongString | None = Field(default=None, description="The task, if the path has only one in this group.")
+    limits: ResponseList[LongString] = Field(
+        default=[], description="The limits that the group's first task on the path uses, for which it may have queued."
+    )
 
 
 class CriticalPathView(PhaseTimesView):

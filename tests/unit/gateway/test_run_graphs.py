@@ -13,6 +13,7 @@ from warrener.core.errors import NotFoundError
 from warrener.core.ids import RunId
 from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
 from warrener.db.queries.run_graphs import RunGraphQueries
+from warrener.db.rows.limits import LimitRow
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.task_groups import group_tasks
@@ -23,6 +24,7 @@ from warrener_services.gateway.routes.run_graphs import TimelineRequest, get_gra
 from warrener_services.gateway.routes.tasks import ListTasksRequest, list_tasks
 from warrener_services.gateway.run_graphs.reader import RunGraphReader
 from warrener_services.gateway.web.charts.graph import lay_out_graph
+from warrener_services.gateway.web.charts.timeline import render_timeline
 from warrener_services.scheduler.lifecycle import expansion
 
 
@@ -115,6 +117,18 @@ async def test_rerun_keeps_earlier_attempts_and_folds_the_time_in_between(
     assert [bar[3] for bar in _list_bars(timeline, "a") if bar[0] == "running"] == ["failed", "succeeded"]
     assert [(gap.start_s, gap.end_s) for gap in timeline.gaps] == [pytest.approx((2, 23))]
     assert [part.group for part in timeline.critical_path.groups] == ["a", "tidy"]
+    assert [bar.state for bar in timeline.critical_path.bars if bar.phase == "running"][:2] == ["failed", "succeeded"]
+    assert "(for a retry or rerun after it failed)" in render_timeline(timeline, None)
+
+
+async def test_queue_time_on_the_critical_path_names_the_limits_of_its_task(
+    harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
+) -> None:
+    harness.transact(lambda tx: tx.limits.set(LimitRow("warehouse", 0, "anna", "", harness.now)))
+    run = submit_run(harness, {"a": call(limits=["warehouse"])})
+    _wait(harness, worker, 5)
+    _, timeline = await _read(harness, gateway, run)
+    assert "(for the limit warehouse or a worker)" in render_timeline(timeline, None)
 
 
 async def test_wait_for_an_approval_is_attributed_to_that_task(

@@ -10,17 +10,28 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener.core.task_states import TaskState, TaskTransition
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_line
 from warrener_services.cli.options import RunArgument, open_client
 
 if TYPE_CHECKING:
+    from warrener.api.run_graphs import RunTimelineView, TimelineRowView
     from warrener.api.runs import RunDetailView
+    from warrener.api.tasks import AttemptView
     from warrener.client.sync_client import Client
     from warrener_services.gateway.web.report import ReportedFailure
 
 _MAX_FAILURES, _MAX_LOGS = 20, 5
 """The number of failed tasks in a report, and the number of those whose logs are included."""
+_MAX_SEARCHED_GROUPS = 5
+"""The number of groups of a large run in which to look for tasks with earlier failures."""
+_UNFAILED_TRANSITIONS = (
+    TaskTransition.SUCCEED,
+    TaskTransition.CONFIRM_CANCEL,
+    TaskTransition.REPEAT,
+    TaskTransition.HOLD,
+)
 _EPILOG = """
 [bold]Examples[/bold]
   warrener report last
@@ -45,13 +56,15 @@ def report(
 
     with open_client() as client:
         status = client.get_status(run, max_tasks=0)
+        timeline = client.get_timeline(status.id)
         content = RunReport(
             run=status.model_copy(update={"params": client.get_params(status.id)}),
             graph=client.get_graph(status.id),
-            timeline=client.get_timeline(status.id),
+            timeline=timeline,
             resources=client.get_resources(status.id),
             failures=_read_failures(client, status),
             created_at=datetime.now(UTC),
+            earlier_failures=_read_earlier_failures(client, timeline),
         )
     html = render_report(content).encode(errors="replace")
     if output == Path("-"):
@@ -82,3 +95,21 @@ def _read_failures(client: Client, run: RunDetailView) -> list[ReportedFailure]:
         ReportedFailure(label, task, read_log_tail(client, run_id, task, LOG_TAIL_LINES) if index < _MAX_LOGS else ())
         for index, ((run_id, _), (label, task)) in enumerate(tasks.items())
     ][:_MAX_FAILURES]
+
+
+def _read_earlier_failures(client: Client, timeline: RunTimelineView) -> dict[str, AttemptView]:
+    """Return the last failed attempt of the first tasks that are no longer failed, by task name."""
+    rows = [*filter(_has_failed_attempt, timeline.rows)]
+    for group in [row.name for row in rows if row.task is None][:_MAX_SEARCHED_GROUPS]:
+        rows += filter(_has_failed_attempt, client.get_timeline(timeline.run, group=group).rows)
+    names = [row.task for row in rows if row.task and row.state not in (TaskState.FAILED, TaskState.EXPIRED)]
+    return {
+        name: attempt
+        for name in names[:_MAX_FAILURES]
+        for attempt in client.get_task(timeline.run, name).attempts
+        if attempt.transition not in _UNFAILED_TRANSITIONS
+    }
+
+
+def _has_failed_attempt(row: TimelineRowView) -> bool:
+    return any(row.band.failed) if row.band else any(bar.state is TaskState.FAILED for bar in row.bars)

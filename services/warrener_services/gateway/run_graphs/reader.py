@@ -14,7 +14,7 @@ from cachetools import LRUCache
 
 from warrener.api.run_graphs import RunGraphView, RunResourcesView, RunTimelineView
 from warrener.core.errors import NotFoundError
-from warrener.core.ids import RunId
+from warrener.core.ids import RunId, TaskRef
 from warrener.core.validation_messages import suggest_name
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.run_graphs import get_revision
@@ -113,7 +113,8 @@ class RunGraphReader:
                 cached.needs = await asyncio.to_thread(lambda: array("q", sorted(needs)))
             builder = await asyncio.to_thread(TimelineBuilder, run, snapshot, cached.needs, scope, elapsed_s)
             labels = await self._store.read(lambda tx: tx.graphs.list_task_labels(run.id, builder.list_task_numbers()))
-            view = await asyncio.to_thread(builder.build, build_graph_view(run.id, snapshot), labels)
+            limits = await self._store.read(partial(_list_limits, run.id, builder.list_critical_numbers()))
+            view = await asyncio.to_thread(builder.build, build_graph_view(run.id, snapshot), labels, limits)
             cached.timelines[scope, elapsed_s] = view
             return view
 
@@ -159,6 +160,12 @@ class RunGraphReader:
             cached.resources = None
             cached.timelines.clear()
         return cached.snapshot
+
+
+def _list_limits(run: RunId, numbers: Sequence[int], tx: Transaction) -> dict[int, list[str]]:
+    """Return the names of the limits that a few tasks use, by task number."""
+    rows = tx.tasks.load([TaskRef(run, n) for n in numbers])
+    return {ref.n: [use.name for use in row.limits] for ref, row in rows.items()}
 
 
 def _list_needs(run: RunId, grouping: TaskGrouping, tx: Transaction) -> list[int]:

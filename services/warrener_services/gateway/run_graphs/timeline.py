@@ -48,6 +48,8 @@ _MIN_WINDOW_S = 0.001
 Span = tuple[float, float]
 TaskLabels = Mapping[int, tuple[str, str, bool]]
 """The result of `list_task_labels`."""
+TaskLimits = Mapping[int, Sequence[str]]
+"""The names of the limits that tasks use, by task number."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,9 +185,13 @@ class TimelineBuilder:
 
     def list_task_numbers(self) -> set[int]:
         """Return the tasks whose labels `build` needs."""
-        return {*self._tasks, *(segments[0].n for segments in self._path_by_group.values())}
+        return {*self._tasks, *self.list_critical_numbers()}
 
-    def build(self, graph: RunGraphView, labels: TaskLabels) -> RunTimelineView:
+    def list_critical_numbers(self) -> list[int]:
+        """Return the tasks whose limits `build` needs: the first one on the critical path in each group."""
+        return [segments[0].n for segments in self._path_by_group.values()]
+
+    def build(self, graph: RunGraphView, labels: TaskLabels, limits: TaskLimits) -> RunTimelineView:
         """Build the view, given the graph of the same snapshot."""
         rows = [self._build_group_row(graph, index) for index in self._groups]
         rows += [self._build_task_row(n, labels) for n in self._tasks if n in labels]
@@ -200,7 +206,7 @@ class TimelineBuilder:
             bucket_edges_s=self._edges_s,
             rows=rows,
             omitted=self._omitted,
-            critical_path=self._build_critical_path(graph, labels),
+            critical_path=self._build_critical_path(graph, labels, limits),
         )
 
     def _choose_window(self) -> Span:
@@ -278,23 +284,35 @@ class TimelineBuilder:
             fields["band"] = activity.build_band(self._edges_s)
         return row.model_copy(update=fields)
 
-    def _build_critical_path(self, graph: RunGraphView, labels: TaskLabels) -> CriticalPathView:
+    def _build_critical_path(self, graph: RunGraphView, labels: TaskLabels, limits: TaskLimits) -> CriticalPathView:
         groups = []
         for index, segments in self._path_by_group.items():
             is_one_task = segments[0].n == segments[-1].n and segments[0].n in labels
             task = labels[segments[0].n][0] if is_one_task else None
-            groups.append(CriticalGroupView(group=graph.groups[index].name, task=task, **_sum_phases(segments)))
+            name, used = graph.groups[index].name, limits.get(segments[0].n, [])
+            groups.append(CriticalGroupView(group=name, task=task, limits=used, **_sum_phases(segments)))
         from_s, to_s = self._window
         rest = PathSegment(self._path[-1].end_s if self._path else 0, self._duration_s, "waiting", -1)
         path = [*self._path, rest]
-        bars = [segment[:3] for segment in path if max(segment.start_s, from_s) < min(segment.end_s, to_s)]
-        if len(bars) > _MAX_PATH_BARS:
-            bars = _keep_longest_phases(bars, self._edges_s)
+        visible = [segment for segment in path if max(segment.start_s, from_s) < min(segment.end_s, to_s)]
+        if len(visible) > _MAX_PATH_BARS:
+            merged = _keep_longest_phases((segment[:3] for segment in visible), self._edges_s)
+            bars = [TimelineBarView(start_s=start_s, end_s=end_s, phase=phase) for start_s, end_s, phase in merged]
+        else:
+            bars = [self._build_path_bar(segment) for segment in visible]
         return CriticalPathView(
             **_sum_phases(path),
             tasks=len({*map(attrgetter("n"), self._path)}),
             groups=groups,
-            bars=[TimelineBarView(start_s=start_s, end_s=end_s, phase=phase) for start_s, end_s, phase in bars],
+            bars=bars,
+        )
+
+    def _build_path_bar(self, segment: PathSegment) -> TimelineBarView:
+        """Return the bar of a segment. A running one has the state of its attempt, so that failures stand out."""
+        attempts = list_attempts(self._snapshot, segment.n) if segment.phase == "running" else []
+        states = (parse_state(item.state) for item in attempts if item.start_s <= segment.start_s < item.end_s)
+        return TimelineBarView(
+            start_s=segment.start_s, end_s=segment.end_s, phase=segment.phase, state=next(states, None)
         )
 
 

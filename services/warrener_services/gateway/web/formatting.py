@@ -15,7 +15,7 @@ from warrener.api.admin import LimitView, WorkerView
 from warrener.api.alerts import AlertView
 from warrener.api.links import build_run_path, build_task_path, quote_segment
 from warrener.api.run_graphs import TaskGroupView
-from warrener.api.runs import RunView
+from warrener.api.runs import AuditEntryView, RunDetailView, RunView
 from warrener.api.tasks import ReferenceView, TaskView
 from warrener.api.workflows import RecentRunView
 from warrener.client.run_progress import format_map_progress, get_display_state
@@ -103,6 +103,11 @@ def get_run_duration_s(run: RunView | RecentRunView) -> float:
 def is_for_another_time(run: RunView) -> bool:
     """Return whether a run has a logical time that says more than the time of its submission does."""
     return run.logical_time is not None and abs(run.logical_time - run.accepted_at) > timedelta(minutes=1)
+
+
+def list_reruns(run: RunDetailView) -> list[AuditEntryView]:
+    """Return the reruns of a run that took effect, oldest first."""
+    return [entry for entry in run.audit_log if entry.action == "rerun" and not entry.problem]
 
 
 def count_used_slots(worker: WorkerView) -> int:

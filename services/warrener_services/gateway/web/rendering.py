@@ -205,6 +205,7 @@ def get_environment() -> Environment:
         shell_quote=lambda value: escape(formatting.quote_argument(value)),
         output_preview=outputs.format_output_preview,
         prose=formatting.format_prose,
+        reruns=formatting.list_reruns,
         run_state=formatting.get_run_state,
         group_state=formatting.get_group_state,
         task_state=formatting.get_task_state,

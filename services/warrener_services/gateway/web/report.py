@@ -5,8 +5,8 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import datetime
 from importlib.metadata import version
 from typing import Any, TypeVar
@@ -16,7 +16,7 @@ from markupsafe import Markup
 from warrener.api.base import ResponseModel
 from warrener.api.run_graphs import RunGraphView, RunResourcesView, RunTimelineView
 from warrener.api.runs import RunDetailView
-from warrener.api.tasks import TaskView
+from warrener.api.tasks import AttemptView, TaskView
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.json_utils import Json, dump_json_unicode
 from warrener.core.redaction import redact_for_sharing, redact_param
@@ -45,7 +45,11 @@ class ReportedFailure:
 
 @dataclass(frozen=True, slots=True)
 class RunReport:
-    """The content of a report. `failures` has only the first few failed tasks."""
+    """The content of a report.
+
+    `failures` has only the first few failed tasks. `earlier_failures` has the last failed attempt of the first few
+    tasks that were retried or rerun and are no longer failed, by task name.
+    """
 
     run: RunDetailView
     graph: RunGraphView
@@ -53,6 +57,7 @@ class RunReport:
     resources: RunResourcesView
     failures: Sequence[ReportedFailure]
     created_at: datetime
+    earlier_failures: Mapping[str, AttemptView] = field(default_factory=dict)
 
 
 def render_report(report: RunReport) -> str:

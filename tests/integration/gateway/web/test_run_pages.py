@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gzip
 import traceback
 from datetime import UTC, datetime
@@ -10,7 +11,9 @@ from unittest.mock import patch
 from urllib.parse import urldefrag
 
 import pytest
+from bs4 import BeautifulSoup
 from sqlalchemy import event
+from typer.testing import CliRunner
 
 from tests.support.page_scenarios import (
     GATED,
@@ -28,6 +31,7 @@ from tests.support.web_ui import UiServer
 from warrener.api.links import build_task_path
 from warrener.db.queries.run_graphs import RunGraphQueries
 from warrener.db.store import open_store
+from warrener_services.cli.__main__ import app
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.web.pages import run as run_page
 
@@ -183,6 +187,36 @@ async def test_returned_files_and_dates_are_readable(ui_server: UiServer):
     link = get_link(page, "#output-rows .fill a")
     assert get_link(await fetch(build_task_path(run, "file")), "#output .link-list a") == link
     assert (await ui_server.http.get(get_link(await fetch(link), "#files a[download]"))).text == "rows\n"
+
+
+async def test_rerun_is_explained_on_the_page_and_in_the_report(ui_server: UiServer, tmp_path: Path):
+    client, fetch = ui_server.client, ui_server.fetch
+    tasks = {
+        "check": {"for_each": ["a", "b"], "shell": f"test {{{{ item }}}} = a || test -e {tmp_path}/fixed || exit 7"},
+        "load": {"needs": ["check"], "argv": ["true"]},
+    }
+    workflow = {"workflow": "w", "params": {"day": "monday", "rows": 200}, "tasks": tasks}
+    run = (await client.submit(workflow, {"day": "friday"})).id
+    await wait_for_run(client, run, "failed")
+    page = await fetch(f"/runs/{run}")
+    assert list_texts(page, "#rerun-tasks p") == ["Failed or cancelled: check (1 of 2)", "Blocked by a failure: load"]
+    assert {"Rerun", "Logical time"}.isdisjoint(list_texts(page, "#run-facts dt"))
+    details = await fetch(get_link(page, "#run-facts a.chip"))
+    assert list_texts(details, "#default-params :is(dt, dd)") == ["rows", "200"]
+    error = (await client.get_task(run, "check[b]")).message
+
+    (tmp_path / "fixed").touch()
+    await client.rerun(run, reason="Fixed the data.")
+    await wait_for_run(client, run, "succeeded")
+    assert "RerunOnce," in get_text(await fetch(f"/runs/{run}"), "#run-facts")
+    env = {"WARRENER_GATEWAY": ui_server.settings.listen_url, "WARRENER_STATE": str(ui_server.settings.state)}
+    result = await asyncio.to_thread(CliRunner(env=env).invoke, app, ["report", run, "-o", "-"], catch_exceptions=False)
+    report = BeautifulSoup(result.stdout, "html.parser")
+    assert get_text(report, ".notice-title") == "This run was rerun once"
+    assert "Fixed the data." in get_text(report, ".notice")
+    assert "check[b]" in get_text(report, ".report-failure h3")
+    assert get_text(report, ".report-failure p") == error
+    assert len(report.select(".timeline-path .is-failed")) == 1
 
 
 async def test_waiting_runs_maps_and_child_runs(ui_server: UiServer):

@@ -14,7 +14,14 @@ from urllib.parse import urlencode
 from markupsafe import Markup
 
 from warrener.api.links import build_run_path, build_task_path
-from warrener.api.run_graphs import RunTimelineView, TimelineBandView, TimelineBarView, TimelineRowView, TimeSpanView
+from warrener.api.run_graphs import (
+    CriticalGroupView,
+    RunTimelineView,
+    TimelineBandView,
+    TimelineBarView,
+    TimelineRowView,
+    TimeSpanView,
+)
 from warrener.core.task_states import TaskState
 from warrener_services.gateway.web.charts.common import build_tasks_path, format_time, render_chart
 from warrener_services.gateway.web.charts.time_axis import TimeAxis
@@ -56,12 +63,13 @@ class _Row(NamedTuple):
 
 
 class _Contribution(NamedTuple):
-    """The time that the critical path spent in one phase in one group or task."""
+    """The time that the critical path spent in one phase in one group or task. `cause` may explain it."""
 
     seconds: float
     phase: str
     name: str
     path: str
+    cause: str
 
 
 def render_timeline(timeline: RunTimelineView, base_path: str | None) -> Markup:
@@ -120,12 +128,30 @@ def _list_contributions(timeline: RunTimelineView) -> list[_Contribution]:
             phase,
             part.task or part.group,
             build_task_path(timeline.run, part.task) if part.task else _build_path(timeline.run, part.group),
+            _describe_cause(timeline, part, phase),
         )
         for part in timeline.critical_path.groups
         for phase, seconds in (("running", part.running_s), ("queued", part.queued_s), ("waiting", part.waiting_s))
         if seconds > timeline.duration_s / 20
     ]
     return sorted(found, key=lambda contribution: -contribution.seconds)[:_MAX_CONTRIBUTIONS]
+
+
+def _describe_cause(timeline: RunTimelineView, part: CriticalGroupView, phase: str) -> str:
+    """Return what is known about why a part of the critical path was queued or waiting, or an empty string."""
+    if phase == "queued":
+        # What held back a task is not recorded, so this names everything that it needed.
+        noun = "limit" if len(part.limits) == 1 else "limits"
+        return f"for the {noun} {', '.join(part.limits)} or a worker" if part.limits else ""
+    if phase != "waiting" or part.task is None:
+        return ""
+    bars = next((row.bars for row in timeline.rows if row.task == part.task), [])
+    after_failures_s = sum(
+        bar.end_s - bar.start_s
+        for previous, bar in pairwise(bars)
+        if previous.state is TaskState.FAILED and bar.phase == "waiting"
+    )
+    return "for a retry or rerun after it failed" if after_failures_s > part.waiting_s / 2 else ""
 
 
 def _list_moves(timeline: RunTimelineView) -> list[tuple[str, str]]:

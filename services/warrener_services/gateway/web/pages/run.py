@@ -85,6 +85,9 @@ async def show_run(  # noqa: PLR0917 - FastAPI passes arguments by name
         detail = detail.model_copy(update={"wait_reason": explanation.wait_reason})
     if view == "files":
         context = {} if is_live_render(request) else await _load_files(gateway, detail, path, start)
+    elif view == "details" and not is_live_render(request):
+        params = await runs.get_params(run, gateway)
+        context = {"default_params": {name: value for name, value in params.items() if name not in detail.params}}
     else:
         context = await _load_view(request, gateway, graph, view)
     return render(
