@@ -27,8 +27,8 @@ def test_typed_values_are_plain_and_files_have_their_names() -> None:
 def test_preview_has_no_tags_wherever_it_is_cut_off(output: object) -> None:
     text = json.dumps(output, separators=(",", ":"))
     for length in range(1, len(text) + 1):
-        shown = format_output_preview(OutputPreviewView(text=text[:length], length=len(text)))
-        assert "$type" not in shown.text
-        assert "without a preview" not in shown.text
-        assert {*shown.files.values()} <= {"report.txt"}
-    assert shown == format_output(output)
+        formatted = format_output_preview(OutputPreviewView(text=text[:length], length=len(text)))
+        assert "$type" not in formatted.text
+        assert "without a preview" not in formatted.text
+        assert {*formatted.files.values()} <= {"report.txt"}
+    assert formatted == format_output(output)
