@@ -206,6 +206,7 @@ async def test_no_query_reads_a_whole_table(store: Store) -> None:
             tx.monitoring.list_task_times(workflow, NOW)
             tx.monitoring.list_longest_tasks([*TaskState], workflow, NOW, 5)
         tx.monitoring.find_failure(run.id)
+        tx.monitoring.count_successes_by_worker(NOW)
         for sql, parameters in [*statements]:
             rows = connection.exec_driver_sql(f"EXPLAIN {'QUERY PLAN' if is_sqlite else ''} {sql}", parameters)
             for step in (row[-1] for row in rows):

@@ -90,6 +90,8 @@ def test_host_failures_include_attempts_that_were_retried(harness: EventsHarness
     assert (host.host, host.workers) == (harness.client.get_worker("hand").host, ["hand"])
     assert [(attempt.task, attempt.error) for attempt in host.latest] == [("a", "no"), ("flaky", "too slow")]
     assert (host.count, host.causes) == (2, {"error": 1, "timeout": 1})
+    (rated,) = harness.client.list_host_failures(rates=True).hosts
+    assert (host.failure_rate, rated.succeeded, rated.failure_rate) == (None, 1, 2 / 3)
     assert not harness.client.list_host_failures(since=harness.now + timedelta(seconds=1)).hosts
 
 
