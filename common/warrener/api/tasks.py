@@ -46,6 +46,7 @@ class ReferenceView(ResponseModel):
     type: ReferenceType
     name: LongString = Field(description="Its name, the ID of a run, or the path of a dataset partition.")
     run: LongString | None = Field(default=None, description="For a task, the ID of its run.")
+    project: LongString | None = Field(default=None, description="For a workflow or a dataset, its project.")
 
 
 _SUMMARY_DESCRIPTION = "The cause in a few words, such as `No worker has a GPU`."

@@ -16,9 +16,16 @@ from warrener_services.gateway.queries.limits import find_full_limit
 
 
 def iter_references(
-    task: TaskRow, upstream: Sequence[TaskRow], limits: Mapping[str, LimitView], context: RunExplanationContext
+    task: TaskRow,
+    upstream: Sequence[TaskRow],
+    limits: Mapping[str, LimitView],
+    context: RunExplanationContext,
+    project: str,
 ) -> Iterator[ReferenceView]:
-    """Yield what a task is waiting for, most important first. The arguments are those of `explain_task_state`."""
+    """Yield what a task is waiting for, most important first.
+
+    `project` is that of the task's run. The other arguments are those of `explain_task_state`.
+    """
     if task.state is TaskState.WAITING:
         blocking = [row for row in upstream if row.state not in FINAL_TASK_STATES]
         if is_throttled(task):
@@ -35,10 +42,10 @@ def iter_references(
         else:
             yield ReferenceView(type="queue", name=task.task_queue)
     elif task.state is TaskState.DEFERRED:
-        yield from islice(_iter_awaited(task, context), MAX_LISTED_NAMES)
+        yield from islice(_iter_awaited(task, context, project), MAX_LISTED_NAMES)
 
 
-def _iter_awaited(task: TaskRow, context: RunExplanationContext) -> Iterator[ReferenceView]:
+def _iter_awaited(task: TaskRow, context: RunExplanationContext, project: str) -> Iterator[ReferenceView]:
     """Yield the child run, the datasets and the other runs for which a deferred task is waiting."""
     if task.child_run is not None:
         yield ReferenceView(type="run", name=task.child_run)
@@ -47,7 +54,7 @@ def _iter_awaited(task: TaskRow, context: RunExplanationContext) -> Iterator[Ref
         if condition.progress.met is not None:
             continue
         if isinstance(condition, DatasetCondition):
-            yield from (ReferenceView(type="dataset", name=path) for path in condition.paths)
+            yield from (ReferenceView(type="dataset", name=path, project=project) for path in condition.paths)
         elif isinstance(condition, RunWindowCondition):
-            yield ReferenceView(type="workflow", name=condition.workflow)
+            yield ReferenceView(type="workflow", name=condition.workflow, project=project)
             yield from (ReferenceView(type="run", name=run) for run in condition.progress.awaited_runs)

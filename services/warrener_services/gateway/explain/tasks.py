@@ -127,7 +127,7 @@ def explain_tasks(
                 resumes_at=explanation.resumes_at,
                 explanation=explanation.text,
                 is_stuck=explainer.is_stuck(task, run),
-                references=[*iter_references(task, upstream.get(task.n, ()), limits, context)],
+                references=[*iter_references(task, upstream.get(task.n, ()), limits, context, run.project)],
             )
         )
     return views

@@ -138,9 +138,9 @@ def _find_reference(alert: Alert) -> ReferenceView | None:
     if alert.kind == AlertKind.WORKER_LOST:
         return ReferenceView(type="worker", name=alert.subject)
     if alert.kind == AlertKind.SCHEDULE_LAGGING:
-        return ReferenceView(type="workflow", name=rest)
+        return ReferenceView(type="workflow", name=rest, project=first)
     if alert.kind in (AlertKind.DATA_STALE, AlertKind.DATA_CHECK):
-        return ReferenceView(type="dataset", name=rest)
+        return ReferenceView(type="dataset", name=rest, project=first)
     if alert.kind in _TASK_ALERT_KINDS and is_run_id(first) and rest:
         return ReferenceView(type="task", name=rest, run=first)
     # The subject of a test alert is a random token, which looks like a run ID.

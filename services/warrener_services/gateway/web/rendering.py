@@ -2,6 +2,9 @@
 
 Templates are autoescaped, and an undefined name is an error. All links go through `url`, which adds the base path.
 
+Deployments and datasets belong to a project. `url` therefore adds the page's project to their pages and REST routes, so
+that a link or a button never reaches something of the same name in another project.
+
 Every text that a template prints has the passwords and queries of its URLs redacted. A value that the browser submits
 or copies must therefore be marked with the filter `exact`.
 """
@@ -24,8 +27,10 @@ from markupsafe import Markup, escape
 
 from warrener.api.base import API_PREFIX
 from warrener.api.links import build_run_path, build_task_path, quote_segment
+from warrener.api.tasks import ReferenceView
 from warrener.client.audit_log import format_audit_action
 from warrener.core.durations import format_duration
+from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.redaction import redact_urls
 from warrener.core.sizes import format_binary_size, format_size
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
@@ -58,23 +63,34 @@ NAVIGATION = (
 )
 """The links in the sidebar. A template selects its own with `{% set section = "Runs" %}`."""
 
+_PROJECT_PATHS = ("/workflows", "/datasets", f"{API_PREFIX}/workflows", f"{API_PREFIX}/schedules")
+"""The prefixes of the paths that take the query parameter `project`."""
+
 # These are context variables because imported macros, which Jinja caches, cannot see the variables of a template.
 _base_path: ContextVar[str] = ContextVar("base_path", default="")
+_project: ContextVar[str] = ContextVar("project", default=DEFAULT_PROJECT)
 _has_inline_icons: ContextVar[bool] = ContextVar("has_inline_icons", default=False)
 
 
-def render(request: Request, template: str, /, *, status_code: int = 200, **context: Any) -> HTMLResponse:
+def render(
+    request: Request, template: str, /, *, status_code: int = 200, project: str = DEFAULT_PROJECT, **context: Any
+) -> HTMLResponse:
     """Render a page.
 
     Args:
         request: The request, which gives the base path and the CSRF token.
         template: The name of a file in `templates/`.
         status_code: The HTTP status of the response.
+        project: The project of the workflows and datasets that the page names.
         **context: The template's variables. It also gets `request` and `csrf_token`.
     """
     csrf_token = request.scope.get(CSRF_TOKEN_SCOPE_KEY) or ""
     variables = {"request": request, "csrf_token": csrf_token, **context}
-    return HTMLResponse(render_template(template, variables, base_path=get_base_path(request)), status_code)
+    project_token = _project.set(project)
+    try:
+        return HTMLResponse(render_template(template, variables, base_path=get_base_path(request)), status_code)
+    finally:
+        _project.reset(project_token)
 
 
 def render_template(
@@ -112,8 +128,12 @@ def build_url(path: str, /, **query: Any) -> str:
 
     Args:
         path: An absolute path that is already percent-encoded.
-        **query: Query parameters. A list repeats its parameter. `None` and empty strings are omitted.
+        **query: Query parameters. A list repeats its parameter. `None` and empty strings are omitted. For a workflow
+            or a dataset, `project` defaults to the page's project.
     """
+    if path.startswith(_PROJECT_PATHS):
+        project = query.get("project", _project.get())
+        query["project"] = None if project == DEFAULT_PROJECT else project
     if not query:  # A table has several such links and icons in each row.
         return _base_path.get() + path
     given = {name: value for name, value in query.items() if value is not None and value != ""}
@@ -148,8 +168,18 @@ def _build_task_url(run: str, task: str, /, **query: Any) -> str:
     return build_url(build_task_path(run, task), **query)
 
 
-def _build_page_url(kind: str, name: str, /, **query: Any) -> str:
-    return build_url(formatting.build_page_path(kind, name), **query)
+def _build_page_url(kind: str, name: str, suffix: str = "", /, **query: Any) -> str:
+    """Return the URL of a page such as a workflow's, followed by a constant such as `/start`."""
+    return build_url(formatting.build_page_path(kind, name) + suffix, **query)
+
+
+def _build_reference_url(reference: ReferenceView) -> str:
+    return build_url(formatting.build_reference_path(reference), project=reference.project)
+
+
+def _get_named_project() -> str:
+    """Return the page's project, or an empty string for the default project, which pages do not mention."""
+    return "" if _project.get() == DEFAULT_PROJECT else _project.get()
 
 
 def _redact_output(value: Any) -> Any:
@@ -180,6 +210,8 @@ def get_environment() -> Environment:
         run_url=_build_run_url,
         task_url=_build_task_url,
         page_url=_build_page_url,
+        reference_url=_build_reference_url,
+        named_project=_get_named_project,
         navigation=NAVIGATION,
         publish_task_name=PUBLISH_TASK_NAME,
         split_bar=formatting.split_bar,
@@ -211,7 +243,6 @@ def get_environment() -> Environment:
         task_state=formatting.get_task_state,
         task_note=formatting.format_task_note,
         audit_action=format_audit_action,
-        reference_path=formatting.build_reference_path,
         zone_time=formatting.format_zone_time,
         run_duration=formatting.get_run_duration_s,
         used_slots=formatting.count_used_slots,

@@ -1,29 +1,25 @@
 """The HTML of the pages that look across runs. `tests/browser/test_installation_actions.py` tests their buttons."""
 
 from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from datetime import timedelta
-
 import pytest
 from bs4 import BeautifulSoup
-
-from tests.support.page_scenarios import (
-    MARKUP,
-    SCHEDULED,
-    create_dead_letters,
-    create_failed_run,
-    create_gated_run,
-    get_link,
-    get_text,
-    list_texts,
-    wait_for_run,
-)
+from tests.support.page_scenarios import MARKUP
+from tests.support.page_scenarios import SCHEDULED
+from tests.support.page_scenarios import create_dead_letters
+from tests.support.page_scenarios import create_failed_run
+from tests.support.page_scenarios import create_gated_run
+from tests.support.page_scenarios import get_link
+from tests.support.page_scenarios import get_text
+from tests.support.page_scenarios import list_texts
+from tests.support.page_scenarios import wait_for_run
 from tests.support.sample_data.server import SampleServer
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer
-from warrener.api.admin import GossipMemberView, WorkerPoolView
+from warrener.api.admin import GossipMemberView
+from warrener.api.admin import WorkerPoolView
 from warrener.api.links import build_task_path
 from warrener.workflows.loader import parse_yaml
 from warrener_services.gateway.routes import cluster_status
@@ -298,3 +294,36 @@ async def test_sample_alert_is_as_old_as_its_failure(sample: UiServer, sample_se
     run = await sample.client.get_status(sample_server.runs["failed"])
     (alert,) = (alert for alert in await sample.client.list_alerts() if alert.subject == f"{run.id}/transform")
     assert run.accepted_at < alert.at < run.finished_at + timedelta(minutes=5)
+
+
+async def test_links_and_actions_stay_in_the_project_of_their_page(ui_server: UiServer):
+    client, fetch = ui_server.client, ui_server.fetch
+    for project in ("default", "north"):
+        await client.deploy({**SCHEDULED, "description": f"Of {project}"}, project=project)
+        await client.announce(f"sales/{project}", project=project)
+    task = {"awaits": [{"dataset": "sales/late"}], "argv": ["true"]}
+    run = await client.submit({"workflow": "report", "tasks": {"wait": task}}, project="north")
+
+    run_page = await wait_until(lambda: fetch(f"/runs/{run.id}"), has("#run-notices a[href^='/datasets']"))
+    dataset = await click(ui_server, run_page, "#run-notices a[href^='/datasets']")
+    assert "sales/north" in str(dataset)
+    assert "sales/default" not in str(dataset)
+    workflow = await click(ui_server, run_page, "#run-facts a[href^='/workflows']")
+    assert "Of north" in get_text(workflow, "main")
+    backfill = await fetch("/workflows/report/backfill?project=north&from=2020-01-01&to=2020-02-01")
+    lists = [await fetch(f"/{name}?project=north") for name in ("workflows", "datasets")]
+    for page in (dataset, workflow, backfill, *lists, await click(ui_server, workflow, "a[href*='/start']")):
+        assert get_text(page, "#project") == "Project north"
+        for element in page.select("main a[href], main form[action]"):
+            target = str(element.get("href") or element["action"])
+            if re.match(r"(/api/v1)?/(workflows|schedules|datasets)", target):
+                assert target.endswith("project=north"), target
+        for form in page.select("main form[action]:not([data-method])"):
+            assert form.select("input[name=project][value=north]")
+    for page in (dataset, backfill, *lists):
+        assert get_text(page, ".page-command code").endswith(" --project north")
+
+    (await ui_server.http.post(str(workflow.select("#pause form")[0]["action"]), json={"by": "ada"})).raise_for_status()
+    assert (await fetch("/workflows/report?project=north")).select("form[action*='/resume']")
+    default = await fetch("/workflows/report")
+    assert not default.select("form[action*='/resume'], #project, [href*='project=']")

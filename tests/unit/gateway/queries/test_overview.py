@@ -99,7 +99,7 @@ def test_alert_refers_to_its_task(harness: EventsHarness) -> None:
     run = fail_run(harness, "no")
     harness.client.send_test_alert()
     references = [alert.reference and alert.reference.model_dump() for alert in harness.client.list_alerts()]
-    assert references == [None, {"type": "task", "name": "a", "run": run}]
+    assert references == [None, {"type": "task", "name": "a", "run": run, "project": None}]
 
 
 def test_dataset_names_its_latest_producer_and_its_waiting_tasks(harness: EventsHarness) -> None:

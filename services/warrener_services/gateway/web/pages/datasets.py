@@ -31,6 +31,7 @@ async def show_datasets(
     return render(
         request,
         "datasets.html",
+        project=project,
         datasets=found[:_PAGE_SIZE],
         has_more=len(found) > _PAGE_SIZE,
         is_first_page=not after,
@@ -53,7 +54,7 @@ async def show_dataset(
     try:
         listing = await datasets.get_dataset(name, project, gateway, before=before, limit=_LISTED_VERSIONS + 1)
     except NotFoundError:  # A task can wait for a dataset that nothing has mentioned yet.
-        return render(request, "dataset.html", path=path, name=name, dataset=None)
+        return render(request, "dataset.html", project=project, path=path, name=name, dataset=None)
     dataset = await datasets.get_dataset(path, project, gateway, version=version, lineage="upstream", limit=1)
     selected, lineage = next(iter(dataset.newest), None), None
     if selected is not None:
@@ -66,6 +67,7 @@ async def show_dataset(
     return render(
         request,
         "dataset.html",
+        project=project,
         path=path,
         name=name,
         dataset=dataset,

@@ -94,6 +94,7 @@ async def show_run(  # noqa: PLR0917 - FastAPI passes arguments by name
         request,
         "run.html",
         status_code=422 if context.get("problems") else 200,
+        project=detail.project,
         view=view,
         run=detail,
         graph=graph,

@@ -83,6 +83,7 @@ async def show_task(
     return render(
         request,
         "task.html",
+        project=detail.project,
         run=detail,
         task=task,
         is_finished=task.state in FINAL_TASK_STATES,

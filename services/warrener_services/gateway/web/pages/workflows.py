@@ -30,7 +30,7 @@ async def show_workflows(
 ) -> Response:
     """Show a page of the workflows whose names contain `search`."""
     page = await workflows.list_workflows(project, gateway, search.strip(), after, wait_reason=True)
-    return render(request, "workflows.html", page=page, search=search, is_first_page=not after)
+    return render(request, "workflows.html", project=project, page=page, search=search, is_first_page=not after)
 
 
 @router.get("/{name}")
@@ -53,6 +53,7 @@ async def show_workflow(
     return render(
         request,
         "workflow.html",
+        project=project,
         workflow=workflow,
         view=view,
         page=await runs.list_runs(query, gateway),
@@ -69,7 +70,7 @@ async def show_start_form(
 ) -> Response:
     """Show the form that starts a run. With `source_run`, it has that run's definition and parameter values."""
     workflow = await workflows.get_workflow(name, project, gateway, source_run)
-    return render(request, "start_run.html", workflow=workflow, is_copy=source_run is not None)
+    return render(request, "start_run.html", project=project, workflow=workflow, is_copy=source_run is not None)
 
 
 @router.get("/{name}/backfill")
@@ -90,6 +91,7 @@ async def show_backfill_form(request: Request, name: _NameParam, project: Projec
     return render(
         request,
         "backfill.html",
+        project=project,
         status_code=422 if problems else 200,
         name=name,
         schedule=schedule,
