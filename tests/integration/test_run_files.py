@@ -18,13 +18,22 @@ from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.core.ids import WorkerName
 from warrener.fs.site_layout import SiteLayout
-from warrener.messages.run_files import PAGE_BYTES
+from warrener.messages.run_files import PAGE_BYTES, read_run_file
 from warrener.targets.local import LocalTarget
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import run_files
 from warrener_services.job_submission.executor import JobExecutor
 
 RUN = SimpleNamespace(id="0123456789abcdef", project="default", site="s1")
+
+
+def test_listing_omits_no_file(tmp_path: Path) -> None:
+    ordinary = ["a\N{NARROW NO-BREAK SPACE}PM.png", "b\N{IDEOGRAPHIC SPACE}c", "c\N{ZERO WIDTH NON-JOINER}d"]
+    for name in (*ordinary, "d\ne", os.fsdecode(b"e\xff")):
+        (tmp_path / name).touch()
+    assert [(entry.name, entry.type) for entry in read_run_file(tmp_path, "", 0).entries] == [
+        *((name, "file") for name in ordinary), ("d\ufffde", "other"), ("e\ufffd", "other"),
+    ]  # fmt: skip
 
 
 async def test_file_is_streamed_through_a_worker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,7 +14,8 @@ class DirectoryEntryView(ResponseModel):
 
     name: str
     type: Literal["file", "directory", "other"] = Field(
-        description="`other` is a symbolic link or a special file, which cannot be downloaded."
+        description="`other` cannot be downloaded. It is a symbolic link or a special file, or its name has control "
+        "characters or is not UTF-8."
     )
     size_bytes: int = Field(default=0, description="The size of a file.")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import stat
 from base64 import b64encode
 from contextlib import suppress
@@ -19,6 +20,8 @@ RUN_FILE_TOPIC = "run-file"
 PAGE_BYTES = 512 * 1024
 MAX_PATH_LENGTH = 4_096
 _PAGE_ENTRIES = 500
+_UNSUPPORTED_CHARACTERS = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
+"""Control characters, and the surrogates that stand for the bytes of a name that is not UTF-8."""
 
 
 class RunFileRequest(MessageBody):
@@ -37,7 +40,11 @@ class RunFileRequest(MessageBody):
 
 
 class DirectoryEntry(MessageModel):
-    """An entry of a directory. Only a `file` can be downloaded, and `other` covers symbolic links and special files."""
+    """An entry of a directory. Only a `file` can be downloaded.
+
+    `other` covers symbolic links, special files, and names that have control characters or are not UTF-8. Such
+    characters are replaced with U+FFFD.
+    """
 
     name: str = Field(max_length=255)
     type: Literal["file", "directory", "other"]
@@ -95,12 +102,14 @@ def read_run_file(run_dir: Path, path: str, start: int) -> RunFilePage:
 
 
 def _list_directory(dir_fd: int, start: int) -> RunFilePage:
-    names = sorted(name for name in os.listdir(dir_fd) if name.isprintable())
+    names = sorted(os.listdir(dir_fd))
     entries, end = [], start + _PAGE_ENTRIES
     for name in names[start:end]:
         with suppress(FileNotFoundError):  # A running task may have removed it.
             stats = os.stat(name, dir_fd=dir_fd, follow_symlinks=False)
-            if stat.S_ISREG(stats.st_mode):
+            if _UNSUPPORTED_CHARACTERS.search(name):
+                entries.append(DirectoryEntry(name=_UNSUPPORTED_CHARACTERS.sub("\ufffd", name), type="other"))
+            elif stat.S_ISREG(stats.st_mode):
                 entries.append(DirectoryEntry(name=name, type="file", size_bytes=stats.st_size))
             else:
                 entries.append(DirectoryEntry(name=name, type="directory" if stat.S_ISDIR(stats.st_mode) else "other"))
