@@ -93,6 +93,14 @@ class WorkerView(ResponseModel):
     )
 
 
+def count_used_slots(worker: WorkerView) -> int:
+    """Return how many of a worker's slots are occupied. Its `tasks`, if set, are more recent than its heartbeat."""
+    # Only a worker that takes tasks reports its idle slots as free.
+    reported = worker.slots - worker.free - worker.withheld if worker.state == "up" and worker.attempts else 0
+    assigned = sum(task.slots for task in worker.tasks or ())
+    return min(worker.slots, max(reported, assigned, 0 if worker.state == "gone" else worker.attempts))
+
+
 class ConfigValueView(ResponseModel):
     """An installation-wide setting that was configured at run time."""
 

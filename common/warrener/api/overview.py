@@ -67,6 +67,7 @@ class QueueView(ResponseModel):
     in_flight: Int64 = Field(description="The number of tasks that have been sent to workers.")
     workers: ResponseList[LongString] = Field(description="The workers that are up.")
     slots: Int64 = Field(description="The slots of those workers.")
+    used: Int64 = Field(description="How many of them tasks occupy. Slots that are withheld are neither used nor free.")
     free: Int64
     wait_reason: WaitReasonView | None = Field(
         default=None, description="Why a task at the head of the queue has not started. Only the first queues have it."

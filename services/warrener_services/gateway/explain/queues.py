@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 
-from warrener.api.admin import WorkerView
+from warrener.api.admin import WorkerView, count_used_slots
 from warrener.api.overview import QueueView
 from warrener.api.tasks import WaitReasonView
 from warrener.core.task_queues import get_queue_target
@@ -40,6 +40,7 @@ def list_queue_views(explainer: PlacementExplainer) -> list[QueueView]:
                 in_flight=in_flight[name],
                 workers=[worker.name for worker in up],
                 slots=sum(worker.slots for worker in up),
+                used=sum(map(count_used_slots, up)),
                 free=sum(worker.free for worker in up),
                 wait_reason=_explain_first(explainer, oldest) if oldest and position < _MAX_EXPLAINED_QUEUES else None,
             )

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from markupsafe import Markup
 
-from warrener.api.admin import LimitView, WorkerView
+from warrener.api.admin import LimitView
 from warrener.api.alerts import AlertView
 from warrener.api.links import build_run_path, build_task_path, quote_segment
 from warrener.api.run_graphs import TaskGroupView
@@ -108,14 +108,6 @@ def is_for_another_time(run: RunView) -> bool:
 def list_reruns(run: RunDetailView) -> list[AuditEntryView]:
     """Return the reruns of a run that took effect, oldest first."""
     return [entry for entry in run.audit_log if entry.action == "rerun" and not entry.problem]
-
-
-def count_used_slots(worker: WorkerView) -> int:
-    """Return how many of a worker's slots are occupied. Its `tasks`, if set, are more recent than its heartbeat."""
-    # Only a worker that takes tasks reports its idle slots as free.
-    reported = worker.slots - worker.free - worker.withheld if worker.state == "up" and worker.attempts else 0
-    assigned = sum(task.slots for task in worker.tasks or ())
-    return min(worker.slots, max(reported, assigned, 0 if worker.state == "gone" else worker.attempts))
 
 
 def is_unbounded(limit: LimitView) -> bool:

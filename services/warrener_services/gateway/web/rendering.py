@@ -25,6 +25,7 @@ from fastapi.responses import HTMLResponse
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup, escape
 
+from warrener.api.admin import count_used_slots
 from warrener.api.base import API_PREFIX
 from warrener.api.links import build_run_path, build_task_path, quote_segment
 from warrener.api.tasks import ReferenceView
@@ -245,7 +246,7 @@ def get_environment() -> Environment:
         audit_action=format_audit_action,
         zone_time=formatting.format_zone_time,
         run_duration=formatting.get_run_duration_s,
-        used_slots=formatting.count_used_slots,
+        used_slots=count_used_slots,
         alert_title=formatting.format_alert_title,
     )
     environment.tests.update(

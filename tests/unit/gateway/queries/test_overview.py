@@ -66,6 +66,15 @@ def test_overview_reports_services_that_have_stopped(harness: EventsHarness) -> 
     assert unhealthy == ["schedulers", "workers", "alerting"]
 
 
+@pytest.mark.parametrize("attempts", [0, 1])
+def test_withheld_slots_of_a_queue_are_not_in_use(harness: EventsHarness, attempts: int) -> None:
+    row = WorkerRow.from_heartbeat(harness.worker.heartbeat(), harness.now)
+    row = row._replace(slots=8, free=5 - attempts, withheld=3, attempts=attempts)
+    harness.transact(lambda tx: tx.workers.save([row]))
+    (queue,) = harness.client.list_queues()
+    assert (queue.slots, queue.used, queue.free) == (8, attempts, 5 - attempts)
+
+
 def test_queues_and_workers_show_what_waits_and_what_runs(harness: EventsHarness) -> None:
     began = harness.now
     run = harness.start_run({"busy": call(), "a": call("absent.f"), "b": call("absent.f")})

@@ -9,14 +9,13 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query, Request, Response
 
-from warrener.api.admin import WorkerView
+from warrener.api.admin import WorkerView, count_used_slots
 from warrener.core.errors import NotFoundError
 from warrener.scheduling.alerts import CAUSE_EXPLANATIONS
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.workers import add_worker_tasks
 from warrener_services.gateway.routes import cluster_status, monitoring
 from warrener_services.gateway.routes.dependencies import GatewayDep
-from warrener_services.gateway.web.formatting import count_used_slots
 from warrener_services.gateway.web.rendering import render
 
 router = APIRouter(prefix="/workers")
