@@ -122,6 +122,17 @@ async def test_list_counts_the_task_that_publishes_files(ui_server: UiServer, tm
     assert get_text(await ui_server.fetch(f"/runs/{run.id}"), "[href$='view=tasks'] .tab-count") == "3"
 
 
+async def test_preview_does_not_cancel_the_cleanup_of_a_cancelled_run(ui_server: UiServer):
+    client, gated = ui_server.client, {"approve": True, "argv": ["true"]}
+    run = await client.submit({"workflow": "tidy", "tasks": {"work": gated, "unlock": gated}, "finally": ["unlock"]})
+    await wait_for_run(client, run.id, "running")
+    await client.cancel(run.id)
+    await wait_for_run(client, run.id, "cancelling")
+    page = await ui_server.fetch(f"/runs/cancel?run={run.id}")
+    assert not page.select("[data-select-row]")
+    assert "already being cancelled" in get_text(page, "#unaffected")
+
+
 async def test_failed_run_leads_to_its_error_its_tasks_and_its_files(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     run = await create_failed_run(client, params={"day": MARKUP}, note=MARKUP)

@@ -125,6 +125,8 @@ async def _show_preview(request: Request, gateway: GatewayContext, action: Liter
     if ids:
         submit = runs.cancel_many if action == "cancel" else runs.rerun_many
         results = await submit(parse_query(BulkCommandRequest, {"runs": ids, "dry_run": True}), gateway)
+    if action == "cancel":
+        results = [_exclude_if_cancelling(result) for result in results]
     return render(
         request,
         "bulk_preview.html",
@@ -135,3 +137,11 @@ async def _show_preview(request: Request, gateway: GatewayContext, action: Liter
         is_selection=is_selection,
         has_more=has_more,
     )
+
+
+def _exclude_if_cancelling(result: BulkCommandResult) -> BulkCommandResult:
+    """Give the result a problem if its run is being cancelled, because a second cancel would stop its cleanup tasks."""
+    if result.summary is None or result.summary.state != RunState.CANCELLING:
+        return result
+    problem = f"run {result.run} is already being cancelled; to stop its cleanup tasks too, use `warrener cancel`"
+    return result.model_copy(update={"problem": problem})
