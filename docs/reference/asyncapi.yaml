@@ -1819,8 +1819,12 @@ components:
       title: DeletedQueueNotice
       type: object
     DirectoryEntry:
-      description: An entry of a directory. Only a `file` can be downloaded, and `other` covers symbolic links and special
-        files.
+      description: 'An entry of a directory. Only a `file` can be downloaded.
+
+
+        `other` covers symbolic links, special files, and names that have control characters or are not UTF-8. Such
+
+        characters are replaced with U+FFFD.'
       properties:
         name:
           maxLength: 255
