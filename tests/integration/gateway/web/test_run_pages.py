@@ -313,6 +313,17 @@ async def test_pages_display_no_credentials_but_their_forms_use_the_true_values(
     assert (response.status_code, response.json()["problems"][0].partition(":")[0]) == (422, "params.day")
 
 
+async def test_new_run_copies_values_that_a_form_field_would_change(ui_server: UiServer):
+    params = {"prefix": "", "newline": "\r\n", "day": "friday"}
+    run = await ui_server.client.submit({**GATED, "params": dict.fromkeys(params, "default")}, params)
+    form = await ui_server.fetch(f"/workflows/release/start?source_run={run.id}")
+    copied = [field["value"] for field in form.select("[name='copied_params[]']")]
+    body = {"source_run": run.id, "copied_params": copied}
+    response = await ui_server.http.post("/api/v1/workflows/release/runs", json=body)
+    started = await ui_server.client.get_status(response.raise_for_status().json()["id"])
+    assert started.params == {"prefix": "", "newline": "\r\n"}
+
+
 async def test_attempts_and_cache_hits(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     flaky = {"shell": "echo try {{ attempt }}; test {{ attempt }} = 2", "retry": {"count": 1, "delay": "0s"}}
