@@ -1,25 +1,29 @@
 """The HTML of the pages that look across runs. `tests/browser/test_installation_actions.py` tests their buttons."""
 
 from __future__ import annotations
+
 import re
 from collections.abc import Callable
 from datetime import timedelta
+
 import pytest
 from bs4 import BeautifulSoup
-from tests.support.page_scenarios import MARKUP
-from tests.support.page_scenarios import SCHEDULED
-from tests.support.page_scenarios import create_dead_letters
-from tests.support.page_scenarios import create_failed_run
-from tests.support.page_scenarios import create_gated_run
-from tests.support.page_scenarios import get_link
-from tests.support.page_scenarios import get_text
-from tests.support.page_scenarios import list_texts
-from tests.support.page_scenarios import wait_for_run
+
+from tests.support.page_scenarios import (
+    MARKUP,
+    SCHEDULED,
+    create_dead_letters,
+    create_failed_run,
+    create_gated_run,
+    get_link,
+    get_text,
+    list_texts,
+    wait_for_run,
+)
 from tests.support.sample_data.server import SampleServer
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer
-from warrener.api.admin import GossipMemberView
-from warrener.api.admin import WorkerPoolView
+from warrener.api.admin import GossipMemberView, WorkerPoolView
 from warrener.api.links import build_task_path
 from warrener.workflows.loader import parse_yaml
 from warrener_services.gateway.routes import cluster_status
