@@ -32,6 +32,7 @@ async def show_overview(request: Request, project: ProjectDep, gateway: GatewayD
     return render(
         request,
         "overview.html",
+        project=project,
         overview=overview,
         running=[run for run in unfinished if not _is_waiting(run)],
         waiting=sorted(filter(_is_waiting, unfinished), key=lambda run: not _is_stuck(run)),
