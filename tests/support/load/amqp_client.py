@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from random import Random
 from types import TracebackType
 from typing import Any, Self
 
+from tests.support.waiting import wait_until
 from warrener.broker.base import Broker, BrokerDelivery, Message, QueueDeclaration, QueueSubscription
 from warrener.broker.topology import REPORTS_EXCHANGE, SUBMISSIONS_QUEUE, get_event_queue
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, QueueFullError
@@ -26,6 +28,7 @@ The timeout doubles each time, because repeated requests would only make a long 
 _MAX_REPLY_TIMEOUT_S = 60.0
 _INITIAL_BACKOFF_S = 0.2
 _MAX_BACKOFF_S = 10.0
+_START_TIMEOUT_S = 120.0
 
 
 class AmqpClient:
@@ -43,11 +46,14 @@ class AmqpClient:
         """How often the submission queue was full. The client backed off each time."""
 
     async def __aenter__(self) -> Self:
-        await self._broker.declare([SUBMISSIONS_QUEUE])
-        replies = await self._broker.subscribe(
-            [QueueDeclaration(f"replies.{self._client_id}", exclusive=True)], prefetch=100
-        )
-        runs = await self._broker.subscribe([get_event_queue(self._client_id, "runs")], prefetch=500)
+        async def subscribe(queue: QueueDeclaration, prefetch: int) -> QueueSubscription:
+            await self._broker.declare([SUBMISSIONS_QUEUE])
+            return await self._broker.subscribe([queue], prefetch=prefetch)
+
+        # A fault test may have stopped the broker before this client has started.
+        wait = partial(wait_until, ignore=BrokerUnavailableError, timeout_s=_START_TIMEOUT_S, interval_s=1.0)
+        replies = await wait(partial(subscribe, QueueDeclaration(f"replies.{self._client_id}", exclusive=True), 100))
+        runs = await wait(partial(subscribe, get_event_queue(self._client_id, "runs"), 500))
         self._subscriptions = [replies, runs]
         self._listening = asyncio.create_task(self._listen(replies, runs))
         return self
