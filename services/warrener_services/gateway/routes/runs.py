@@ -74,6 +74,10 @@ _DEBOUNCE_S = 0.05
 """How long to wait after a run's first change, so that one response includes the changes that follow it."""
 _DEBOUNCE_PER_RUN_S = 0.0001
 """The debounce time for results, per requested run. A single result is returned immediately, and many are batched."""
+_KeepCleanupParam = Annotated[
+    bool,
+    Query(description="Let `finally` and `cleanup` tasks continue even if the run has already been cancelled."),
+]
 _WaitParam = Annotated[
     float, Query(ge=0, le=60, allow_inf_nan=False, description="The maximum number of seconds to delay the response.")
 ]
@@ -312,6 +316,8 @@ async def cancel(
         Query(max_length=500, description="The reason for the cancellation, which is shown on the run's tasks."),
         SanitizeForStorage,
     ] = "",
+    *,
+    keep_cleanup: _KeepCleanupParam = False,
 ) -> RunView:
     """Cancel a run. The response is sent once the command is committed or, with `wait_s`, once the run has finished.
 
@@ -323,7 +329,8 @@ async def cancel(
         row = find_run(tx, run)
         if problem := _check_cancel(tx, row):
             raise ConflictError(problem)
-        command = NewRunCommand(row.id, "cancel", now, reason or None, get_operator_cancel_detail(row))
+        detail = get_operator_cancel_detail(row, keep_cleanup=keep_cleanup)
+        command = NewRunCommand(row.id, "cancel", now, reason or None, detail)
         tx.write(ChangeSet(commands=RunCommandChanges(new=[command])))
         return row
 
@@ -335,12 +342,15 @@ async def cancel(
 
 
 @router.post("/runs/cancel", status_code=202, summary="Cancel several runs")
-async def cancel_many(request: BulkCommandRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
+async def cancel_many(
+    request: BulkCommandRequest, gateway: GatewayDep, *, keep_cleanup: _KeepCleanupParam = False
+) -> list[BulkCommandResult]:
     """Cancel several runs. The response is sent once all commands are committed in one transaction.
 
     The result for a run that has already finished contains a `problem`.
     """
-    return await _submit_bulk_command(gateway, "cancel", request, _check_cancel, get_operator_cancel_detail)
+    get_detail = partial(get_operator_cancel_detail, keep_cleanup=keep_cleanup)
+    return await _submit_bulk_command(gateway, "cancel", request, _check_cancel, get_detail)
 
 
 @router.post("/runs/rerun", status_code=202, summary="Rerun the failed and cancelled tasks of several runs")

@@ -7,6 +7,7 @@ import gzip
 import traceback
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 from unittest.mock import patch
 from urllib.parse import urldefrag
 
@@ -131,6 +132,25 @@ async def test_preview_does_not_cancel_the_cleanup_of_a_cancelled_run(ui_server:
     page = await ui_server.fetch(f"/runs/cancel?run={run.id}")
     assert not page.select("[data-select-row]")
     assert "already being cancelled" in get_text(page, "#unaffected")
+
+
+@pytest.mark.parametrize(("path", "selector"), [("/runs/{}", "#cancel form"), ("/runs/cancel?run={}", "#bulk")])
+async def test_outdated_cancel_form_does_not_stop_cleanup(ui_server: UiServer, path: str, selector: str):
+    client, gated = ui_server.client, {"approve": True, "argv": ["true"]}
+    run = await client.submit({"workflow": "tidy", "tasks": {"work": gated, "unlock": gated}, "finally": ["unlock"]})
+    await wait_for_run(client, run.id, "running")
+    [form] = (await ui_server.fetch(path.format(run.id))).select(selector)
+    await client.cancel(run.id)
+    await wait_until(lambda: client.get_task(run.id, "unlock"), lambda task: task.state == "deferred")
+
+    query = {field["name"]: field["value"] for field in form.select("[type=hidden][data-in=query]")}
+    await client._post(Any, str(form["action"]).removeprefix("/api/v1"), {"runs": [run.id]}, **query)
+    await wait_until(lambda: client.get_status(run.id), lambda view: len(view.audit_log) == 2)
+    assert (await client.get_task(run.id, "unlock")).state == "deferred"
+
+    await client.cancel(run.id)
+    await wait_for_run(client, run.id, "cancelled")
+    assert (await client.get_task(run.id, "unlock")).state == "cancelled"
 
 
 async def test_failed_run_leads_to_its_error_its_tasks_and_its_files(ui_server: UiServer):

@@ -140,7 +140,7 @@ async def _show_preview(request: Request, gateway: GatewayContext, action: Liter
 
 
 def _exclude_if_cancelling(result: BulkCommandResult) -> BulkCommandResult:
-    """Give the result a problem if its run is being cancelled, because a second cancel would stop its cleanup tasks."""
+    """Give the result a problem if its run is being cancelled, because cancelling it again changes nothing."""
     if result.summary is None or result.summary.state != RunState.CANCELLING:
         return result
     problem = f"run {result.run} is already being cancelled; to stop its cleanup tasks too, use `warrener cancel`"
