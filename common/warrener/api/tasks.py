@@ -186,6 +186,7 @@ class TaskDetailView(TaskView):
     """A task with its output, its dependencies and its earlier attempts."""
 
     run: LongString
+    is_map: bool = Field(default=False, description="Whether the task has `for_each`, even if it has no items.")
     needs: ResponseList[LongString] = Field(default=[], description="The names of its first 1,000 dependencies.")
     requested: RequestedResources = Field(
         default=RequestedResources(),

@@ -441,6 +441,7 @@ def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool 
         **build_task_view(row, items, latest).model_dump(),
         usage=None if latest is None else parse_usage(latest.usage),
         run=row.run,
+        is_map=items is not None or bool(row.for_each),
         needs=list(tx.tasks.list_upstream_names(row.ref)),
         requested=_build_requested_resources(row),
         limits=[use.name for use in row.limits],

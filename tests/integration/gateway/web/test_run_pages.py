@@ -153,6 +153,19 @@ async def test_outdated_cancel_form_does_not_stop_cleanup(ui_server: UiServer, p
     assert (await client.get_task(run.id, "unlock")).state == "cancelled"
 
 
+async def test_pages_say_that_a_map_has_no_items(ui_server: UiServer):
+    empty = {"for_each": "{{ params.days }}", "argv": ["true"]}
+    params = {"days": {"type": "list", "default": []}}
+    run = await ui_server.client.submit({"workflow": "idle", "params": params, "tasks": {"a": empty, "b": empty}})
+    await wait_for_run(ui_server.client, run.id, "succeeded")
+    assert get_text(await ui_server.fetch(f"/runs/{run.id}"), "#empty-maps") == "2 maps succeeded with no items to run."
+
+    page = await ui_server.fetch(build_task_path(run.id, "a"))
+    assert "Map of the run" in get_text(page, ".page-header")
+    assert "This map has no items" in list_texts(page, ".empty-title")
+    assert not page.select(".task-log")
+
+
 async def test_failed_run_leads_to_its_error_its_tasks_and_its_files(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     run = await create_failed_run(client, params={"day": MARKUP}, note=MARKUP)

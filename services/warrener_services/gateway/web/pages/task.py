@@ -79,7 +79,7 @@ async def show_task(
     if task.items is not None:
         query = tasks.ListTasksRequest(group=name, sort="state", limit=_MAX_ITEMS, wait_reason=True)
         items = await tasks.list_tasks(run, query, gateway)
-    has_log = task.kind not in WORKERLESS_KINDS and task.items is None
+    has_log = task.kind not in WORKERLESS_KINDS and not task.is_map
     return render(
         request,
         "task.html",
