@@ -24,7 +24,7 @@ async def test_typed_fields_become_json_without_rounding(page: Page, custom: Cus
     custom.content = r"""
     <form data-method="PUT" action="{{ api_url('echo') }}/{dataset}"
       data-redirect="{{ url('/custom') }}?to={runs.0.id}">
-      <input name="dataset" value="a/b c"><input name="action" value="x"><input name="omitted">
+      <input name="dataset" value="a?b c"><input name="action" value="x"><input name="omitted">
       <input name="empty" data-send-empty><input name="disabled" value="x" disabled>
       <input name="p.large" data-type="number" value="+09007199254740993">
       <input name="p.half" type="number" step="any" value="-.5"><input name="p.zero" type="number" value="0">
@@ -44,7 +44,7 @@ async def test_typed_fields_become_json_without_rounding(page: Page, custom: Cus
     async with page.expect_request("**/echo/**") as sent:
         await page.get_by_role("button", name="Go", exact=True).click()
     request = await sent.value
-    assert (request.method, request.url.partition("/api/v1")[2]) == ("PUT", "/echo/a%2Fb%20c?q=1%262")
+    assert (request.method, request.url.partition("/api/v1")[2]) == ("PUT", "/echo/a%3Fb%20c?q=1%262")
     assert json.loads(request.post_data or "") == {
         "action": "x",
         "empty": "",
