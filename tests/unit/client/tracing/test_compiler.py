@@ -211,7 +211,8 @@ def test_on_failure_becomes_a_notification() -> None:
 def test_parameters_come_from_the_signature() -> None:
     params = load_python_workflow(examples.typed_parameters).definition.params
     assert {name: (param.type, param.required, param.default, param.choices) for name, param in params.items()} == {
-        **dict.fromkeys(("day", "moment", "path"), ("string", True, None, None)),
+        "day": ("date", True, None, None),
+        **dict.fromkeys(("moment", "path"), ("string", True, None, None)),
         **dict.fromkeys(("window", "site"), ("object", True, None, None)),
         "mode": ("string", False, "fast", ("fast", "exact")),
         "rate": ("number", False, 1, None),
@@ -232,7 +233,7 @@ def test_definition_for_one_run_rejects_other_parameter_values() -> None:
 @pytest.mark.parametrize(
     ("params", "message"),
     [
-        ({"day": "2026-13-01"}, "parameter day: '2026-13-01' cannot be converted to date"),
+        ({"day": "2026-13-01"}, "params.day: expected a date such as 2026-03-31"),
         ({"day": "2026-12-01", "anything": date(2026, 1, 1)}, "parameter anything: .* annotate"),
         ({"day": "2026-12-01", "n": None}, "parameter n: None is not allowed"),
         ({"day": "2026-12-01", "n": "many"}, "params.n: expected a whole number"),
