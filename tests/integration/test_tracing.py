@@ -127,7 +127,7 @@ async def test_key_of_a_map_item_is_redacted(
         harness.advance(seconds=1)
 
     item, _ = await wait_for_spans(collector, 2)
-    assert item.attributes["cicd.pipeline.task.name"] == "m[https://example.org/a?***"
+    assert item.attributes["cicd.pipeline.task.name"] == "m[https://example.org/a?***]"
 
 
 async def test_sampler_selects_whole_runs_and_tells_their_jobs(

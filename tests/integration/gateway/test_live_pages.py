@@ -78,10 +78,10 @@ async def test_callers_do_not_share_renders(
         return replace(TOKEN_HOLDER, project=request.headers["x-project"])
 
     async def load(request: Request, _gateway: GatewayContext) -> dict[str, Any]:
-        return {"project": (await get_test_caller(request)).project}
+        return {"name": (await get_test_caller(request)).project}
 
     monkeypatch.setitem(get_web_app().dependency_overrides, get_caller, get_test_caller)
-    custom.content, custom.load = '<p id="a" data-live>{{ project }}</p>', load
+    custom.content, custom.load = '<p id="a" data-live>{{ name }}</p>', load
     async with AsyncExitStack() as stack:
         streams = {name: await open_stream(stack, raw, **{"x-project": name}) for name in ("red", "green", "blue")}
         for name, stream in streams.items():
