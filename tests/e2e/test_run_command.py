@@ -281,17 +281,8 @@ def _create_terminal(project: Project) -> Terminal:
 @contextmanager
 def _run_until(terminal: Terminal, text: str, *args: str) -> Iterator[subprocess.Popen[str]]:
     """Start `warrener run`, and yield its process once it has printed a text."""
-    with terminal.start("run", *args) as process:
-        try:
-            assert process.stdout is not None
-            seen = ""
-            while text not in seen:
-                line = process.stdout.readline()
-                assert line, seen
-                seen += line
-            yield process
-        finally:
-            process.kill()
+    with terminal.start_until(text, "run", *args) as (process, _):
+        yield process
 
 
 def _kill_server(project: Project) -> None:
