@@ -14,6 +14,8 @@ from typing import Any
 from benchmarks.compare_commits import EXIT_GOAL_MISSED
 from benchmarks.installation import start_installation
 from benchmarks.makespan import APP, measure_makespans, read_replays
+from benchmarks.orchestrators import driver
+from benchmarks.orchestrators.workloads import WORKLOADS
 from benchmarks.slurm_site import site
 from benchmarks.soak import soak
 from benchmarks.staging_overlap import overlap
@@ -25,7 +27,7 @@ from warrener.runtime.logs import configure_logs
 from warrener.runtime.service import get_loop_factory
 
 SITE = "site"
-DEFAULT_TASKS = {"waiting": 100_000, "large": 100_000, "facebook": 10_000, "submit": 3_000, "jobs": 1_000, SITE: 10_000}
+DEFAULT_TASKS = {"waiting": 100_000, "large": 100_000, "facebook": 10_000, "submit": 3_000, SITE: 10_000}
 DEFAULT_TASKS |= {"schedules": 10_000, "dailies": 1_000_000, "announcements": 1_000_000, "fanout": 100_000}
 DEFAULT_SECONDS = {
     "schedules": 400.0,
@@ -60,6 +62,8 @@ def main() -> int:
         from benchmarks.comparison.command import main as against
 
         return against(sys.argv[1:])
+    if WORKLOADS.keys() & sys.argv[1:2]:
+        return driver.main(sys.argv[1:])
     options = _parse_options()
     configure_logs("warning")
     with (
@@ -191,7 +195,10 @@ def _parse_options() -> argparse.Namespace:
         **{measure.__name__: measure for measure in others},
         **_STANDALONE_BENCHMARKS,
     }
-    lines = [f"  {name:<12} {(measure.__doc__ or '').splitlines()[0]}" for name, measure in documented.items()]
+    lines = ["Workloads that use the Python client and the CLI. Name one or more, before any options:"]
+    lines += [f"  {name:<12} {workload.title.format(size=workload.size)}." for name, workload in WORKLOADS.items()]
+    lines += ["", "Other benchmarks:"]
+    lines += [f"  {name:<12} {(measure.__doc__ or '').splitlines()[0]}" for name, measure in documented.items()]
     lines += [f"  {MAKESPAN:<12} {_MAKESPAN_HELP}", f"  {SOAK:<12} {_SOAK_HELP}"]
     parser = argparse.ArgumentParser(
         prog="bench",
@@ -220,8 +227,8 @@ def _parse_options() -> argparse.Namespace:
         "--tasks",
         type=int,
         default=0,
-        help="the maximum number of tasks (default 20,000; waiting and large 100,000; facebook 10,000; submit 3,000;"
-        " jobs 1,000); transfer: the number of small files (default 10,000); overlap: the number of runs (default 50);"
+        help="the maximum number of tasks (default 20,000; waiting and large 100,000; facebook 10,000; submit 3,000);"
+        " transfer: the number of small files (default 10,000); overlap: the number of runs (default 50);"
         " ui: the tasks of the large runs (default 100,000)",
     )
     parser.add_argument(

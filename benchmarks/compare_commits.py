@@ -18,6 +18,8 @@ from pathlib import Path
 from statistics import median
 
 from benchmarks.checkout import export_commit, get_python, resolve_commit
+from benchmarks.orchestrators import driver
+from benchmarks.orchestrators.workloads import WORKLOADS
 
 _ROOT = Path(__file__).parents[1]
 MIN_ROUNDS = 5
@@ -35,7 +37,7 @@ def main(args: Sequence[str]) -> int:
     commit = resolve_commit(options.against_commit)
     with tempfile.TemporaryDirectory(prefix="warrener-commit-") as name:
         commit_dir = export_commit(commit, Path(name))
-        use_own_benchmarks = options.own_measure or not can_import_benchmarks(commit_dir)
+        use_own_benchmarks = options.own_measure or not (_is_workload(bench) or can_import_benchmarks(commit_dir))
         if use_own_benchmarks:
             _log(f"{commit} is measured with its own benchmarks")
         benchmarks_dir = commit_dir if use_own_benchmarks else _ROOT
@@ -98,8 +100,14 @@ def can_import_benchmarks(library: Path) -> bool:
     return subprocess.run(args, env=environ, check=False, capture_output=True).returncode == 0
 
 
+def _is_workload(bench: Sequence[str]) -> bool:
+    return bool(bench) and bench[0] in WORKLOADS
+
+
 def _run_benchmark(library: Path, benchmarks_dir: Path, bench: Sequence[str]) -> ResultLines:
     module, path = find_benchmark_package(benchmarks_dir)
+    if benchmarks_dir == _ROOT and _is_workload(bench):
+        module = driver.__name__  # The other benchmarks import internal modules, which the commit may lack.
     running = subprocess.Popen(
         [get_python(library), "-P", "-m", module, *bench],  # Without -P, the benchmarks in `cwd` would take precedence.
         cwd=library, env={**os.environ, "PYTHONPATH": str(path)}, stdout=subprocess.PIPE,

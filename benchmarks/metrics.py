@@ -25,6 +25,15 @@ def get_children_cpu_s(pid: int) -> float:
     return _read_ticks(pid, 13) / _TICKS_PER_S
 
 
+def get_tree_cpu_s(root: int) -> float:
+    """Return the CPU time of a process and all its descendants, including those that have exited."""
+    total_s = 0.0
+    for pid in (root, *list_descendants(root)):
+        with suppress(OSError):
+            total_s += get_cpu_s(pid) + get_children_cpu_s(pid)
+    return total_s
+
+
 def _read_ticks(pid: int, field: int) -> int:
     """Return the sum of the user time in this field of /proc/PID/stat and the system time in the next field."""
     fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()

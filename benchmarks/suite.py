@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from statistics import quantiles
 from typing import Any
 
 from benchmarks.events import announcements, fanout, ingest, subscribe_to_all
@@ -16,7 +15,7 @@ from benchmarks.fair_share import blocked, limited, owners
 from benchmarks.flood import flood
 from benchmarks.in_flight import facebook
 from benchmarks.installation import BenchmarkInstallation, make_call_workflow
-from benchmarks.jobs import jobs, steady
+from benchmarks.jobs import steady
 from benchmarks.large_runs import large
 from benchmarks.multiple_schedulers import schedulers
 from benchmarks.ramp import ramp
@@ -71,53 +70,6 @@ async def watched(installation: BenchmarkInstallation, tasks: int) -> dict[str, 
     return metrics | {"ratio": round(metrics["tasks_per_s"] / plain, 2)}
 
 
-async def latency(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """Measure the time from submission to start, and to the stored result, of single calls on an idle system."""
-    workflow = make_call_workflow("stamp", 1)
-    starts_ms: list[float] = []
-    results_ms: list[float] = []
-    for number in range(min(tasks, 300)):
-        started_ns = time.monotonic_ns()
-        run = await installation.run(workflow, f"latency-{number}")
-        results_ms.append((time.monotonic_ns() - started_ns) / 1e6)
-        (task,) = await installation.list_tasks(run)
-        starts_ms.append((int(task.output or 0) - started_ns) / 1e6)
-        await asyncio.sleep(0.02)  # Let the system become idle again.
-    return {
-        "tasks": len(starts_ms),
-        "start_p50_ms": _percentile(starts_ms, 50),
-        "start_p99_ms": _percentile(starts_ms, 99),
-        "result_p50_ms": _percentile(results_ms, 50),
-    }
-
-
-async def chain(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """Time a chain of 1,000 calls, each of which depends on the previous one."""
-    number = min(tasks, 1_000)
-    spec = {"function": "bench.noop", "args": {}}
-    workflow: dict[str, Any] = {
-        "workflow": "chain",
-        "tasks": {f"t{n}": {"call": spec, "needs": [f"t{n - 1}"] if n else []} for n in range(number)},
-    }
-    return {"tasks": number, "seconds": await _time_s(installation.run(workflow, "chain"))}
-
-
-async def fan(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """Time a fan-out from one call to 1,000 calls, and a fan-in to one final call."""
-    number = min(tasks, 1_000)
-    spec = {"function": "bench.noop", "args": {}}
-    middle = [f"t{n}" for n in range(number)]
-    workflow: dict[str, Any] = {
-        "workflow": "fan",
-        "tasks": {
-            "first": {"call": spec},
-            **{name: {"call": spec, "needs": ["first"]} for name in middle},
-            "last": {"call": spec, "needs": middle},
-        },
-    }
-    return {"tasks": number + 2, "seconds": await _time_s(installation.run(workflow, "fan"))}
-
-
 async def items(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
     """Time a map over 10,000 items, with one call before it and one after it."""
     number = min(tasks, 10_000)
@@ -159,11 +111,9 @@ async def branches(installation: BenchmarkInstallation, tasks: int) -> dict[str,
 
 
 Benchmark = Callable[[BenchmarkInstallation, int], Awaitable[Mapping[str, object]]]
-BENCHMARKS: dict[str, Benchmark] = {
-    measure.__name__: measure for measure in (throughput, latency, chain, fan, schedulers)
-}
+BENCHMARKS: dict[str, Benchmark] = {measure.__name__: measure for measure in (throughput, schedulers)}
 BENCHMARKS |= {"map": items, "branches": branches, "urgent": urgent, "waiting": waiting, "flood": flood, "large": large}
-BENCHMARKS |= {"jobs": jobs, "owners": owners, "limited": limited, "blocked": blocked, "schedules": schedules}
+BENCHMARKS |= {"owners": owners, "limited": limited, "blocked": blocked, "schedules": schedules}
 BENCHMARKS |= {measure.__name__: measure for measure in (dailies, ingest, announcements, fanout, watched)}
 
 TimedBenchmark = Callable[[BenchmarkInstallation, int, float], Awaitable[Mapping[str, object]]]
@@ -175,7 +125,3 @@ async def _time_s(work: Awaitable[object]) -> float:
     begun = time.perf_counter()
     await work
     return round(time.perf_counter() - begun, 3)
-
-
-def _percentile(values: list[float], percent: int) -> float:
-    return round(quantiles(values, n=100, method="inclusive")[percent - 1], 2)

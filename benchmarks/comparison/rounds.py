@@ -14,9 +14,10 @@ from pathlib import Path
 
 from benchmarks.comparison.compared_systems import WARRENER_UNBATCHED, ComparedSystem
 from benchmarks.comparison.results import METRIC_NAMES, RoundMetrics, SystemResult
-from benchmarks.installation import BenchmarkInstallation, start_services
+from benchmarks.installation import BenchmarkInstallation, make_call_workflow, start_services
+from benchmarks.metrics import percentile
 from benchmarks.submission import SubmitMode, submit
-from benchmarks.suite import latency, throughput
+from benchmarks.suite import throughput
 from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.process import ManagedProcess, ServerError, list_descendants
 
@@ -76,7 +77,7 @@ async def _measure_warrener(
 ) -> RoundMetrics:
     broker, store = await asyncio.to_thread(_create_vhost_and_database, fleet)
     async with start_services(fleet, broker, store) as installation:
-        starts = await latency(installation, limits.singles)
+        starts = await _measure_start_latency(installation, limits.singles)
         metrics = {
             **starts,
             **await (_measure_single_submissions if row.system is WARRENER_UNBATCHED else throughput)(
@@ -84,6 +85,17 @@ async def _measure_warrener(
             ),
         }
     return RoundMetrics(**{name: metrics[name] for name in METRIC_NAMES})
+
+
+async def _measure_start_latency(installation: BenchmarkInstallation, samples: int) -> dict[str, float]:
+    """Measure the time from an AMQP submission to the start of its call, as the driver does for the task queues."""
+    workflow, starts_ms = make_call_workflow("stamp", 1), []
+    for number in range(samples):
+        started_ns = time.monotonic_ns()
+        (task,) = await installation.list_tasks(await installation.run(workflow, f"latency-{number}"))
+        starts_ms.append((int(task.output or 0) - started_ns) / 1e6)
+        await asyncio.sleep(0.02)  # Let the system become idle again.
+    return {"start_p50_ms": percentile(starts_ms, 50), "start_p99_ms": percentile(starts_ms, 99)}
 
 
 async def _measure_single_submissions(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:

@@ -1,4 +1,4 @@
-"""Smoke tests for the `submit` and `jobs` benchmarks. Each must print a line of JSON; the figures are not checked."""
+"""Smoke tests for the `submit` benchmark. It must print a line of JSON; the figures are not checked."""
 
 from __future__ import annotations
 
@@ -25,12 +25,3 @@ def test_submit_benchmark_prints_result_for_each_transport(args: str, by: str) -
     text = json.loads(line)
     assert [text[name] for name in ("bench", "on", "by", "clients", "runs")] == ["submit", "embedded", by, 3, 7]
     assert min(text[name] for name in ("runs_per_s", "accepted_per_s", "cpu_ms_per_run", "p50_ms", "p99_ms")) > 0
-
-
-def test_jobs_benchmark_prints_result() -> None:
-    command = [sys.executable, "-m", "benchmarks", "jobs", "--tasks", "5"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=100)
-    assert done.returncode == 0, done.stderr
-    text = json.loads(done.stdout)
-    assert [text[name] for name in ("bench", "on", "tasks")] == ["jobs", "embedded", 5]
-    assert text["jobs_per_s"] > 0
