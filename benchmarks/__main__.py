@@ -1,4 +1,4 @@
-"""The command `scripts/bench NAME [--on embedded|fleet] [--against-commit REV]`, and `scripts/bench --against`."""
+"""The command `scripts/bench NAME [--on embedded|fleet] [--against-commit REV]`, and the comparisons."""
 
 from __future__ import annotations
 
@@ -58,8 +58,8 @@ def main() -> int:
         from benchmarks.compare_commits import main as against_commit
 
         return against_commit(sys.argv[1:])
-    if "--against" in sys.argv:
-        from benchmarks.comparison.command import main as against
+    if "--against-queues" in sys.argv:
+        from benchmarks.queues.command import main as against
 
         return against(sys.argv[1:])
     if WORKLOADS.keys() & sys.argv[1:2]:
@@ -204,7 +204,7 @@ def _parse_options() -> argparse.Namespace:
         prog="bench",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         description="Run one benchmark, and print its results as a line of JSON. Exits with 3 if a goal is missed.\n"
-        "To compare with other systems, see `--against --help`."
+        "To compare with other systems, see `--against-queues --help`."
         " To compare with another commit, add `--against-commit REV`.\n\n" + "\n".join(lines),
     )
     names = [*documented, MAKESPAN, SOAK]

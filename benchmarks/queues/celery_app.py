@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from celery import Celery
 from celery.worker.request import Request
 
-from benchmarks.comparison.counters import CounterWriter
-from benchmarks.comparison.environment import BROKER_URL, COUNTER_DIR, RESULTS_URL, make_padding
-from benchmarks.comparison.submitters import Submit, open_threaded_submitter
+from benchmarks.queues.counters import CounterWriter
+from benchmarks.queues.environment import BROKER_URL, COUNTER_DIR, RESULTS_URL, make_padding
+from benchmarks.queues.submitters import Submit, open_threaded_submitter
 
 THREADS = 8
 FILLER = make_padding(79)

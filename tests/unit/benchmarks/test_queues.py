@@ -12,12 +12,12 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from benchmarks.comparison.command import main
-from benchmarks.comparison.compared_systems import SYSTEMS, WARRENER
-from benchmarks.comparison.counters import CounterReader, CounterWriter
-from benchmarks.comparison.plot import render_svg
-from benchmarks.comparison.results import RoundMetrics, SystemResult, compute_ratio, format_table, from_json, to_json
-from benchmarks.comparison.rounds import RunLimits
+from benchmarks.queues.command import main
+from benchmarks.queues.compared_systems import SYSTEMS, WARRENER
+from benchmarks.queues.counters import CounterReader, CounterWriter
+from benchmarks.queues.plot import render_svg
+from benchmarks.queues.results import RoundMetrics, SystemResult, compute_ratio, format_table, from_json, to_json
+from benchmarks.queues.rounds import RunLimits
 
 OTHERS = {system.name: system for system in SYSTEMS}
 README = Path(__file__).parents[3] / "scripts" / "README.md"
@@ -87,18 +87,20 @@ def test_saved_results_can_be_printed_again_and_plotted(tmp_path: Path, capsys: 
     printed = "\n".join(to_json(row, [OURS, THEIRS]) for row in (OURS, THEIRS))
     # `--read` accepts the complete output, including the table.
     (tmp_path / "lines").write_text(f"{printed}\n\n{format_table([OURS, THEIRS])}\n")
-    args = ["--against", "--read", str(tmp_path / "lines"), "--plot", str(tmp_path / "plot.svg")]
+    args = ["--against-queues", "--read", str(tmp_path / "lines"), "--plot", str(tmp_path / "plot.svg")]
     assert main(args) == 0
     assert capsys.readouterr().out == f"{printed}\n\n{format_table([OURS, THEIRS])}\n"
     assert (tmp_path / "plot.svg").read_text() == render_svg([OURS, THEIRS])
 
 
-@pytest.mark.parametrize("args", [["--rounds", "0"], ["--tasks", "99"], ["--singles", "1"], ["--against", "cellery"]])
+@pytest.mark.parametrize(
+    "args", [["--rounds", "0"], ["--tasks", "99"], ["--singles", "1"], ["--against-queues", "cellery"]]
+)
 def test_arguments_that_cannot_produce_results_are_rejected(
     args: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit, match="2"):
-        main(["--against", *args])
+        main(["--against-queues", *args])
     assert "error:" in capsys.readouterr().err
 
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from html import escape
 
-from benchmarks.comparison.compared_systems import WARRENER
-from benchmarks.comparison.results import RoundMetrics, SystemResult
+from benchmarks.queues.compared_systems import WARRENER
+from benchmarks.queues.results import RoundMetrics, SystemResult
 
 _WIDTH, _LABELS, _PANEL, _GAP = 880, 186, 312, 30
 _TOP, _STEP, _BAR, _FOOTER = 74, 34, 20, 58

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields
 from statistics import median
 
-from benchmarks.comparison.compared_systems import SYSTEMS, WARRENER, ComparedSystem
+from benchmarks.queues.compared_systems import SYSTEMS, WARRENER, ComparedSystem
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Submit tasks to one library's workers and write the metrics: `python -m benchmarks.comparison.driver celery_app …`.
+"""Submit tasks to one library's workers and write the metrics: `python -m benchmarks.queues.driver celery_app …`.
 
 The driver runs in the compared systems' virtual environment. It is started alongside the workers, and knows only the ID
 of their parent process.
@@ -15,10 +15,10 @@ import time
 from pathlib import Path
 from statistics import quantiles
 
-from benchmarks.comparison.counters import CounterReader
-from benchmarks.comparison.environment import COUNTER_DIR
-from benchmarks.comparison.submitters import Submit
 from benchmarks.metrics import get_cpu_s
+from benchmarks.queues.counters import CounterReader
+from benchmarks.queues.environment import COUNTER_DIR
+from benchmarks.queues.submitters import Submit
 from tests.support.servers.process import list_descendants
 
 _WARM_UP = 200

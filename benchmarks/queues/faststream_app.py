@@ -7,9 +7,9 @@ from contextlib import AbstractContextManager
 from faststream import AckPolicy, FastStream
 from faststream.rabbit import Channel, RabbitBroker, RabbitMessage, RabbitQueue
 
-from benchmarks.comparison.counters import CounterWriter
-from benchmarks.comparison.environment import BROKER_URL, COUNTER_DIR, make_padding
-from benchmarks.comparison.submitters import Submit, open_async_submitter
+from benchmarks.queues.counters import CounterWriter
+from benchmarks.queues.environment import BROKER_URL, COUNTER_DIR, make_padding
+from benchmarks.queues.submitters import Submit, open_async_submitter
 
 CONFIRMS_IN_FLIGHT = 100
 PREFETCHED = 100

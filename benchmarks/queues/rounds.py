@@ -12,17 +12,17 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from benchmarks.comparison.compared_systems import WARRENER_UNBATCHED, ComparedSystem
-from benchmarks.comparison.results import METRIC_NAMES, RoundMetrics, SystemResult
 from benchmarks.installation import BenchmarkInstallation, make_call_workflow, start_services
 from benchmarks.metrics import percentile
+from benchmarks.queues.compared_systems import WARRENER_UNBATCHED, ComparedSystem
+from benchmarks.queues.results import METRIC_NAMES, RoundMetrics, SystemResult
 from benchmarks.submission import SubmitMode, submit
 from benchmarks.suite import throughput
 from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.process import ManagedProcess, ServerError, list_descendants
 
 CHECKOUT = Path(__file__).resolve().parents[2]
-ENVIRONMENT = CHECKOUT / ".warrener" / "peers"
+ENVIRONMENT = CHECKOUT / ".warrener" / "peers" / "queues"
 _ROUND_TIMEOUT_S = 120.0
 """The time limit for one system in one round. A system that takes longer is hanging."""
 
@@ -110,7 +110,7 @@ async def _measure_other_system(
     program = ENVIRONMENT / "bin" / row.system.command[0]
     if not program.exists():
         missing = program.relative_to(CHECKOUT)
-        raise ServerError(f"not installed: {missing} is missing; remove .warrener/peers and run: scripts/setup peers")
+        raise ServerError(f"not installed: {missing} is missing; run: scripts/setup peer-queues")
     broker, store = await asyncio.to_thread(_create_vhost_and_database, fleet)
     directory = fleet.directory / f"{row.system.name}-{number}"
     (directory / "counters").mkdir(parents=True)
@@ -135,7 +135,7 @@ async def _run_driver(
 ) -> None:
     """Run the driver until it has written its metrics."""
     command = [
-        ENVIRONMENT / "bin" / "python", "-m", "benchmarks.comparison.driver", row.system.app, "--tasks", row.tasks,
+        ENVIRONMENT / "bin" / "python", "-m", "benchmarks.queues.driver", row.system.app, "--tasks", row.tasks,
         "--singles", limits.singles, "--worker", worker.pid, "--metrics-file", directory / "metrics.json",
     ]  # fmt: skip
     driver = ManagedProcess.start(

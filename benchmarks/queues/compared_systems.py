@@ -28,7 +28,7 @@ class ComparedSystem:
 
 
 _CELERY = (
-    "celery", "-A", "benchmarks.comparison.celery_app", "worker",
+    "celery", "-A", "benchmarks.queues.celery_app", "worker",
     "--without-gossip", "--without-mingle", "--loglevel", "WARNING",
 )  # fmt: skip
 
@@ -56,7 +56,7 @@ SYSTEMS = (
         settings="1 process on uvloop, 100 messages prefetched, manual acknowledgement after the work;"
         " 100 confirms in flight",
         app="faststream_app",
-        command=("faststream", "run", "benchmarks.comparison.faststream_app:app", "--log-level", "warning"),
+        command=("faststream", "run", "benchmarks.queues.faststream_app:app", "--log-level", "warning"),
     ),
     ComparedSystem(
         "taskiq",
@@ -66,7 +66,7 @@ SYSTEMS = (
         " when_executed`, a classic queue like the other systems; 100 confirms in flight",
         app="taskiq_app",
         command=(
-            "taskiq", "worker", "benchmarks.comparison.taskiq_app:broker", "--workers", "1", "--max-async-tasks", "100",
+            "taskiq", "worker", "benchmarks.queues.taskiq_app:broker", "--workers", "1", "--max-async-tasks", "100",
             "--ack-type", "when_executed", "--log-level", "WARNING",
         ),
     ),
@@ -77,7 +77,7 @@ SYSTEMS = (
         settings="1 process with 8 threads, 16 messages prefetched (its default), `confirm_delivery`; 4 threads"
         " submit, each waiting for its confirms",
         app="dramatiq_app",
-        command=("dramatiq", "benchmarks.comparison.dramatiq_app:broker", "--processes", "1", "--threads", "8"),
+        command=("dramatiq", "benchmarks.queues.dramatiq_app:broker", "--processes", "1", "--threads", "8"),
     ),
     ComparedSystem(
         "celery",

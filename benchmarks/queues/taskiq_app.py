@@ -10,9 +10,9 @@ from taskiq.serializers import ORJSONSerializer
 from taskiq_aio_pika import AioPikaBroker
 from taskiq_aio_pika.queue import Queue, QueueType
 
-from benchmarks.comparison.counters import CounterWriter
-from benchmarks.comparison.environment import BROKER_URL, COUNTER_DIR, make_padding
-from benchmarks.comparison.submitters import Submit, open_async_submitter
+from benchmarks.queues.counters import CounterWriter
+from benchmarks.queues.environment import BROKER_URL, COUNTER_DIR, make_padding
+from benchmarks.queues.submitters import Submit, open_async_submitter
 
 CONFIRMS_IN_FLIGHT = 100
 PREFETCHED = 100

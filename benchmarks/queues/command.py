@@ -1,4 +1,4 @@
-"""The command `scripts/bench --against [SYSTEM …]`."""
+"""The command `scripts/bench --against-queues [SYSTEM …]`."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.comparison.compared_systems import SYSTEMS, ComparedSystem
-from benchmarks.comparison.plot import render_svg
-from benchmarks.comparison.results import SystemResult, format_table, from_json, to_json
-from benchmarks.comparison.rounds import RunLimits, measure_systems
 from benchmarks.installation import SLOTS
+from benchmarks.queues.compared_systems import SYSTEMS, ComparedSystem
+from benchmarks.queues.plot import render_svg
+from benchmarks.queues.results import SystemResult, format_table, from_json, to_json
+from benchmarks.queues.rounds import RunLimits, measure_systems
 from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.process import install_cleanup_signal_handlers
 from warrener.runtime.logs import configure_logs
@@ -56,7 +56,7 @@ def _measure(options: argparse.Namespace) -> tuple[SystemResult, ...]:
         LocalInstallation(Path(directory), settings={"WARRENER_SLOTS": str(SLOTS)}) as fleet,
         asyncio.Runner(loop_factory=get_loop_factory()) as runner,  # Use the same event loop as the services.
     ):
-        return runner.run(measure_systems(fleet, _select_systems(options.against), limits, _log))
+        return runner.run(measure_systems(fleet, _select_systems(options.against_queues), limits, _log))
 
 
 def _select_systems(names: Sequence[str]) -> tuple[ComparedSystem, ...]:
@@ -77,7 +77,7 @@ def _parse_options(args: Sequence[str]) -> argparse.Namespace:
     )
     names = [system.name for system in SYSTEMS if system.command]
     parser.add_argument(
-        "--against",
+        "--against-queues",
         nargs="*",
         choices=names,
         required=True,

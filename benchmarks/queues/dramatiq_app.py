@@ -8,9 +8,9 @@ from contextlib import contextmanager
 import dramatiq
 from dramatiq.brokers.rabbitmq import RabbitmqBroker
 
-from benchmarks.comparison.counters import CounterWriter
-from benchmarks.comparison.environment import BROKER_URL, COUNTER_DIR, make_padding
-from benchmarks.comparison.submitters import Submit, open_threaded_submitter
+from benchmarks.queues.counters import CounterWriter
+from benchmarks.queues.environment import BROKER_URL, COUNTER_DIR, make_padding
+from benchmarks.queues.submitters import Submit, open_threaded_submitter
 
 THREADS = 4
 FILLER = make_padding(165)
