@@ -327,7 +327,7 @@ def test_client_commands_do_not_import_server_modules(terminal: Terminal) -> Non
         done = terminal.run(*args, PYTHONPROFILEIMPORTTIME="1")
         assert done.returncode == 0, done.stderr
         loaded = set(re.findall(r"\| +([\w.]+)$", done.stderr, re.MULTILINE))
-        assert {"httpx", "warrener.client.sync_client"} <= loaded
+        assert "warrener.client.transport" in loaded
         assert not loaded & HEAVY, args
 
 

@@ -57,8 +57,11 @@ class _InProcessConnection(BlockingGatewayConnection):
                 transport=httpx.ASGITransport(_get_app()), base_url="http://gateway"
             ) as client:
                 writer = asyncio.create_task(_CurrentGateway.gateway.submission_writer.run())
+                headers = {"Content-Type": "application/json"} if request.content else {}
                 try:
-                    return await client.request(request.method, request.full_path, **request.kwargs)
+                    return await client.request(
+                        request.method, request.target, content=request.content, headers=headers
+                    )
                 finally:
                     writer.cancel()
 

@@ -3,7 +3,9 @@
     sync_client.py              `Client`, the blocking client
     async_client.py             `AsyncClient`, the client for asyncio
     endpoints/                  the methods of both clients, grouped by topic
-    connection.py               sends and retries requests, for asyncio or by blocking
+    connection.py               sends and retries requests
+    transport.py                HTTP over connections that are kept open
+    async_connection.py         the same two for asyncio
     workflow_builder.py         `WorkflowBuilder`, for programs that generate workflow definitions
     workflow_files.py           loads a workflow from a YAML or Python file
     embedded.py                 `connect`, which starts an embedded server if there is no other

@@ -14,7 +14,8 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Self
 
 from warrener.api.runs import RunRequest, SubmittedRun
-from warrener.client.connection import AsyncGatewayConnection, BusyCallback
+from warrener.client.async_connection import AsyncGatewayConnection
+from warrener.client.connection import BusyCallback
 from warrener.client.endpoints.admin import AdminApi
 from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi

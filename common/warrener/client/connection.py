@@ -1,24 +1,20 @@
-"""The connections through which the clients reach the gateway: one for asyncio, and one that blocks."""
+"""The connection through which a client reaches the gateway. The one for asyncio is in `async_connection`."""
 
 from __future__ import annotations
 
-import asyncio
-import os
-import socket
+import json
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TypeVar
 
 from warrener.api.admin import GatewayHealthView
 from warrener.client.gateway_address import GatewayAddress, parse_gateway_url
 from warrener.client.requests import TIMEOUT_S, HttpRequest
 from warrener.client.responses import RequestRetrier, build_unavailable_error, parse_response, parse_view
+from warrener.client.transport import BlockingHttpTransport, HttpResponse
 from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError, describe_error
 from warrener.core.json_utils import Json
-
-if TYPE_CHECKING:
-    import httpx
 
 T = TypeVar("T")
 BusyCallback = Callable[[OverloadedError, float], None]
@@ -59,9 +55,9 @@ class GatewayConnection(ABC):
                 self._session.keep_running(runs)
         while True:
             try:
-                response = await self._send_once(request.method, request.full_path, request.timeout_s, **request.kwargs)
+                response = await self._send_once(request.method, request.target, request.content, request.timeout_s)
                 if request.returns_text and response.is_success:
-                    return response.text
+                    return response.body.decode(errors="replace")
                 return parse_response(response, self._address)
             except (GatewayUnavailableError, OverloadedError) as error:
                 delay_s = retrier.next_delay_s(error)
@@ -73,21 +69,19 @@ class GatewayConnection(ABC):
 
     async def get_health(self) -> GatewayHealthView:
         """Return the gateway's health report, which it also sends with an error status. There are no retries."""
-        response = await self._send_once("GET", "/health", TIMEOUT_S)
+        response = await self._send_once("GET", "/health", b"", TIMEOUT_S)
         try:
-            return parse_view(GatewayHealthView, response.json())
+            return parse_view(GatewayHealthView, json.loads(response.body))
         except ValueError as error:
             raise build_unavailable_error(self._address, error) from None
 
-    async def _send_once(self, method: str, path: str, timeout_s: float, **kwargs: Any) -> httpx.Response:
-        import httpx
-
+    async def _send_once(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
         if self._is_closed:
             raise ClientClosedError
         await self._find_local_server()
         try:
-            response = await self._request(method, path, timeout=httpx.Timeout(timeout_s, pool=None), **kwargs)
-        except httpx.TransportError as error:
+            response = await self._request(method, target, body, timeout_s)
+        except OSError as error:
             self._has_fleet_gateway = False
             if self.is_embedded:  # The next try restarts it.
                 raise GatewayUnavailableError(
@@ -115,11 +109,11 @@ class GatewayConnection(ABC):
 
     @abstractmethod
     def _open(self) -> None:
-        """Create the HTTP client for the current address."""
+        """Create the transport for the current address."""
 
     @abstractmethod
-    async def _request(self, method: str, path: str, **kwargs: Any) -> httpx.Response:
-        """Pass a request to httpx."""
+    async def _request(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
+        """Pass a request to the transport."""
 
     @abstractmethod
     async def sleep(self, delay_s: float) -> None:
@@ -130,72 +124,20 @@ class GatewayConnection(ABC):
         """Call a function that blocks, such as one that reads files, and return its result."""
 
 
-class AsyncGatewayConnection(GatewayConnection):
-    """A connection that waits on the asyncio event loop."""
-
-    def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
-        super().__init__(address, overload_timeout_s, on_busy)
-        self._opened: list[httpx.AsyncClient] = []
-        self._open()
-
-    def _open(self) -> None:
-        import httpx
-
-        address = self._address
-        transport = httpx.AsyncHTTPTransport(verify=address.uses_tls, uds=address.socket)
-        self._http = httpx.AsyncClient(
-            base_url=address.base_url, headers=address.headers, transport=transport, trust_env=False
-        )
-        self._opened.append(self._http)
-
-    async def _request(self, method: str, path: str, **kwargs: Any) -> httpx.Response:
-        return await self._http.request(method, path, **kwargs)
-
-    async def sleep(self, delay_s: float) -> None:
-        await asyncio.sleep(delay_s)
-
-    async def run_blocking(self, function: Callable[[], T]) -> T:
-        return await asyncio.to_thread(function)
-
-    async def close(self) -> None:
-        self._is_closed = True
-        while self._opened:
-            await self._opened.pop().aclose()
-        if self._session is not None:
-            await asyncio.to_thread(self._session.close)
-
-
 class BlockingGatewayConnection(GatewayConnection):
     """A connection that blocks the calling thread. Its coroutines never suspend, so they need no event loop."""
 
     def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
         super().__init__(address, overload_timeout_s, on_busy)
-        self._opened: list[httpx.Client] = []
+        self._opened: list[BlockingHttpTransport] = []
         self._open()
 
     def _open(self) -> None:
-        import httpx
+        self._transport = BlockingHttpTransport(self._address)
+        self._opened.append(self._transport)
 
-        transport = httpx.HTTPTransport(verify=self._address.uses_tls, uds=self._address.socket)
-        self._http = httpx.Client(
-            base_url=self._address.base_url, headers=self._address.headers, transport=transport, trust_env=False
-        )
-        self._opened.append(self._http)
-        self._pid, self._is_reachable = os.getpid(), False
-
-    async def _request(self, method: str, path: str, **kwargs: Any) -> httpx.Response:
-        if self._pid != os.getpid():  # After a fork, the processes would read each other's responses from the sockets.
-            self._opened = []
-            self._open()
-        if not self._is_reachable and self._address.socket is not None:
-            _check_socket(self._address.socket)
-        try:
-            response = self._http.request(method, path, **kwargs)
-        except BaseException:
-            self._is_reachable = False
-            raise
-        self._is_reachable = True
-        return response
+    async def _request(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
+        return self._transport.request(method, target, body, timeout_s)
 
     async def sleep(self, delay_s: float) -> None:
         time.sleep(delay_s)  # noqa: ASYNC251 - there is no event loop to yield to
@@ -209,15 +151,3 @@ class BlockingGatewayConnection(GatewayConnection):
             self._opened.pop().close()
         if self._session is not None:
             self._session.close()
-
-
-def _check_socket(path: str) -> None:
-    """Raise `httpx.ConnectError` if nothing listens on a Unix socket. httpx would leave its own socket open then."""
-    import httpx
-
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
-        probe.settimeout(TIMEOUT_S)
-        try:
-            probe.connect(path)
-        except OSError as error:
-            raise httpx.ConnectError(str(error)) from error

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from urllib.parse import quote, unquote
+from urllib.parse import quote, unquote, urlencode
 
 from pydantic import ValidationError
 from pydantic_core import from_json
@@ -66,9 +66,15 @@ class HttpRequest:
     """Whether a successful response is plain text instead of JSON."""
 
     @property
-    def full_path(self) -> str:
-        """The path including `API_PREFIX`."""
-        return API_PREFIX + self.path
+    def target(self) -> str:
+        """The path including `API_PREFIX`, and the query. A list becomes one query parameter for each item."""
+        pairs = [
+            (name, str(item).lower() if isinstance(item, bool) else item)
+            for name, value in self.query.items()
+            if value is not None
+            for item in (value if isinstance(value, (list, tuple)) else [value])
+        ]
+        return API_PREFIX + quote(self.path, safe="/%") + (f"?{urlencode(pairs)}" if pairs else "")
 
     @property
     def needs_full_server(self) -> bool:
@@ -87,13 +93,11 @@ class HttpRequest:
         return [unquote(found[1])] if found else []
 
     @property
-    def kwargs(self) -> dict[str, Any]:
-        """The keyword arguments that pass the query and the body to httpx."""
-        params = {name: value for name, value in self.query.items() if value is not None}
+    def content(self) -> bytes:
+        """The encoded body, which is empty if there is none."""
         if self.body is None:
-            return {"params": params}
-        content = self.body if isinstance(self.body, bytes) else encode_json_body(self.body)
-        return {"params": params, "content": content, "headers": {"Content-Type": "application/json"}}
+            return b""
+        return self.body if isinstance(self.body, bytes) else encode_json_body(self.body)
 
 
 def is_python_workflow(workflow: object) -> bool:

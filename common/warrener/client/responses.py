@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import json
 import secrets
 import time
 from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
 from warrener.api.runs import RunDetailView
 from warrener.client.gateway_address import GatewayAddress
 from warrener.client.requests import HttpRequest
+from warrener.client.transport import ConnectError, HttpResponse
 from warrener.core.errors import (
     ConflictError,
     FailureCause,
@@ -29,9 +31,6 @@ from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.core.validation_messages import format_error_detail
-
-if TYPE_CHECKING:
-    import httpx
 
 V = TypeVar("V")
 MAX_TRIES = 4
@@ -58,28 +57,26 @@ class GatewayStartingError(GatewayUnavailableError):
 def build_unavailable_error(address: GatewayAddress, error: Exception) -> GatewayUnavailableError:
     """Return an error that tells the user what to do when the gateway does not respond.
 
-    Callers raise it `from None`, because the HTTP library's traceback would not help the user.
+    Callers raise it `from None`, because the transport's traceback would not help the user.
     """
-    import httpx
-
     reason = (
         "the server at this address is not a gateway"
         if isinstance(error, ValueError)
         else explain_connection_error(describe_error(error))
     )
-    if isinstance(error, httpx.ConnectError) and (pid := address.up_pid) is not None:
+    if isinstance(error, ConnectError) and (pid := address.up_pid) is not None:
         return GatewayStartingError(
             f"cannot reach the gateway at {address.display_name} ({reason}), "
             f"although `warrener up` is running (process {pid}); check its output"
         )
-    if address.session is not None and isinstance(error, httpx.ConnectError):
+    if address.session is not None and isinstance(error, ConnectError):
         return GatewayNotRunningError(
             f"cannot reach the gateway at {address.display_name} ({reason}), and found no project here. "
             "Run a workflow with `warrener run FILE`. To use a server instead: is `warrener up` running? Start it, or "
             "set WARRENER_GATEWAY to the gateway's address"
         )
     command = "warrener serve gateway" if address.is_distributed else "warrener up"
-    return (GatewayNotRunningError if isinstance(error, httpx.ConnectError) else GatewayUnavailableError)(
+    return (GatewayNotRunningError if isinstance(error, ConnectError) else GatewayUnavailableError)(
         f"cannot reach the gateway at {address.display_name} ({reason}); is `{command}` running? Start it, "
         "or set WARRENER_GATEWAY to the gateway's address"
     )
@@ -135,16 +132,16 @@ def build_run_error(run: RunDetailView) -> TaskFailedError | None:
     return TaskFailedError(cause, f"run {run.id}, {details}", exit_code=failed_task.exit_code)
 
 
-def parse_response(response: httpx.Response, address: GatewayAddress) -> Json:
+def parse_response(response: HttpResponse, address: GatewayAddress) -> Json:
     """Return a response's JSON body, or raise the exception for its status code with the gateway's messages."""
     if response.is_success:
         try:
-            return response.json()
+            return json.loads(response.body)
         except ValueError:
             raise GatewayUnavailableError(_parse_problems(response, address)[0]) from None
     problems = _parse_problems(response, address)
     text = "\n".join(problems)
-    match response.status_code:
+    match response.status:
         case 404:
             raise NotFoundError(text)
         case 409:
@@ -161,23 +158,18 @@ def parse_response(response: httpx.Response, address: GatewayAddress) -> Json:
             raise GatewayUnavailableError(f"the gateway at {address.display_name} returned status {status}: {text}")
 
 
-def _parse_retry_after_s(response: httpx.Response) -> float:
-    header = response.headers.get("retry-after", "")
+def _parse_retry_after_s(response: HttpResponse) -> float:
+    header = response.retry_after
     # the header may be a date
     return float(header) if header.isdecimal() and len(header) <= 6 else _RETRY_AFTER_S  # noqa: PLR2004
 
 
-def _parse_problems(response: httpx.Response, address: GatewayAddress) -> list[str]:
+def _parse_problems(response: HttpResponse, address: GatewayAddress) -> list[str]:
     try:
-        problems = response.json()["problems"]
+        problems = json.loads(response.body)["problems"]
     except (ValueError, KeyError, TypeError):
         message = f"the response from {address.display_name} is not from a gateway"
-        return [
-            (
-                f"{message} ({response.status_code} {response.reason_phrase}); "
-                "set WARRENER_GATEWAY to the gateway's address"
-            )
-        ]
+        return [(f"{message} ({response.status} {response.reason}); set WARRENER_GATEWAY to the gateway's address")]
     return [str(problem) for problem in problems]
 
 

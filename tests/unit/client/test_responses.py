@@ -12,7 +12,6 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-import httpx
 import pytest
 
 from tests.support.web_server import FakeResponse, WebServer
@@ -23,6 +22,7 @@ from warrener.client.gateway_address import GatewayAddress
 from warrener.client.requests import HttpRequest
 from warrener.client.state_directory import SERVER_LOCK, ServerRecord
 from warrener.client.sync_client import Client
+from warrener.client.transport import ConnectError, HttpResponse
 from warrener.core.errors import (
     ConflictError,
     GatewayUnavailableError,
@@ -47,26 +47,26 @@ WORKFLOW = {"workflow": "w", "tasks": {"t": {"job": {"argv": ["true"]}}}}
 )  # fmt: skip
 def test_error_status_raises_matching_exception_with_gateway_message(status: int, error: type[WarrenerError]) -> None:
     with pytest.raises(error, match="because of this"):
-        responses.parse_response(httpx.Response(status, json={"problems": ["because of this"]}), ADDRESS)
+        responses.parse_response(HttpResponse(status, b'{"problems": ["because of this"]}'), ADDRESS)
 
 
 def test_all_workflow_problems_are_included_in_error() -> None:
     with pytest.raises(InvalidWorkflowError) as caught:
-        responses.parse_response(httpx.Response(422, json={"problems": ["one", "two"]}), ADDRESS)
+        responses.parse_response(HttpResponse(422, b'{"problems": ["one", "two"]}'), ADDRESS)
     assert caught.value.problems == ("one", "two")
 
 
 def test_response_from_other_server_is_not_mistaken_for_gateway() -> None:
     with pytest.raises(GatewayUnavailableError, match="not from a gateway"):
-        responses.parse_response(httpx.Response(502, text="<html>"), ADDRESS)
+        responses.parse_response(HttpResponse(502, b"<html>"), ADDRESS)
     with pytest.raises(GatewayUnavailableError, match="not from a gateway"):
-        responses.parse_response(httpx.Response(200, text="<html>"), ADDRESS)
+        responses.parse_response(HttpResponse(200, b"<html>"), ADDRESS)
     with pytest.raises(GatewayUnavailableError, match="not a valid gateway response"):
         responses.parse_view(RunDetailView, {"hello": 1})
 
 
 def test_missing_socket_error_suggests_warrener_up() -> None:
-    error = responses.build_unavailable_error(ADDRESS, httpx.ConnectError("[Errno 2] No such file or directory"))
+    error = responses.build_unavailable_error(ADDRESS, ConnectError("[Errno 2] No such file or directory"))
     assert "is `warrener up` running?" in str(error)
     assert "there is no such socket" in str(error)
 
@@ -114,11 +114,11 @@ async def test_connection_error_traceback_omits_http_library_frames() -> None:
         async with AsyncClient("http://127.0.0.1:1") as client_on_asyncio:
             await client_on_asyncio.list_runs()
     for error in (here.value, there.value):
-        assert "httpx" not in "".join(traceback.format_exception(error))
+        assert "transport.py" not in "".join(traceback.format_exception(error))
 
 
 def test_connection_error_in_fleet_suggests_serve_gateway(monkeypatch: pytest.MonkeyPatch) -> None:
-    refused = httpx.ConnectError("refused")
+    refused = ConnectError("refused")
     assert "is `warrener serve gateway` running?" in str(
         responses.build_unavailable_error(gateway_address.resolve_gateway_address("http://g:1", ""), refused)
     )
@@ -130,7 +130,7 @@ def test_connection_error_in_fleet_suggests_serve_gateway(monkeypatch: pytest.Mo
 
 
 def test_refused_connection_is_not_retried_but_reset_is() -> None:
-    for error, waits in ((httpx.ConnectError("refused"), False), (httpx.ReadError("reset"), True)):
+    for error, waits in ((ConnectError("refused"), False), (ConnectionResetError("reset"), True)):
         delay_s = responses.RequestRetrier(HttpRequest("GET", "/runs"), overload_timeout_s=10).next_delay_s(
             responses.build_unavailable_error(ADDRESS, error)
         )
@@ -144,7 +144,7 @@ def test_client_waits_for_gateway_that_is_still_starting(lock: str, waits: bool,
     if lock != "free":
         pid = os.getpid() if lock == "living" else 2**22 + 1
         path.write_text(json.dumps(asdict(ServerRecord("up", "here", pid, "", path.stat().st_ino))))
-    error = responses.build_unavailable_error(at, httpx.ConnectError("refused"))
+    error = responses.build_unavailable_error(at, ConnectError("refused"))
     delay_s = responses.RequestRetrier(
         HttpRequest("POST", "/runs", idempotent=False), overload_timeout_s=10
     ).next_delay_s(error)
@@ -240,9 +240,8 @@ def test_gateway_address_is_read_from_environment(monkeypatch: pytest.MonkeyPatc
 # ── Overloaded gateway (HTTP 429) ──
 
 
-def make_429_response(retry_after: str | None) -> httpx.Response:
-    headers = {} if retry_after is None else {"Retry-After": retry_after}
-    return httpx.Response(429, json={"problems": ["hands full"]}, headers=headers)
+def make_429_response(retry_after: str | None) -> HttpResponse:
+    return HttpResponse(429, b'{"problems": ["hands full"]}', retry_after=retry_after or "")
 
 
 @pytest.mark.parametrize(("given", "expected_s"), [("7", 7.0), (None, 2.0), ("Sat, 21 Nov 2026 13:00:00 GMT", 2.0)])
