@@ -1,4 +1,4 @@
-"""Contract tests for `WorkerStorage`: reports, ended instances, the journal and the slot limit survive a restart."""
+"""Contract tests for `WorkerStorage`: reports, instances, running attempts and the slot limit survive a restart."""
 
 from __future__ import annotations
 
@@ -63,6 +63,6 @@ async def test_latest_slot_limit_is_stored(open_storage: StorageFactory) -> None
     assert limit.slots == 2
 
 
-async def test_journal_survives_worker_restart(open_storage: StorageFactory) -> None:
-    (await open_storage().open_journal())[0:2] = b"ab"
-    assert bytes((await open_storage().open_journal())[0:2]) == b"ab"
+async def test_attempt_table_survives_worker_restart(open_storage: StorageFactory) -> None:
+    (await open_storage().open_attempt_table())[0:2] = b"ab"
+    assert bytes((await open_storage().open_attempt_table())[0:2]) == b"ab"

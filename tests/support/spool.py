@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from warrener.core.ids import AttemptRef, InstanceId
 from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.messages.heartbeats import EndedWorkerInstance
-from warrener.worker.persistence.attempt_journal import JOURNAL_SIZE_BYTES, SliceableByteBuffer
+from warrener.worker.persistence.running_attempts import TABLE_SIZE_BYTES, SliceableByteBuffer
 from warrener.worker.persistence.spool import SpooledReport
 
 
@@ -18,7 +18,7 @@ class MemorySpool:
         self.entries: dict[AttemptRef, SpooledReport] = {}
         self.instances: dict[InstanceId, EndedWorkerInstance] = {}
         self.saved_limit: WorkerSlotLimit | None = None
-        self.journal = bytearray(JOURNAL_SIZE_BYTES)
+        self.attempt_table = bytearray(TABLE_SIZE_BYTES)
 
     async def load(self) -> Sequence[SpooledReport]:
         return list(self.entries.values())
@@ -40,8 +40,8 @@ class MemorySpool:
         for instance_id in instance_ids:
             self.instances.pop(instance_id, None)
 
-    async def open_journal(self) -> SliceableByteBuffer:
-        return self.journal
+    async def open_attempt_table(self) -> SliceableByteBuffer:
+        return self.attempt_table
 
     async def load_limit(self) -> WorkerSlotLimit | None:
         return self.saved_limit

@@ -35,7 +35,7 @@ from warrener.worker.attempt_runner import AttemptRunner, discard_log
 from warrener.worker.executor import AssignedAttempt, RecoverableExecutor, TaskExecutor
 from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.models import ActiveAttempt, PendingDispatch, ack_finished_deliveries, requeue_deliveries
-from warrener.worker.persistence.attempt_journal import RunningAttemptJournal
+from warrener.worker.persistence.running_attempts import RunningAttemptTable
 from warrener.worker.protocol.claims import AttemptClaimSender, GrantedClaim
 from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener.worker.protocol.log_sender import LogSender
@@ -119,12 +119,17 @@ class AttemptManager:
         leases: AttemptLeaseTracker,
         spooled_reports: SpooledReportSender,
         log_sender: LogSender,
-        journal: RunningAttemptJournal,
+        attempt_table: RunningAttemptTable,
         on_claim_result: Callable[[bool], None],
     ) -> None:
         """Create the manager. `on_claim_result` is called after each claim with whether a scheduler answered."""
         self._identity, self._clock, self._spawn = instance.identity, instance.clock, instance.spawn
-        self._executor, self._slots, self._journal, self._on_claim_result = executor, slots, journal, on_claim_result
+        self._executor, self._slots, self._attempt_table, self._on_claim_result = (
+            executor,
+            slots,
+            attempt_table,
+            on_claim_result,
+        )
         self._claims, self._leases = claims, leases
         self._spooled_reports, self._log_sender = spooled_reports, log_sender
         self.direct_reports = DirectCallReportSender(instance, log_sender, self._forget)
@@ -247,11 +252,11 @@ class AttemptManager:
         self.start_pending()
 
     async def _execute(self, attempt: ActiveAttempt) -> None:
-        self._journal.add(attempt)
+        self._attempt_table.add(attempt)
         try:
             await self._runner.execute(attempt)
         finally:
-            self._journal.remove(attempt)
+            self._attempt_table.remove(attempt)
 
     async def _claim(self, item: PendingDispatch) -> ActiveAttempt | None:
         """Request a scheduler's permission to run a dispatched attempt, and return the attempt if it may start."""
@@ -321,7 +326,7 @@ class AttemptManager:
     # ── Direct calls ──
 
     def _run_direct(self, attempt: ActiveAttempt) -> None:
-        self._journal.add(attempt)
+        self._attempt_table.add(attempt)
         if not self._runner.start_lightweight(attempt, self._finish_lightweight):
             self._spawn_tracked(self._run_direct_in_task(attempt))
             return
@@ -334,7 +339,7 @@ class AttemptManager:
         self._lightweight_calls.discard(attempt)
         if not self._lightweight_calls:
             self._no_lightweight_calls.set()
-        self._journal.remove(attempt)
+        self._attempt_table.remove(attempt)
         self._release_slots(attempt.dispatch, attempt)
         if attempt.finished:
             self._finish_direct(attempt)
@@ -356,7 +361,7 @@ class AttemptManager:
         try:
             await self._runner.execute(attempt)
         finally:
-            self._journal.remove(attempt)
+            self._attempt_table.remove(attempt)
             self._release_slots(attempt.dispatch, attempt)
         self._finish_direct(attempt)
         self.start_pending()
@@ -435,8 +440,8 @@ class AttemptManager:
         if attempt.finished:
             self._finish_claimed(attempt)
         else:
-            self._journal.remove(attempt)
-            self._journal.add(attempt)  # Journal it again, because the grant has a new token.
+            self._attempt_table.remove(attempt)
+            self._attempt_table.add(attempt)  # Record it again, because the grant has a new token.
             self._leases.hold(attempt)
 
     def _abandon_running(self, attempt: ActiveAttempt) -> None:

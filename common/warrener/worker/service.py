@@ -93,7 +93,7 @@ class WorkerService:
             leases=self._leases,
             spooled_reports=self._spooled_reports,
             log_sender=self._log_sender,
-            journal=self._history.journal,
+            attempt_table=self._history.attempt_table,
             on_claim_result=self._consumer.on_claim_result,
         )
         self._control = ControlMessageHandler(instance, executor, self.heartbeats, self._resend_all)

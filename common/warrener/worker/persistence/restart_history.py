@@ -24,7 +24,7 @@ from warrener.core.ids import AttemptRef
 from warrener.fs.safe_io import close_on_fork, try_lock
 from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.worker.models import WorkerIdentity
-from warrener.worker.persistence.attempt_journal import RunningAttemptJournal
+from warrener.worker.persistence.running_attempts import RunningAttemptTable
 from warrener.worker.persistence.spool import WorkerStorage
 
 ENDED_INSTANCE_ANNOUNCEMENTS = 5
@@ -43,7 +43,7 @@ class WorkerRestartHistory:
     def __init__(self, identity: WorkerIdentity, storage: WorkerStorage) -> None:
         self._identity, self._storage = identity, storage
         self._previous: list[EndedWorkerInstance] = []
-        self.journal = RunningAttemptJournal()
+        self.attempt_table = RunningAttemptTable()
         self._current: EndedWorkerInstance | None = None
         self.token_saved = asyncio.Event()
         """Set once a token has been saved, with which a later instance could prove that this one has ended."""
@@ -54,7 +54,7 @@ class WorkerRestartHistory:
         return self._current is None
 
     async def load(self) -> None:
-        """Load the tokens that earlier worker processes saved, and the journal of the attempts that they were running.
+        """Load the tokens that earlier worker processes saved, and the table of the attempts that they were running.
 
         Raises:
             OSError: If the storage cannot be read.
@@ -64,9 +64,9 @@ class WorkerRestartHistory:
             for instance in await self._storage.list_instances()
             if instance.instance_id != self._identity.instance_id
         ]
-        self.journal.open(await self._storage.open_journal())
-        if self.journal.interrupted:
-            tasks = [interrupted.task_name for interrupted in self.journal.interrupted[:10]]
+        self.attempt_table.open(await self._storage.open_attempt_table())
+        if self.attempt_table.interrupted:
+            tasks = [interrupted.task_name for interrupted in self.attempt_table.interrupted[:10]]
             log.warning("previous worker process died while running tasks", worker=self._identity.name, tasks=tasks)
 
     async def save_token(self, ref: AttemptRef, token: str) -> None:
@@ -99,12 +99,12 @@ class WorkerRestartHistory:
         There is one for each earlier process, and one for each attempt that a crash interrupted. With `leaving`, the
         current process is included too.
         """
-        previous = [*self._previous, *(interrupted.instance for interrupted in self.journal.interrupted)]
+        previous = [*self._previous, *(interrupted.instance for interrupted in self.attempt_table.interrupted)]
         return [*previous, self._current] if leaving and self._current else previous
 
     async def delete_previous(self) -> None:
         """Delete the saved records of earlier worker processes, once enough heartbeats have announced their end."""
-        self.journal.clear_interrupted()
+        self.attempt_table.clear_interrupted()
         announced, self._previous = self._previous, []
         try:
             await self._storage.delete_instances([instance.instance_id for instance in announced])

@@ -26,13 +26,13 @@ from warrener.messages.base import InstanceIdText, MessageModel, WorkerNameText
 from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.messages.reports import AttemptReport, LogChunk
-from warrener.worker.persistence.attempt_journal import SliceableByteBuffer, open_journal
+from warrener.worker.persistence.running_attempts import SliceableByteBuffer, open_attempt_table
 
 _MAX_FILE_BYTES = 16 * 1024 * 1024
 """The maximum size of a spool file, which holds a report and the end of the attempt's log."""
 
 _WRITER_THREADS = 4
-"""The number of writer threads. The file system combines concurrent syncs into one write of its journal."""
+"""The number of writer threads. The file system combines concurrent syncs into one write of its table."""
 
 log = structlog.get_logger("warrener.worker")
 
@@ -83,8 +83,8 @@ class WorkerStorage(Protocol):
         """Delete the saved tokens of these earlier worker processes."""
         ...
 
-    async def open_journal(self) -> SliceableByteBuffer:
-        """Return the buffer for the attempt journal (see `attempt_journal.py`). Its content outlives the process."""
+    async def open_attempt_table(self) -> SliceableByteBuffer:
+        """Return the buffer for the attempt table (see `running_attempts.py`). Its content outlives the process."""
         ...
 
     async def load_limit(self) -> WorkerSlotLimit | None:
@@ -127,8 +127,8 @@ class DirectoryWorkerStorage:
     async def delete_instances(self, instance_ids: Sequence[InstanceId]) -> None:
         await asyncio.to_thread(self._delete_instances, instance_ids)
 
-    async def open_journal(self) -> SliceableByteBuffer:
-        return await asyncio.to_thread(open_journal, self._directory)
+    async def open_attempt_table(self) -> SliceableByteBuffer:
+        return await asyncio.to_thread(open_attempt_table, self._directory)
 
     async def load_limit(self) -> WorkerSlotLimit | None:
         return await asyncio.to_thread(self._load_limit)

@@ -84,7 +84,7 @@ def _list_interrupted_attempts(site: SiteLayout) -> list[str]:
 
     A worker's records may also contain attempts from earlier crashes, which are ignored.
     """
-    from warrener.worker.persistence.attempt_journal import read_interrupted_attempts
+    from warrener.worker.persistence.running_attempts import read_interrupted_attempts
 
     names: dict[str, None] = {}
     for directory in sorted((site.root / "spool").glob("*/")):

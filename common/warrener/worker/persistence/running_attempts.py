@@ -2,7 +2,7 @@
 
 A function can kill its process instantly, through a fault in C code, `os._exit`, or by using up the host's memory.
 Direct calls are not claimed, so no other service would know which of them were running. Each attempt is therefore
-written to the journal before it starts, and cleared when it ends.
+written to the table before it starts, and cleared when it ends.
 
 Writing an entry takes about two microseconds, and is never synced. Entries may be lost if the host crashes, but no task
 is to blame for such a crash.
@@ -25,11 +25,11 @@ from warrener.fs.safe_io import read_regular_file
 from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.worker.models import ActiveAttempt
 
-MAX_JOURNAL_ENTRIES = 1024
-"""The maximum number of attempts in the journal."""
+MAX_TABLE_ENTRIES = 1024
+"""The maximum number of attempts in the table."""
 
-JOURNAL_ENTRY_BYTES = 256
-JOURNAL_SIZE_BYTES = MAX_JOURNAL_ENTRIES * JOURNAL_ENTRY_BYTES
+TABLE_ENTRY_BYTES = 256
+TABLE_SIZE_BYTES = MAX_TABLE_ENTRIES * TABLE_ENTRY_BYTES
 
 
 class SliceableByteBuffer(Protocol):
@@ -51,7 +51,7 @@ class InterruptedAttempt:
     task_name: str
 
 
-class RunningAttemptJournal:
+class RunningAttemptTable:
     """Records on disk which attempts a worker is running, so that its next process knows what a crash interrupted.
 
     Call `open` before anything else.
@@ -64,11 +64,11 @@ class RunningAttemptJournal:
         self._offsets: dict[int, int] = {}
 
     def open(self, buffer: SliceableByteBuffer) -> None:
-        """Use a buffer of `JOURNAL_SIZE_BYTES` bytes, and load the entries that earlier instances left in it."""
+        """Use a buffer of `TABLE_SIZE_BYTES` bytes, and load the entries that earlier instances left in it."""
         self._buffer = buffer
         self._interrupted = dict(_read_entries(buffer))
         self._free_offsets = [
-            offset for offset in range(0, JOURNAL_SIZE_BYTES, JOURNAL_ENTRY_BYTES) if offset not in self._interrupted
+            offset for offset in range(0, TABLE_SIZE_BYTES, TABLE_ENTRY_BYTES) if offset not in self._interrupted
         ]
 
     @property
@@ -77,7 +77,7 @@ class RunningAttemptJournal:
         return list(self._interrupted.values())
 
     def clear_interrupted(self) -> None:
-        """Remove the journal entries of the attempts that were running when earlier worker processes died."""
+        """Remove the table entries of the attempts that were running when earlier worker processes died."""
         for offset in self._interrupted:
             self._clear_entry(offset)
         self._interrupted.clear()
@@ -92,9 +92,7 @@ class RunningAttemptJournal:
             f"{assignment.instance_id} {dispatch.run} {dispatch.n} {dispatch.attempt} {assignment.token} "
             f"{dispatch.task_name}"
         ).encode()
-        self._buffer[offset : offset + JOURNAL_ENTRY_BYTES] = entry[:JOURNAL_ENTRY_BYTES].ljust(
-            JOURNAL_ENTRY_BYTES, b"\0"
-        )
+        self._buffer[offset : offset + TABLE_ENTRY_BYTES] = entry[:TABLE_ENTRY_BYTES].ljust(TABLE_ENTRY_BYTES, b"\0")
 
     def remove(self, attempt: ActiveAttempt) -> None:
         """Clear the entry of an attempt that has ended, whatever its outcome."""
@@ -108,24 +106,24 @@ class RunningAttemptJournal:
 
 
 def read_interrupted_attempts(directory: Path) -> list[InterruptedAttempt]:
-    """Return the interrupted attempts from the journal in a spool directory, or none if it is unreadable."""
+    """Return the interrupted attempts from the table in a spool directory, or none if it is unreadable."""
     try:
-        content = read_regular_file(get_journal_path(directory), JOURNAL_SIZE_BYTES)
+        content = read_regular_file(get_table_path(directory), TABLE_SIZE_BYTES)
     except OSError:
         return []
-    return [interrupted for _, interrupted in _read_entries(bytearray(content.ljust(JOURNAL_SIZE_BYTES, b"\0")))]
+    return [interrupted for _, interrupted in _read_entries(bytearray(content.ljust(TABLE_SIZE_BYTES, b"\0")))]
 
 
 def _read_entries(buffer: SliceableByteBuffer) -> Iterator[tuple[int, InterruptedAttempt]]:
-    for offset in range(0, JOURNAL_SIZE_BYTES, JOURNAL_ENTRY_BYTES):
+    for offset in range(0, TABLE_SIZE_BYTES, TABLE_ENTRY_BYTES):
         if buffer[offset : offset + 1] != b"\0":
-            interrupted = _parse_entry(bytes(buffer[offset : offset + JOURNAL_ENTRY_BYTES]))
+            interrupted = _parse_entry(bytes(buffer[offset : offset + TABLE_ENTRY_BYTES]))
             if interrupted is not None:
                 yield offset, interrupted
 
 
 def _parse_entry(entry: bytes) -> InterruptedAttempt | None:
-    """Parse a journal entry. Returns `None` if it is incomplete or corrupt."""
+    """Parse a table entry. Returns `None` if it is incomplete or corrupt."""
     text = entry.partition(b"\0")[0].decode("utf-8", "ignore")
     fields = text.split(" ", 5)
     try:
@@ -138,8 +136,8 @@ def _parse_entry(entry: bytes) -> InterruptedAttempt | None:
     return InterruptedAttempt(instance, task_name)
 
 
-def get_journal_path(directory: Path) -> Path:
-    """Return the path of the journal in a worker's spool directory."""
+def get_table_path(directory: Path) -> Path:
+    """Return the path of the table in a worker's spool directory."""
     return directory / "active-attempts"
 
 
@@ -148,7 +146,7 @@ _pwrite = ctypes.PyDLL(None).pwrite
 _pwrite.argtypes = ctypes.c_int, ctypes.c_char_p, ctypes.c_size_t, ctypes.c_int64
 
 
-class JournalFile:
+class TableFile:
     """A `SliceableByteBuffer` that is backed by a file.
 
     Each write reaches the kernel immediately, so it survives a crash of the process. The file is not memory-mapped,
@@ -168,14 +166,14 @@ class JournalFile:
         _pwrite(self._descriptor, data, len(data), part.start)
 
 
-def open_journal(directory: Path) -> SliceableByteBuffer:
-    """Open the journal in a worker's spool directory, or fall back to an in-memory buffer if that fails."""
+def open_attempt_table(directory: Path) -> SliceableByteBuffer:
+    """Open the table in a worker's spool directory, or fall back to an in-memory buffer if that fails."""
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        path = get_journal_path(directory)
+        path = get_table_path(directory)
         if path.exists() and not path.is_file():
             path.rename(path.with_name(f"{path.name}.{os.urandom(4).hex()}"))  # A job has put something else there.
-        return JournalFile(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600))
+        return TableFile(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600))
     except OSError as error:
-        log.warning("cannot open the journal of running attempts", directory=str(directory), error=str(error))
-        return bytearray(JOURNAL_SIZE_BYTES)
+        log.warning("cannot open the table of running attempts", directory=str(directory), error=str(error))
+        return bytearray(TABLE_SIZE_BYTES)

@@ -1,4 +1,4 @@
-"""Tests for the journal from which a restarted worker learns which attempts were running when it crashed."""
+"""Tests for the table from which a restarted worker learns which attempts were running when it crashed."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from warrener.messages.dispatches import Dispatch
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.models import ActiveAttempt
-from warrener.worker.persistence.attempt_journal import (
-    JOURNAL_ENTRY_BYTES,
-    JOURNAL_SIZE_BYTES,
-    MAX_JOURNAL_ENTRIES,
-    RunningAttemptJournal,
-    get_journal_path,
-    open_journal,
+from warrener.worker.persistence.running_attempts import (
+    MAX_TABLE_ENTRIES,
+    TABLE_ENTRY_BYTES,
+    TABLE_SIZE_BYTES,
+    RunningAttemptTable,
+    get_table_path,
+    open_attempt_table,
     read_interrupted_attempts,
 )
 
@@ -39,19 +39,19 @@ def work(n: int = 0, name: str = "a") -> ActiveAttempt:
     return ActiveAttempt(assignment, AttemptRef(RunId("0" * 16), n, 1), 0.0, claimed=False)
 
 
-def open_over(memory: bytearray) -> RunningAttemptJournal:
-    journal = RunningAttemptJournal()
-    journal.open(memory)
-    return journal
+def open_over(memory: bytearray) -> RunningAttemptTable:
+    table = RunningAttemptTable()
+    table.open(memory)
+    return table
 
 
 def test_unfinished_attempts_are_listed_as_interrupted() -> None:
-    memory = bytearray(JOURNAL_SIZE_BYTES)
-    journal = open_over(memory)
+    memory = bytearray(TABLE_SIZE_BYTES)
+    table = open_over(memory)
     attempts = [work(n, f"task {n}") for n in range(3)]
     for attempt in attempts:
-        journal.add(attempt)
-    journal.remove(attempts[1])
+        table.add(attempt)
+    table.remove(attempts[1])
     left = open_over(memory).interrupted
     assert sorted((item.instance.n, item.task_name, item.instance.instance_id) for item in left) == [
         (0, "task 0", "b1"),
@@ -60,7 +60,7 @@ def test_unfinished_attempts_are_listed_as_interrupted() -> None:
 
 
 def test_interrupted_attempts_survive_restarts_until_cleared() -> None:
-    memory = bytearray(JOURNAL_SIZE_BYTES)
+    memory = bytearray(TABLE_SIZE_BYTES)
     open_over(memory).add(work(0))
     second = open_over(memory)
     second.add(work(1))
@@ -74,9 +74,9 @@ def test_interrupted_attempts_are_reported_over_several_heartbeats() -> None:
     async def main() -> None:
         owner, spool = FakeScheduler(), MemorySpool()
         await owner.listen()
-        journal = open_over(spool.journal)
+        table = open_over(spool.attempt_table)
         for n in range(250):
-            journal.add(work(n))
+            table.add(work(n))
         reported: set[int] = set()
         async with (
             asyncio.timeout(300),
@@ -89,31 +89,31 @@ def test_interrupted_attempts_are_reported_over_several_heartbeats() -> None:
     run_in_virtual_time(main)
 
 
-def test_attempts_beyond_journal_capacity_are_not_recorded() -> None:
-    memory = bytearray(JOURNAL_SIZE_BYTES)
-    journal = open_over(memory)
-    attempts = [work(n) for n in range(MAX_JOURNAL_ENTRIES + 10)]
+def test_attempts_beyond_table_capacity_are_not_recorded() -> None:
+    memory = bytearray(TABLE_SIZE_BYTES)
+    table = open_over(memory)
+    attempts = [work(n) for n in range(MAX_TABLE_ENTRIES + 10)]
     for attempt in attempts:
-        journal.add(attempt)
-    assert len(open_over(memory).interrupted) == MAX_JOURNAL_ENTRIES
+        table.add(attempt)
+    assert len(open_over(memory).interrupted) == MAX_TABLE_ENTRIES
     for attempt in attempts:
-        journal.remove(attempt)
+        table.remove(attempt)
     assert open_over(memory).interrupted == []
 
 
 @pytest.mark.parametrize("name", ["ä" * 255, "", "two words", "\N{PILE OF POO}" * 90])
 def test_any_task_name_fits_in_entry(name: str) -> None:
-    memory = bytearray(JOURNAL_SIZE_BYTES)
+    memory = bytearray(TABLE_SIZE_BYTES)
     open_over(memory).add(work(0, name))
     (left,) = open_over(memory).interrupted
     assert name.startswith(left.task_name)
 
 
 @pytest.mark.parametrize(
-    "entry", [b"\xff" * JOURNAL_ENTRY_BYTES, b"b1 " + b"0" * 16 + b" 0", b"b1 " + b"0" * 16 + b" x 1 y z"]
+    "entry", [b"\xff" * TABLE_ENTRY_BYTES, b"b1 " + b"0" * 16 + b" 0", b"b1 " + b"0" * 16 + b" x 1 y z"]
 )
 def test_truncated_entry_is_ignored(entry: bytes) -> None:
-    memory = bytearray(JOURNAL_SIZE_BYTES)
+    memory = bytearray(TABLE_SIZE_BYTES)
     memory[: len(entry)] = entry
     assert open_over(memory).interrupted == []
 
@@ -124,20 +124,20 @@ def test_entries_survive_abrupt_process_exit(tmp_path: Path, end: str) -> None:
 import os, sys
 sys.path[:0] = {[str(Path(__file__).parents[4])]!r}
 from pathlib import Path
-from tests.unit.worker.persistence.test_journal import RunningAttemptJournal, open_journal, work
-journal = RunningAttemptJournal()
-journal.open(open_journal(Path({str(tmp_path)!r})))
-journal.add(work(7, "the culprit"))
+from tests.unit.worker.persistence.test_running_attempts import RunningAttemptTable, open_attempt_table, work
+table = RunningAttemptTable()
+table.open(open_attempt_table(Path({str(tmp_path)!r})))
+table.add(work(7, "the culprit"))
 {end}
 """
     assert subprocess.run([sys.executable, "-c", script], check=False, env=dict(os.environ)).returncode in (3, -9)
     assert [attempt.task_name for attempt in read_interrupted_attempts(tmp_path)] == ["the culprit"]
 
 
-def test_corrupt_journal_file_is_reused(tmp_path: Path) -> None:
-    get_journal_path(tmp_path).write_bytes(b"rubbish")
-    journal = RunningAttemptJournal()
-    journal.open(open_journal(tmp_path))
-    assert journal.interrupted == []
-    journal.add(work())
+def test_corrupt_table_file_is_reused(tmp_path: Path) -> None:
+    get_table_path(tmp_path).write_bytes(b"rubbish")
+    table = RunningAttemptTable()
+    table.open(open_attempt_table(tmp_path))
+    assert table.interrupted == []
+    table.add(work())
     assert len(read_interrupted_attempts(tmp_path)) == 1
