@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
+from tests.support.spool import list_spooled
 from tests.support.worker_harness import SHARD, FakeScheduler, ScriptedExecutor, WorkerHarness
 from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
@@ -145,19 +146,22 @@ async def test_reports_are_sent_and_errors_logged_on_full_disk(small_disk: Path)
             await scheduler.send_dispatches(scheduler.make_dispatch(2))
             await scheduler.grant(await scheduler.next_claims())
             stored: AttemptRef = (await scheduler.next_report()).ref
-            assert [entry.ref for entry in await spool.load()] == [stored]
+            assert list_spooled(small_disk / "spool") == [stored]
     errors = {line["event"]: line["error"] for line in logs if "error" in line}
     for event in ("cannot write to the spool", "cannot save the slot limit", "cannot save the worker instance token"):
         assert any(one.startswith(event) and "No space left" in error for one, error in errors.items()), event
-    assert not list((small_disk / "spool").glob(".*.draft"))
+    assert not list((small_disk / "spool").glob(".*"))
 
 
-async def test_failed_spool_write_leaves_no_partial_file(small_disk: Path) -> None:
+async def test_spool_recovers_from_partial_write_on_full_disk(small_disk: Path) -> None:
     spool = DirectoryWorkerStorage(small_disk / "spool")
     await spool.load()
     entries = [entry(n, "x" * 60_000) for n in range(20)]
     await spool.put(entries[:1])
     with pytest.raises(OSError, match="No space left"):
         await spool.put(entries[1:])
-    assert not list((small_disk / "spool").glob(".*.draft"))
-    assert entries[0] in await spool.load()
+    assert not list((small_disk / "spool").glob(".*"))
+    assert entries[0].ref in list_spooled(small_disk / "spool")
+    await spool.delete([stored.ref for stored in entries])  # This frees the space that the journal itself has used up.
+    await spool.put(entries[-1:])
+    assert list_spooled(small_disk / "spool") == [entries[-1].ref]

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.servers.rabbitmq import RabbitMQNode
+from tests.support.spool import list_spooled
 from tests.support.worker_harness import FakeScheduler
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.core.task_kinds import TaskKind
@@ -134,7 +135,7 @@ async def test_restarted_worker_reports_spooled_result(amqp_url: str, tmp_path: 
             await scheduler.send_receipts(reports.reports[0], instance_id=old)
             spool = tmp_path / "site" / "spool" / "w1"
             async with asyncio.timeout(20):
-                while list(spool.glob("*.json")):
+                while list_spooled(spool):
                     await scheduler.request_heartbeats()
                     await scheduler.next_heartbeat()
 

@@ -1,14 +1,22 @@
-"""Worker storage in memory."""
+"""Worker storage in memory, and a reader for the storage on disk."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
 
 from warrener.core.ids import AttemptRef, InstanceId
 from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.messages.heartbeats import EndedWorkerInstance
+from warrener.worker.persistence.journal import read_journal
 from warrener.worker.persistence.running_attempts import TABLE_SIZE_BYTES, SliceableByteBuffer
-from warrener.worker.persistence.spool import SpooledReport
+from warrener.worker.persistence.spool import JOURNAL_FILE, SpooledReport
+
+
+def list_spooled(directory: Path) -> list[AttemptRef]:
+    """Return the attempts whose reports are on disk in a spool directory, which a worker may be using."""
+    entries = read_journal(directory / JOURNAL_FILE)
+    return [SpooledReport.model_validate_json(entries[key]).ref for key in entries if key.startswith("report/")]
 
 
 class MemorySpool:

@@ -90,12 +90,12 @@ def read_regular_file(path: Path | str, max_bytes: int, *, dir_fd: int | None = 
     return data
 
 
-def open_for_append(name: str, *, dir_fd: int) -> int:
+def open_for_append(name: Path | str, *, dir_fd: int | None = None) -> int:
     """Open or create a regular file for appending. Raises `OSError` for a symlink or any other file type."""
     descriptor = os.open(name, _APPEND_FLAGS, 0o600, dir_fd=dir_fd)
     if not stat.S_ISREG(os.fstat(descriptor).st_mode):
         os.close(descriptor)
-        raise OSError(errno.EINVAL, "it is not a file", name)
+        raise OSError(errno.EINVAL, "it is not a file", str(name))
     return descriptor
 
 

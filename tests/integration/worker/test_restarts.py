@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.spool import MemorySpool
+from tests.support.spool import MemorySpool, list_spooled
 from tests.support.worker_harness import (
     SITE,
     FakeScheduler,
@@ -189,15 +189,15 @@ def test_crash_at_any_point_loses_no_finished_attempt(point: str) -> None:
         crash_points.arm(None)
 
 
-async def test_claimed_attempt_has_spool_file_until_receipt(tmp_path: Path) -> None:
+async def test_claimed_attempt_is_spooled_until_receipt(tmp_path: Path) -> None:
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
     site = SiteLayout("s1", tmp_path)
     directory = site.get_spool_dir("w1")  # type: ignore[arg-type]
     async with WorkerHarness(scheduler, executor, site, spool=DirectoryWorkerStorage(directory)):
         await dispatch_and_grant(scheduler)
         report = await scheduler.next_report()
-        assert [path.name for path in directory.glob("*.json")] == [f"{report.run}-0-1.json"]
+        assert list_spooled(directory) == [report.ref]
         await scheduler.send_receipts(report)
         await executor.wait_until(lambda: bool(executor.cleaned_up))
-        assert not list(directory.glob("*.json"))
+        assert not list_spooled(directory)
     await scheduler.close()

@@ -58,8 +58,7 @@ async def test_limit_survives_worker_restart(tmp_path: Path) -> None:
 
 
 async def test_unreadable_limit_file_is_ignored(tmp_path: Path) -> None:
-    (tmp_path / "limit").mkdir()
-    (tmp_path / "limit" / "limit.json").write_text("{")
+    (tmp_path / "journal").write_text("{")
     one = make_limiter(SlotPool(4), DirectoryWorkerStorage(tmp_path), ChangeCounter())
     await one.load()
     assert one.limit is None

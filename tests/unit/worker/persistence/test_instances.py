@@ -62,7 +62,7 @@ async def test_deleted_instances_are_not_reported_again(spool):
 async def test_corrupt_instance_file_is_ignored(tmp_path):
     first = await start_instance(DirectoryWorkerStorage(tmp_path), "b1")
     await first.save_token(REF, "a" * 32)
-    (tmp_path / "instances" / "b1.json").write_text("{")
+    (tmp_path / "journal").write_text("{")
     assert (await start_instance(DirectoryWorkerStorage(tmp_path), "b2")).list_ended(leaving=False) == []
 
 
