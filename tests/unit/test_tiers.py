@@ -22,7 +22,7 @@ def test_database_and_ssh(store, sshd): ...
 """
 
 
-def run(pytester: pytest.Pytester, source: str, *arguments: str) -> pytest.SingleTaskRunResult:
+def run(pytester: pytest.Pytester, source: str, *arguments: str) -> pytest.RunResult:
     pytester.makepyfile(source)
     return pytester.runpytest("-p", "tests.tiers", "--disable-plugin-autoload", *arguments)
 

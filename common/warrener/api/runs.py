@@ -235,6 +235,7 @@ class PollResultsRequest(BulkRunsRequest):
         allow_inf_nan=False,
         description="The maximum number of seconds to wait for the first result.",
     )
+    outputs: bool = Field(default=True, description="Whether to return the outputs of the runs that have succeeded.")
 
 
 class BulkCommandRequest(BulkRunsRequest, RunCommandRequest):
@@ -243,14 +244,18 @@ class BulkCommandRequest(BulkRunsRequest, RunCommandRequest):
     dry_run: bool = Field(default=False, description="Only report which runs would be affected.")
 
 
-class SingleTaskRunResult(ResponseModel):
-    """The result of a single-task run, such as a function call. For a larger run, it is that of the first task."""
+class RunResult(ResponseModel):
+    """The result of a finished run. If it has not succeeded, the cause is that of its first unsuccessful task."""
 
     run: LongString
     state: LongString | None = Field(
         default=None, description="The run's final state, or null if the run is not in the database."
     )
-    output: Json = None
+    outputs: dict[str, Json] | None = Field(
+        default=None,
+        description="The outputs of the run's succeeded tasks, by task name. It is null if the run has not succeeded, "
+        "or if the outputs were not requested or are too large for one response.",
+    )
     cause: LongString | None = None
     message: LongString | None = None
     exit_code: Int64 | None = None

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
-from warrener.api.runs import MAX_BULK_RUNS, RunRequest, SingleTaskRunResult, SubmittedRun
+from warrener.api.runs import MAX_BULK_RUNS, RunRequest, RunResult, SubmittedRun
 from warrener.client import requests, responses
 from warrener.client.requests import HttpRequest
 from warrener.client.submission_batcher import RunSubmissionBatcher
@@ -73,7 +73,7 @@ class RemoteFunction:
                 )
         return (dict(zip(arguments, values, strict=True)) for values in zip(*arguments.values(), strict=False))
 
-    def get_output(self, result: SingleTaskRunResult) -> Json:
+    def get_output(self, result: RunResult) -> Json:
         """Return the function's return value from the result of its run.
 
         Raises:
@@ -81,7 +81,7 @@ class RemoteFunction:
             NotFoundError: If the run is no longer in the database.
         """
         if result.state == RunState.SUCCEEDED:
-            return result.output
+            return next(iter((result.outputs or {}).values()), None)  # A skipped call has no output.
         if result.state is None:
             raise NotFoundError(
                 f"{self.name}: run {result.run} and its result are no longer in the database; "
@@ -114,7 +114,7 @@ class FunctionCallManager:
         """Create the manager. A call retries its submission for `overload_timeout_s` while the gateway is down."""
         self._send, self._batcher, self._owner, self._overload_timeout_s = send, batcher, owner, overload_timeout_s
         self._active_calls: set[asyncio.Task[Any]] = set()
-        self._result_futures: dict[str, asyncio.Future[SingleTaskRunResult]] = {}
+        self._result_futures: dict[str, asyncio.Future[RunResult]] = {}
         """The future of each accepted call, by run ID."""
         self._unpolled: dict[str, None] = {}
         """The runs of accepted calls that no poll currently covers."""
@@ -184,10 +184,10 @@ class FunctionCallManager:
 
     # Results
 
-    async def _wait_for_result(self, run: str) -> SingleTaskRunResult:
+    async def _wait_for_result(self, run: str) -> RunResult:
         if self._closed:
             raise _build_closed_error(run)
-        future: asyncio.Future[SingleTaskRunResult] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[RunResult] = asyncio.get_running_loop().create_future()
         self._result_futures[run] = future
         self._schedule_poll([run])
         try:
@@ -217,9 +217,8 @@ class FunctionCallManager:
     async def _poll_results(self, runs: Sequence[str], wait_s: float) -> None:
         """Poll once for the results of these runs, and resolve the futures of those that have finished."""
         try:
-            body = {"runs": list(runs), "wait": wait_s}
-            request = HttpRequest("POST", "/runs/results", body=body, timeout_s=requests.TIMEOUT_S + wait_s)
-            results = responses.parse_view(list[SingleTaskRunResult], await self._send(request))
+            request = requests.build_results_request(runs, wait_s)
+            results = responses.parse_view(list[RunResult], await self._send(request))
         except UnavailableError:
             await asyncio.sleep(_RETRY_DELAY_S)
             results = []
@@ -232,7 +231,7 @@ class FunctionCallManager:
                 future.set_result(result)
         self._unpolled.update(dict.fromkeys(self._get_pending_futures(runs)))
 
-    def _get_pending_futures(self, runs: Iterable[str]) -> dict[str, asyncio.Future[SingleTaskRunResult]]:
+    def _get_pending_futures(self, runs: Iterable[str]) -> dict[str, asyncio.Future[RunResult]]:
         """Return the futures of those runs that a caller is still waiting for."""
         return {
             run: future for run in runs if (future := self._result_futures.get(run)) is not None and not future.done()

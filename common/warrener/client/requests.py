@@ -216,6 +216,12 @@ def build_raw_submission(definition: str, owner: str, runs: Sequence[str]) -> Ht
     )
 
 
+def build_results_request(runs: Sequence[str], wait_s: float, *, outputs: bool = True) -> HttpRequest:
+    """Build the request that waits up to `wait_s` seconds until any of these runs has finished."""
+    body = {"runs": list(runs), "wait": wait_s, "outputs": outputs}
+    return HttpRequest("POST", "/runs/results", body=body, timeout_s=TIMEOUT_S + wait_s)
+
+
 def as_list(values: Sequence[str]) -> list[str]:
     """Return the values as a list, treating a single string as one value instead of a sequence of characters."""
     return [values] if isinstance(values, str) else list(values)

@@ -2,8 +2,8 @@
 
 Every error response has the body `{"problems": ["message", …]}`.
 
-Submissions can arrive at hundreds per second. Their route therefore bypasses FastAPI, whose overhead per request is
-too high.
+Submissions and requests for results can arrive at hundreds per second. Their two routes therefore bypass FastAPI, whose
+overhead per request is too high.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from starlette.routing import Match
 
 from warrener.api.alerts import AckAlertRequest
 from warrener.api.base import API_PREFIX
-from warrener.api.runs import SubmitRequest
+from warrener.api.runs import PollResultsRequest, SubmitRequest
 from warrener.core.errors import WarrenerError
 from warrener.plugins import PluginError, PluginGroup
 from warrener_services.gateway.context import GatewayContext
@@ -38,10 +38,17 @@ from warrener_services.gateway.middleware.request_guard import (
     Scope,
     Send,
     is_event_stream_request,
+    is_fast_path_request,
     is_submission,
 )
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
-from warrener_services.gateway.request_errors import NO_SUCH_ENDPOINT, OPENAPI_PATH, build_request_error, describe_error
+from warrener_services.gateway.request_errors import (
+    NO_SUCH_ENDPOINT,
+    OPENAPI_PATH,
+    build_request_error,
+    describe_error,
+    parse_body,
+)
 from warrener_services.gateway.routes import (
     admin_files,
     alerts,
@@ -72,7 +79,7 @@ from warrener_services.gateway.routes import (
 )
 from warrener_services.gateway.routes.alerts import ListAlertsRequest
 from warrener_services.gateway.routes.dependencies import GATEWAY_SCOPE_KEY, get_caller
-from warrener_services.gateway.routes.runs import ListRunsRequest
+from warrener_services.gateway.routes.runs import ListRunsRequest, poll_results
 from warrener_services.gateway.routes.tasks import ListTasksRequest
 from warrener_services.gateway.submission_admission import accept_submission
 
@@ -161,7 +168,7 @@ def create_app(
     open_routes = [*events.public_router.routes, *code_packages.public_router.routes]
     if has_public_metrics:
         open_routes += metrics.router.routes
-    app: AsgiApp = _SubmitFastPath(cast("AsgiApp", _apps[key][0]), gateway)
+    app: AsgiApp = _FastPathMiddleware(cast("AsgiApp", _apps[key][0]), gateway)
     if gateway.local_server is not None:
         app = BrowserActionMiddleware(app, gateway, gateway.local_server)
     return RequestGuardMiddleware(
@@ -265,28 +272,30 @@ def _load_plugin_routers() -> Iterator[APIRouter]:
             log.error("the routes of a plug-in are not served", error=str(error))
 
 
-class _SubmitFastPath:
-    """ASGI middleware that handles submissions directly and passes all other requests to the application."""
+class _FastPathMiddleware:
+    """ASGI middleware that handles submissions and requests for results, and passes all others to the application."""
 
     def __init__(self, app: AsgiApp, gateway: GatewayContext) -> None:
         self._app, self._gateway = app, gateway
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if not is_submission(scope):
+        if not is_fast_path_request(scope):
             scope[GATEWAY_SCOPE_KEY] = self._gateway
             await self._app(scope, receive, send)
             return
-        body = (await receive()).get("body", b"")
-        response: Response
         try:
-            submitted = await accept_submission(self._gateway, (await get_caller(Request(scope))).project, body)
+            response = await self._handle(scope, (await receive()).get("body", b""))
         except Exception as error:  # noqa: BLE001 - like the application's exception handlers
             response = build_error_response(error, scope["path"])
-        else:
-            response = Response(
-                submitted.__pydantic_serializer__.to_json(submitted), 202, media_type="application/json"
-            )
         await response(scope, cast("Any", receive), cast("Any", send))
+
+    async def _handle(self, scope: Scope, body: bytes) -> Response:
+        caller = await get_caller(Request(scope))
+        if is_submission(scope):
+            submitted = await accept_submission(self._gateway, caller.project, body)
+            return Response(submitted.model_dump_json(), 202, media_type="application/json")
+        results = await poll_results(parse_body(PollResultsRequest, body), self._gateway)
+        return Response(f"[{','.join(result.model_dump_json() for result in results)}]", media_type="application/json")
 
 
 def _build_problem_response(

@@ -30,10 +30,7 @@ class RunChangeWaiterRegistry:
 
     async def sleep(self, delay_s: float) -> bool:
         """Sleep, unless the gateway is shutting down, and return whether it is."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(delay_s):
-                await self._closed.wait()
-        return self.closed
+        return await _wait_for_event(self._closed, delay_s)
 
     @contextmanager
     def watch(self, *runs: str) -> Iterator[RunChangeWaiter]:
@@ -49,45 +46,62 @@ class RunChangeWaiterRegistry:
                 if not self._watchers[run]:
                     del self._watchers[run]
 
-    def notify(self, runs: Iterable[str]) -> None:
+    def notify(self, runs: Iterable[str], ended: Collection[str] = ()) -> None:
+        """Wake the watchers of runs that have changed. `ended` names those of them that have reached a final state."""
         for run in {*runs, ANY_RUN}:
             for watcher in self._watchers.get(run, ()):
-                watcher.notify(run)
+                watcher.notify(run, has_ended=run in ended)
 
     def close(self) -> None:
         """Wake all watchers, because the gateway is shutting down."""
         self._closed.set()
-        self.notify(list(self._watchers))
+        self.notify(self._watchers, ended=self._watchers)
 
 
 class RunChangeWaiter:
     """Lets one long-polling HTTP request wait until any of the runs that it watches changes."""
 
     def __init__(self) -> None:
-        self._event = asyncio.Event()
-        self._changed_runs: set[str] = set()
+        self._changed, self._ended = asyncio.Event(), asyncio.Event()
+        self._ended_runs: set[str] = set()
 
-    def notify(self, run: str) -> None:
-        self._changed_runs.add(run)
-        self._event.set()
+    def notify(self, run: str, *, has_ended: bool) -> None:
+        self._changed.set()
+        if has_ended:
+            self._ended_runs.add(run)
+            self._ended.set()
 
     def clear(self) -> None:
         """Forget the changes so far, because the caller is about to read the current state."""
-        self._event.clear()
-        self._changed_runs.clear()
+        self._changed.clear()
+        self._ended.clear()
+        self._ended_runs = set()
 
-    async def wait(self, timeout_s: float, *, debounce_s: float = 0) -> Collection[str]:
-        """Wait for a change, and return the changed runs, including any that change in the next `debounce_s` seconds.
+    def take_ended_runs(self) -> Collection[str]:
+        """Return the runs that have ended, and forget the changes so far."""
+        ended = self._ended_runs
+        self.clear()
+        return ended
 
-        An empty result means that the wait timed out and the caller should poll.
+    async def wait(self, timeout_s: float, *, debounce_s: float = 0) -> bool:
+        """Wait for a change, and then for `debounce_s` more seconds unless a run ends.
+
+        Returns:
+            Whether there was a change. If not, the caller should poll.
         """
-        try:
-            async with asyncio.timeout(min(timeout_s, FALLBACK_POLL_S)):
-                await self._event.wait()
-        except TimeoutError:
-            pass
-        else:
-            await asyncio.sleep(debounce_s)
-        self._event.clear()
-        changed, self._changed_runs = self._changed_runs, set()
-        return changed
+        has_changed = await _wait_for_event(self._changed, min(timeout_s, FALLBACK_POLL_S))
+        if has_changed and debounce_s:
+            await _wait_for_event(self._ended, debounce_s)
+        self.clear()
+        return has_changed
+
+    async def wait_for_end(self, timeout_s: float) -> bool:
+        """Wait until a run ends, and return whether one has. If not, the caller should poll."""
+        return await _wait_for_event(self._ended, min(timeout_s, FALLBACK_POLL_S))
+
+
+async def _wait_for_event(event: asyncio.Event, timeout_s: float) -> bool:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
+    return event.is_set()

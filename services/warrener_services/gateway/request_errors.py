@@ -23,6 +23,8 @@ from warrener.core.validation_messages import MAX_PROBLEMS, format_error_detail,
 
 M = TypeVar("M", bound=BaseModel)
 
+M = TypeVar("M", bound=BaseModel)
+
 log = structlog.get_logger(__name__)
 
 OPENAPI_PATH = f"{API_PREFIX}/openapi.json"
@@ -72,6 +74,16 @@ def describe_error(error: Exception, path: str) -> ErrorDescription:
         case _:
             log.error("unhandled error in request", path=path, exc_info=error)
             return ErrorDescription(500, [INTERNAL_ERROR])
+
+
+def parse_body(model: type[M], body: bytes) -> M:
+    """Parse a JSON body. Raise `MalformedRequestError` if it does not match the model."""
+    if not body:
+        raise InvalidJsonError(["the body is missing; send JSON"])
+    try:
+        return model.model_validate_json(body)
+    except ValidationError as error:
+        raise build_request_error(error.errors(include_url=False), "body", list(model.model_fields)) from None
 
 
 def build_request_error(

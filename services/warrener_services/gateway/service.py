@@ -20,6 +20,7 @@ from warrener.broker.base import BrokerDelivery
 from warrener.broker.topology import get_control_queue, get_event_queue
 from warrener.core.errors import UnavailableError
 from warrener.core.json_utils import parse_json_object
+from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.db.base import Transaction
 from warrener.events.journal import MAX_SUBSCRIPTIONS
 from warrener.events.topics import get_display_name
@@ -159,7 +160,8 @@ async def _consume_run_events(gateway: GatewayContext) -> None:
 
     async def handle_batch(deliveries: Sequence[BrokerDelivery]) -> None:
         for message in decode_deliveries(deliveries, StateChangeEventBatch):
-            gateway.run_watchers.notify(event.run for event in message.events)
+            ended = {event.run for event in message.events if event.n is None and event.state in FINAL_RUN_STATES}
+            gateway.run_watchers.notify((event.run for event in message.events), ended)
 
     queue = get_event_queue(gateway.name, "runs", "tasks")
     await consume_forever(gateway.broker, [queue], handle_batch, rng=gateway.rng, prefetch=_PREFETCH)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.waiting import wait_until
-from warrener.api.runs import SingleTaskRunResult
+from warrener.api.runs import RunResult
 from warrener.client.function_calls import FunctionCallManager, RemoteFunction
 from warrener.client.requests import HttpRequest
 from warrener.client.submission_batcher import RunSubmissionBatcher
@@ -170,13 +170,13 @@ async def test_cancelling_call_at_any_point_cancels_its_run() -> None:
 )
 def test_failure_names_function_and_cause(result: dict[str, Any], error: FailureCause, message: str) -> None:
     with pytest.raises(TaskFailedError, match=message) as raised:
-        ADD.get_output(SingleTaskRunResult(run="r", **result))
+        ADD.get_output(RunResult(run="r", **result))
     assert raised.value.cause is error
 
 
 def test_error_for_result_no_longer_in_database_names_run() -> None:
     with pytest.raises(NotFoundError, match="run r and its result are no longer in the database"):
-        ADD.get_output(SingleTaskRunResult(run="r"))
+        ADD.get_output(RunResult(run="r"))
 
 
 @pytest.mark.parametrize(

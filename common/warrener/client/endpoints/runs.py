@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -20,6 +20,7 @@ from warrener.api.runs import (
     RunDetailView,
     RunPage,
     RunRequest,
+    RunResult,
     RunView,
     SubmitResponse,
     SubmittedRun,
@@ -53,6 +54,7 @@ from warrener.client.requests import (
     as_list,
     build_path,
     build_raw_submission,
+    build_results_request,
     build_run_request,
     build_submission,
     is_python_workflow,
@@ -60,16 +62,18 @@ from warrener.client.requests import (
     serialize_definition,
     serialize_run,
 )
-from warrener.client.responses import build_run_error
+from warrener.client.responses import build_run_error, parse_view
 from warrener.core.errors import InvalidRequestError, UnavailableError
 from warrener.core.ids import LAST_RUN_NAME
 from warrener.core.json_utils import Json, dump_json
+from warrener.core.run_states import RunState
 from warrener.messages.control import RunCompletionStatus
 
 if TYPE_CHECKING:
     from warrener.client.requests import WorkflowSource
     from warrener.client.workflow_files import LoadedWorkflow
 
+T = TypeVar("T")
 RunHandle = TypeVar("RunHandle", bound=TableRow)
 """The handle for a run: `Run` for `Client`, and `AsyncRun` for `AsyncClient`."""
 
@@ -795,22 +799,39 @@ class AsyncRun:
             TimeoutError: If the run has not finished in time. The run is not cancelled.
         """
         deadline_s = _compute_deadline(timeout)
-        etag = ""
+        await self._wait_for_result(deadline_s, outputs=False)
+        return await self._get_final_status(deadline_s)
+
+    async def _wait_for_result(self, deadline_s: float, *, outputs: bool) -> RunResult | None:
+        """Wait until the run has finished, and return its result, or `None` once the deadline has passed."""
+
+        def poll() -> Awaitable[Json]:
+            wait_s = round(max(0.0, min(LONG_POLL_S, deadline_s - time.monotonic())), 3)
+            return self._connection.send(build_results_request([self.id], wait_s, outputs=outputs))
+
+        while not (results := parse_view(list[RunResult], await self._retry_until(deadline_s, poll))):
+            if time.monotonic() >= deadline_s:
+                return None
+        return results[0]
+
+    async def _get_final_status(self, deadline_s: float) -> RunDetailView:
+        """Return the state of a run that has finished. If a rerun has reopened it in the meantime, wait again."""
+        while not (detail := await self._retry_until(deadline_s, self.status)).is_finished:
+            if time.monotonic() >= deadline_s:
+                raise TimeoutError(f"timed out while run {self.id} is still {detail.state}; the run was not cancelled")
+            await self._wait_for_result(deadline_s, outputs=False)
+        return detail
+
+    async def _retry_until(self, deadline_s: float, request: Callable[[], Awaitable[T]]) -> T:
+        """Make a request, and repeat it until the deadline while the gateway is unavailable."""
         while True:
             remaining_s = deadline_s - time.monotonic()
-            wait_s = round(max(0.0, min(LONG_POLL_S, remaining_s)), 3)
             try:
-                detail = await self._client.get_status(self.id, wait_s=wait_s if etag else 0, etag=etag)
+                return await request()
             except UnavailableError:
                 if remaining_s <= 0:
                     raise
-                await self._connection.sleep(min(1.0, remaining_s))
-                continue
-            if detail.is_finished:
-                return detail
-            if remaining_s <= 0:
-                raise TimeoutError(f"timed out while run {self.id} is still {detail.state}; the run was not cancelled")
-            etag = detail.etag
+            await self._connection.sleep(min(1.0, remaining_s))
 
     async def result(self, timeout: timedelta | float | None = None) -> Any:  # noqa: ASYNC109
         """Wait until the run has finished, and return its result.
@@ -826,10 +847,13 @@ class AsyncRun:
             SerializationError: If a return value cannot be decoded, for example because its files are gone.
             TimeoutError: If the run has not finished in time. The run is not cancelled.
         """
-        detail = await self.wait(timeout)
-        failure = build_run_error(detail)
-        if failure is not None:
-            raise failure
+        deadline_s = _compute_deadline(timeout)
+        result = await self._wait_for_result(deadline_s, outputs=self._traced is None)
+        if result is None or result.state != RunState.SUCCEEDED:
+            if failure := build_run_error(await self._get_final_status(deadline_s)):
+                raise failure
+        elif result.outputs is not None:
+            return result.outputs
         if self._traced is None:
             return await self.outputs()
         from warrener.client.endpoints.return_values import read_run_result

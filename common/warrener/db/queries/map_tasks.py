@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from sqlalchemy import Text, and_, case, exists, func, literal_column, select
+from sqlalchemy import Text, and_, bindparam, case, exists, func, literal_column, select
 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState
@@ -25,6 +25,18 @@ VISIBLE_STATE = literal_column(
     Text,
 )
 """`TaskRow.visible_state` in SQL. It has no bound parameters, so that PostgreSQL accepts it in GROUP BY."""
+_IS_CURRENT_ITEM = and_(
+    maps.c.run == tasks.c.run,
+    maps.c.n == tasks.c.parent,
+    tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1),
+)
+_SELECT_PROGRESS = (
+    select(maps.c.n, maps.c.size, VISIBLE_STATE, func.count(), func.count(case((IS_CACHE_HIT, 1))))
+    .select_from(maps)
+    .outerjoin(tasks, _IS_CURRENT_ITEM)
+    .where(maps.c.run == bindparam("run"), maps.c.size > 0)
+    .group_by(maps.c.n, maps.c.size, VISIBLE_STATE)
+)
 
 
 class MapTaskQueries(BaseQueries):
@@ -72,19 +84,11 @@ class MapTaskQueries(BaseQueries):
 
     def get_progress(self, run: RunId, only: Collection[int] | None = None) -> dict[int, MapItemCounts]:
         """Count the items of a run's maps, or `only` of those with these task numbers. The keys are task numbers."""
-        present = tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1)
-        condition = (maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, present)
-        group = (maps.c.n, maps.c.size, VISIBLE_STATE)
-        query = (
-            select(*group, func.count(), func.count(case((IS_CACHE_HIT, 1))))
-            .select_from(maps)
-            .outerjoin(tasks, and_(*condition))
-            .where(maps.c.run == run, maps.c.size > 0)
-        )
+        query = _SELECT_PROGRESS
         if only is not None:
             query = query.where(maps.c.n.in_(sorted(only)))
         found: dict[int, MapItemCounts] = {}
-        for n, size, state, number, cached in self._connection.execute(query.group_by(*group)):
+        for n, size, state, number, cached in self._connection.execute(query, {"run": run}):
             previous = found.setdefault(n, MapItemCounts(size))
             if state is not None:
                 found[n] = MapItemCounts(size, previous.counts | {state: number}, previous.cached + cached)

@@ -63,7 +63,15 @@ from warrener.db.queries.map_tasks import IS_REPLACED
 from warrener.db.queries.monitoring import MonitoringQueries
 from warrener.db.queries.run_commands import has_pending_command
 from warrener.db.rows.monitoring import RunEndPosition
-from warrener.db.rows.runs import CodePackageRow, RunExclusionFilter, RunFilter, RunRow, RunTagOrNoteRow
+from warrener.db.rows.run_commands import REOPENING_ACTIONS
+from warrener.db.rows.runs import (
+    CodePackageRow,
+    RunCompletionRow,
+    RunExclusionFilter,
+    RunFilter,
+    RunRow,
+    RunTagOrNoteRow,
+)
 from warrener.db.tables import (
     IS_ACCEPTED,
     IS_CONCURRENT,
@@ -174,6 +182,8 @@ _SELECT_ANY_CHILD = select(runs.c.parent).where(runs.c.parent == bindparam("run"
 _SELECT_ANNOTATIONS = (
     select(run_annotations).where(run_annotations.c.run == bindparam("run")).order_by(run_annotations.c.n)
 )
+_HAS_ENDED = and_(runs.c.finished_at.is_not(None), runs.c.paused_at.is_(None))
+"""The condition that a run has ended. A finished run that is paused is being reopened."""
 _HAS_STARTED = select(
     exists().where(
         tasks.c.run == bindparam("run"), tasks.c.attempt > 0, tasks.c.started_at.is_not(None) | (tasks.c.kind == "call")
@@ -298,12 +308,15 @@ class RunQueries(BaseQueries):
         rows = self._fetch_all(_to_run_row, query, bound.bind_values(ids))
         return {run.id: run for run in rows}
 
+    def list_completions(self, ids: Collection[RunId]) -> Sequence[RunCompletionRow]:
+        """Return whether and how each of these runs has ended. Unknown IDs are left out."""
+        query, bound = _build_select_completions(self._dialect)
+        return self._fetch_all(RunCompletionRow, query, bound.bind_values(ids))
+
     def get_finished_flags(self, ids: Collection[RunId]) -> dict[RunId, bool]:
         """Return whether each of these runs has finished. This costs a third as much as `load`."""
         bound = build_text_parameter(self._dialect)
-        # A finished run that is paused is being reopened.
-        is_over = and_(runs.c.finished_at.is_not(None), runs.c.paused_at.is_(None))
-        query = select(runs.c.id, is_over).join(bound.table, runs.c.id == bound.table.c.text)
+        query = select(runs.c.id, _HAS_ENDED).join(bound.table, runs.c.id == bound.table.c.text)
         return self._fetch_dict(query, bound.bind_values(ids))
 
     def get_sites(self, shards: Collection[int]) -> dict[RunId, SiteLocation]:
@@ -528,6 +541,22 @@ def _build_select_timers(shards: tuple[int, ...]) -> Executable:
         for moment in (runs.c.not_before, runs.c.expires_at)
     )
     return union_all(*(select(query) for query in earliest))
+
+
+@lru_cache
+def _build_select_completions(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+    bound = build_text_parameter(dialect)
+    reopens = run_commands.c.action.in_([literal_column(f"'{action}'") for action in sorted(REOPENING_ACTIONS)])
+    # This is `RunView.is_finished` in SQL.
+    is_finished = and_(_HAS_ENDED, ~exists().where(run_commands.c.run == runs.c.id, reopens))
+    length = select(func.coalesce(func.sum(func.length(tasks.c.output)), 0))
+    length = length.where(tasks.c.run == runs.c.id, ~IS_REPLACED)
+    query = select(
+        runs.c.id,
+        case((is_finished, runs.c.state)),
+        case((runs.c.state == RunState.SUCCEEDED.value, length.scalar_subquery())),
+    )
+    return query.join(bound.table, runs.c.id == bound.table.c.text), bound
 
 
 @lru_cache

@@ -72,6 +72,7 @@ from warrener.db.rows.tasks import (
     TaskChangeCursor,
     TaskDurationRow,
     TaskFilter,
+    TaskOutputRow,
     TaskRow,
 )
 from warrener.db.scheduling_keys import decode_scheduling_key, encode_scheduling_key
@@ -158,6 +159,8 @@ _IS_LISTED = and_(~IS_REPLACED, ~tasks.c.name.endswith(MAP_GROUP_SUFFIX))
 _IS_VISIBLE_WHEN_COLLAPSED = or_(
     tasks.c.parent.is_(None), and_(tasks.c.state.in_([TaskState.FAILED, TaskState.EXPIRED]), _IS_LISTED)
 )
+_SELECT_COLLAPSED = _SELECT_BY_RUN.where(_IS_VISIBLE_WHEN_COLLAPSED)
+_SELECT_FOR_DISPLAY = _SELECT_COLLAPSED.order_by(None).order_by(_DISPLAY_RANK, tasks.c.n).limit(LIMIT_PARAMETER)
 HAS_FAILED = and_(
     IS_UNSUCCESSFUL,
     tasks.c.state.in_(sorted({*COUNTS_AS_FAILED, TaskState.UPSTREAM_FAILED})),
@@ -204,8 +207,14 @@ class TaskQueries(BaseQueries):
 
     def list_by_run(self, run: RunId, *, collapse_maps: bool = False) -> Sequence[TaskRow]:
         """Return a run's tasks, sorted by number. With `collapse_maps`, map items are included only if they failed."""
-        query = _SELECT_BY_RUN.where(_IS_VISIBLE_WHEN_COLLAPSED) if collapse_maps else _SELECT_BY_RUN
-        return self._select(query, {"run": run})
+        return self._select(_SELECT_COLLAPSED if collapse_maps else _SELECT_BY_RUN, {"run": run})
+
+    def list_outputs(self, run_ids: Collection[RunId]) -> Sequence[TaskOutputRow]:
+        """Return the outputs of the succeeded tasks of these runs, except map items, sorted by task number."""
+        if not run_ids:
+            return []
+        query, bound = _build_select_outputs(self._dialect)
+        return self._fetch_all(TaskOutputRow, query, bound.bind_values(run_ids))
 
     def get_output_length(self, run: RunId, numbers: range | None = None) -> int:
         """Return the total length in characters of the outputs of a run's tasks, or of those in `numbers`."""
@@ -219,8 +228,7 @@ class TaskQueries(BaseQueries):
 
         Map items are included only if they failed.
         """
-        query = select(*_COLUMNS).where(tasks.c.run == run, _IS_VISIBLE_WHEN_COLLAPSED)
-        return self._select(query.order_by(_DISPLAY_RANK, tasks.c.n).limit(limit))
+        return self._select(_SELECT_FOR_DISPLAY, {"run": run, "limit": limit})
 
     def count_by_state(self, run: RunId) -> dict[str, int]:
         """Return the number of a run's tasks in each state."""
@@ -652,6 +660,14 @@ def _build_select_by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[
     bound = build_task_refs_parameter(dialect)
     is_given = and_(tasks.c.run == bound.table.c.run, tasks.c.n == bound.table.c.n)
     return select(*(tasks.c[name] for name in names)).join(bound.table, is_given), bound
+
+
+@lru_cache
+def _build_select_outputs(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+    bound = build_text_parameter(dialect)
+    items = select(maps.c.size).where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n).scalar_subquery()
+    query = select(*tasks.c["run", "n", "name", "output"], items).join(bound.table, tasks.c.run == bound.table.c.text)
+    return query.where(tasks.c.parent.is_(None), tasks.c.state == TaskState.SUCCEEDED.value).order_by(tasks.c.n), bound
 
 
 @lru_cache

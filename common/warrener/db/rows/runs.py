@@ -269,3 +269,17 @@ class RunFilter:
         """Whether the filter can exclude a run, other than by the page that it selects."""
         has_name = any(name is not None for name in (self.owner, self.workflow, self.parent))
         return has_name or any((self.states, self.tags, self.params, self.outputs, self.since, self.until))
+
+
+class RunCompletionRow(NamedTuple):
+    """What the gateway needs to know about a run whose result a client is waiting for.
+
+    Attributes:
+        id: The ID of the run.
+        final_state: The state in which the run has ended, or `None` if it is unfinished or about to be reopened.
+        output_chars: The total length of the outputs of its tasks, or `None` unless the run has succeeded.
+    """
+
+    id: RunId
+    final_state: str | None
+    output_chars: int | None

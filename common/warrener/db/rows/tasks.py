@@ -328,3 +328,13 @@ class TaskDurationRow:
     task: str
     mean_s: float
     at: datetime
+
+
+class TaskOutputRow(NamedTuple):
+    """The output of a task as JSON text. If the task is a map, `item_count` is the number of its items."""
+
+    run: RunId
+    n: int
+    name: str
+    output: str | None
+    item_count: int | None

@@ -84,6 +84,7 @@ _UNKNOWN_HOST = (
 _FOREIGN_ORIGIN = "the request did not come from a page of this gateway; behind a proxy, check WARRENER_PUBLIC_URL"
 _NO_CSRF_TOKEN = "the page belongs to an earlier session, or the header X-CSRF-Token is missing; reload the page"  # noqa: S105
 _SUBMIT_PATH = f"{API_PREFIX}/runs"
+_RESULTS_PATH = f"{API_PREFIX}/runs/results"
 _DEFINITION_PATHS = ("/rerun", "/change")
 _NEW_RUN_HINT = (
     "continue in a new run instead: `warrener rerun RUN --rescue-to DONE`, then `warrener submit FILE --rescue DONE`"
@@ -334,6 +335,11 @@ def is_event_stream_request(scope: Scope) -> bool:
 def is_submission(scope: Scope) -> bool:
     """Return whether a request submits runs."""
     return bool(scope["method"] == "POST" and get_route_path(scope) == _SUBMIT_PATH)
+
+
+def is_fast_path_request(scope: Scope) -> bool:
+    """Return whether a request submits runs or waits for their results. These requests bypass the router."""
+    return bool(scope["method"] == "POST" and get_route_path(scope) in (_SUBMIT_PATH, _RESULTS_PATH))
 
 
 def _get_max_body_bytes(scope: Scope) -> int:

@@ -9,7 +9,14 @@ from warrener.api.base import API_PREFIX
 from warrener.runtime.metrics import OTHER_LABEL
 from warrener_services.gateway.metrics import GatewayMetrics
 from warrener_services.gateway.middleware.browsers import get_route_path
-from warrener_services.gateway.middleware.request_guard import AsgiApp, AsgiMessage, Receive, Scope, Send, is_submission
+from warrener_services.gateway.middleware.request_guard import (
+    AsgiApp,
+    AsgiMessage,
+    Receive,
+    Scope,
+    Send,
+    is_fast_path_request,
+)
 
 
 class RequestMetricsMiddleware:
@@ -38,7 +45,7 @@ def _get_route_label(scope: Scope) -> str:
     """Return the path template of the route that has handled a request."""
     template: str | None = getattr(scope.get("route"), "path", None)
     if template is None:
-        return f"{API_PREFIX}/runs" if is_submission(scope) else OTHER_LABEL  # Submissions bypass the router.
+        return get_route_path(scope) if is_fast_path_request(scope) else OTHER_LABEL
     # Newer versions of FastAPI leave the prefix of an included router out of the route's path.
     if get_route_path(scope).startswith(API_PREFIX) and not template.startswith(API_PREFIX):
         return API_PREFIX + template

@@ -7,7 +7,7 @@ import json
 import re
 import threading
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from operator import attrgetter
 from typing import Any, NamedTuple, TypeVar
@@ -23,8 +23,8 @@ from warrener.api.runs import (
     RunFailureView,
     RunPage,
     RunProgressView,
+    RunResult,
     RunView,
-    SingleTaskRunResult,
 )
 from warrener.api.tasks import AttemptView, MapItemsView, StaleReportView, TaskDetailView, TaskView
 from warrener.core.errors import ConflictError, NotFoundError
@@ -435,7 +435,9 @@ def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool 
     has_item_outputs = items is not None and with_item_outputs
     length = _get_item_outputs_length(tx, row) if has_item_outputs else 0
     output = (
-        list_item_outputs(tx, row) if has_item_outputs and length <= _MAX_INLINE_OUTPUT_CHARS else get_task_output(row)
+        list_item_outputs(tx, row.ref)
+        if has_item_outputs and length <= _MAX_INLINE_OUTPUT_CHARS
+        else get_task_output(row)
     )
     return TaskDetailView(
         **build_task_view(row, items, latest).model_dump(),
@@ -537,39 +539,56 @@ def _get_item_outputs_length(tx: Transaction, row: TaskRow) -> int:
     return tx.tasks.get_output_length(row.run, range(map_row.first, map_row.first + map_row.created))
 
 
-def list_item_outputs(tx: Transaction, row: TaskRow) -> list[object]:
+def list_item_outputs(tx: Transaction, ref: TaskRef) -> list[object]:
     """Return the outputs of a map's items in order, with `None` for each item that has not succeeded."""
-    (map_row,) = tx.maps.load([row.ref]).values()
+    (map_row,) = tx.maps.load([ref]).values()
     return [
         _parse_stored_json(output) if state is TaskState.SUCCEEDED else None
         for _, state, output in tx.maps.list_item_results(map_row)
     ]
 
 
-_RESULT_BATCH_SIZE = 64
+def load_outputs(tx: Transaction, runs: Collection[RunId]) -> dict[RunId, dict[str, Json]]:
+    """Return the outputs of each run's succeeded tasks, by task name. The output of a map is a list."""
+    found: dict[RunId, dict[str, Json]] = {run: {} for run in runs}
+    for row in tx.tasks.list_outputs(runs):
+        output = list_item_outputs(tx, TaskRef(row.run, row.n)) if row.item_count else _parse_stored_json(row.output)
+        found[row.run][str(row.name)] = output
+    return found
+
+
 _MAX_RESULT_CHARS = 1024 * 1024
-"""The maximum total length of the outputs in one response. The last batch of runs may exceed it."""
+"""The maximum total length of the outputs in a list of results. The last run may exceed it."""
+_MAX_FAILED_RESULTS = 200
+"""The maximum number of unsuccessful runs in a list of results, each of which needs a query."""
 
 
-def list_run_results(tx: Transaction, runs: Sequence[RunId]) -> Iterator[SingleTaskRunResult]:
-    """Yield the result of each finished run, and an empty result for each unknown run ID.
+def list_run_results(tx: Transaction, runs: Sequence[RunId], *, with_outputs: bool) -> list[RunResult]:
+    """Return the result of each finished run, and an empty result for each unknown run ID.
 
-    Unfinished runs are skipped. The iteration stops early once the outputs exceed the size limit of a response.
+    Unfinished runs are left out, as are those that do not fit into one response.
     """
-    known = tx.runs.get_finished_flags(runs)
-    yield from (SingleTaskRunResult(run=run) for run in runs if run not in known)
-    finished = [run for run, is_finished in known.items() if is_finished]
-    characters = 0
-    for start in range(0, len(finished), _RESULT_BATCH_SIZE):
-        batch = finished[start : start + _RESULT_BATCH_SIZE]
-        tasks = tx.tasks.load([TaskRef(run, 0) for run in batch])
-        yield from (_build_run_result(row, tasks.get(TaskRef(run, 0))) for run, row in tx.runs.load(batch).items())
-        characters += sum(len(task.output or "") for task in tasks.values())
-        if characters > _MAX_RESULT_CHARS:
-            return
+    rows = {row.id: row for row in tx.runs.list_completions(runs)}
+    results = [RunResult(run=run) for run in runs if run not in rows]
+    to_load: list[RunId] = []
+    characters = failures = 0
+    for run, state, output_chars in rows.values():
+        if characters > _MAX_RESULT_CHARS or failures == _MAX_FAILED_RESULTS:
+            break
+        if state is None:
+            continue
+        if output_chars is None:
+            results.append(_build_unsuccessful_result(tx, run, state))
+            failures += 1
+        elif with_outputs and output_chars <= _MAX_RUN_OUTPUT_CHARS:
+            to_load.append(run)
+            characters += output_chars
+        else:
+            results.append(RunResult(run=run, state=state))
+    loaded = load_outputs(tx, to_load).items()
+    return results + [RunResult(run=run, state=RunState.SUCCEEDED, outputs=outputs) for run, outputs in loaded]
 
 
-def _build_run_result(run: RunRow, task: TaskRow | None) -> SingleTaskRunResult:
-    if task is None:  # The run ended before it had any tasks.
-        return SingleTaskRunResult(run=run.id, state=run.state)
-    return SingleTaskRunResult.from_row(task, state=run.state, output=get_task_output(task))
+def _build_unsuccessful_result(tx: Transaction, run: RunId, state: str) -> RunResult:
+    tasks = tx.tasks.list_for_display(run, 1)  # There are none if the run ended before it was planned.
+    return RunResult.from_row(tasks[0], state=state) if tasks else RunResult(run=run, state=state)

@@ -87,7 +87,8 @@ async def get_rescue_file(run: RunIdParam, gateway: GatewayDep) -> dict[str, Jso
         started = {name for name, task in tasks.items() if task.has_executed or task.n in maps}
         completed = [tasks[name] for name in list_completed_tasks(plan, states, started)]
         outputs = {
-            task.name: list_item_outputs(tx, task) if task.n in maps else get_task_output(task) for task in completed
+            task.name: list_item_outputs(tx, task.ref) if task.n in maps else get_task_output(task)
+            for task in completed
         }
         done: dict[str, Json] = {
             name: {"digest": digest, "output": outputs[name]}

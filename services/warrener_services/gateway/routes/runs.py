@@ -19,8 +19,8 @@ from warrener.api.runs import (
     PollResultsRequest,
     RunDetailView,
     RunPage,
+    RunResult,
     RunView,
-    SingleTaskRunResult,
     SubmitRequest,
     SubmitResponse,
 )
@@ -30,7 +30,6 @@ from warrener.core.field_types import MAX_RESPONSE_ITEMS, SanitizeForStorage, Ut
 from warrener.core.ids import RunId, get_run_shard, is_run_id
 from warrener.core.json_utils import Json, dump_json, parse_json_object
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_states import TaskState
 from warrener.core.validation_messages import describe_value
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunCommandChanges
@@ -56,10 +55,9 @@ from warrener_services.gateway.queries.runs import (
     check_output_size,
     find_run,
     format_run_not_found,
-    get_task_output,
     is_resume_pending,
-    list_item_outputs,
     list_run_results,
+    load_outputs,
 )
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, RunIdParam
 from warrener_services.gateway.run_commands import check_run_state, format_actor
@@ -72,8 +70,8 @@ router = APIRouter(tags=["runs"])
 _MAX_INLINE_TASKS = 1_000
 _DEBOUNCE_S = 0.05
 """How long to wait after a run's first change, so that one response includes the changes that follow it."""
-_DEBOUNCE_PER_RUN_S = 0.0001
-"""The debounce time for results, per requested run. A single result is returned immediately, and many are batched."""
+_BATCHING_PER_RUN_S = 0.0001
+"""How long a request for the results of many runs collects them, per run. A single result is returned immediately."""
 _KeepCleanupParam = Annotated[
     bool,
     Query(description="Let `finally` and `cleanup` tasks continue even if the run has already been cancelled."),
@@ -267,9 +265,7 @@ async def get_outputs(run: RunIdParam, gateway: GatewayDep) -> dict[str, Json]:
     def read(tx: Transaction) -> dict[str, Json]:
         row = find_run(tx, run)
         check_output_size(tx, row)
-        maps = {item.n for item in tx.maps.list_with_items(row.id)}
-        rows = [item for item in tx.tasks.list_by_run(row.id, collapse_maps=True) if item.state is TaskState.SUCCEEDED]
-        return {item.name: list_item_outputs(tx, item) if item.n in maps else get_task_output(item) for item in rows}
+        return load_outputs(tx, [row.id])[row.id]
 
     return await gateway.read(read)
 
@@ -407,26 +403,30 @@ async def list_run_completions(request: BulkRunsRequest, gateway: GatewayDep) ->
     return await gateway.read(lambda tx: load_run_statuses(tx, runs, gateway.clock.now()))
 
 
-@router.post("/runs/results", summary="Wait for the results of single-task runs")
-async def poll_results(request: PollResultsRequest, gateway: GatewayDep) -> list[SingleTaskRunResult]:
-    """Wait until at least one of the given single-task runs has finished, and return all available results.
+@router.post("/runs/results", summary="Wait for the results of runs")
+async def poll_results(request: PollResultsRequest, gateway: GatewayDep) -> list[RunResult]:
+    """Wait until at least one of the given runs has finished, and return all available results.
 
-    Repeat the request for the remaining runs. A response is limited to a few megabytes, and results that do not fit are
-    returned by the next request.
+    Repeat the request for the remaining runs. The size of a response is limited, and results that do not fit are
+    returned by the next request. A run with a pending rerun has not finished.
     """
     runs = await _resolve_run_ids(gateway, request.runs)
-    debounce_s = min(_DEBOUNCE_S, _DEBOUNCE_PER_RUN_S * (len(runs) - 1))
+    batching_s = min(_DEBOUNCE_S, _BATCHING_PER_RUN_S * (len(runs) - 1), request.wait)
     clock = asyncio.get_running_loop().time
     deadline_s = clock() + request.wait
     with gateway.run_watchers.watch(*runs) as watcher:
-        await asyncio.sleep(min(debounce_s, request.wait))
-        changed = runs
+        has_event = False
         while True:
-            found = await gateway.read(partial(_read_results, changed))
+            if batching_s > 0:
+                await asyncio.sleep(batching_s)
+            ended = [*map(RunId, watcher.take_ended_runs())]
+            found = await gateway.read(
+                partial(list_run_results, runs=ended if has_event else runs, with_outputs=request.outputs)
+            )
             remaining_s = deadline_s - clock()
             if found or remaining_s <= 0 or gateway.run_watchers.closed:
                 return found
-            changed = [RunId(run) for run in await watcher.wait(remaining_s, debounce_s=debounce_s)] or runs
+            has_event = await watcher.wait_for_end(remaining_s)
 
 
 async def _resolve_run_ids(gateway: GatewayContext, names: Sequence[str]) -> list[RunId]:
@@ -435,10 +435,6 @@ async def _resolve_run_ids(gateway: GatewayContext, names: Sequence[str]) -> lis
     if short_names := [name for name in ids if not is_run_id(name)]:
         ids |= await gateway.read(lambda tx: {name: find_run(tx, name).id for name in short_names})
     return [*dict.fromkeys(ids.values())]
-
-
-def _read_results(runs: Sequence[RunId], tx: Transaction) -> list[SingleTaskRunResult]:
-    return list(list_run_results(tx, runs))
 
 
 def _check_cancel(tx: Transaction, run: RunRow) -> str:

@@ -12,8 +12,6 @@ from itertools import islice
 from random import SystemRandom
 from typing import NamedTuple
 
-from pydantic import ValidationError
-
 from warrener.api.runs import RunRequest, SubmitRequest
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import new_token
@@ -40,7 +38,7 @@ from warrener.workflows.targets_config import (
     validate_sub_workflow_jobs,
 )
 from warrener_services.gateway.directory_checks import DirectoryNeed, list_directory_needs
-from warrener_services.gateway.request_errors import InvalidJsonError, MalformedRequestError, build_request_error
+from warrener_services.gateway.request_errors import MalformedRequestError, parse_body
 from warrener_services.gateway.rescue_files import RescuePlan, get_reusable_outputs, plan_rescue
 
 _rng = SystemRandom()
@@ -91,12 +89,7 @@ def parse_submission(
         MalformedRequestError: If the body does not match the API schema.
         InvalidWorkflowError: If the workflow or a run is invalid. The error lists every problem.
     """
-    if not body:
-        raise InvalidJsonError(["the body is missing; send JSON"])
-    try:
-        submission = SubmitRequest.model_validate_json(body)
-    except ValidationError as error:
-        raise build_request_error(error.errors(include_url=False), "body", list(SubmitRequest.model_fields)) from None
+    submission = parse_body(SubmitRequest, body)
     definition = _parse_definition(submission.workflow)
     run_requests = _list_run_requests(submission)
     planner = SubmissionPlanner(definition)
