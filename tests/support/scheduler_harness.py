@@ -31,7 +31,7 @@ from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.suspensions import SuspensionRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.db.sqlite import InlineSqliteDriver, enable_explicit_transactions
+from warrener.db.sqlite import InlineSqliteDriver, configure_connections
 from warrener.db.store import SqlStore
 from warrener.messages.base import AttemptScopedModel, MessageBody, decode, encode
 from warrener.messages.control import MembershipUpdate, SchedulerDemand, SchedulerWakeupMessage
@@ -94,7 +94,7 @@ def memory_engine() -> SqlEngine:
     engine = create_engine(
         "sqlite://", poolclass=StaticPool, connect_args={"check_same_thread": False}, hide_parameters=True
     )
-    enable_explicit_transactions(engine)
+    configure_connections(engine)
     engine.dialect = _DIALECTS.setdefault("sqlite", engine.dialect)
     return engine.execution_options(compiled_cache=_STATEMENTS)
 

@@ -16,12 +16,13 @@ counter. The tasks of a run have only one writer at a time, so their change numb
 from __future__ import annotations
 
 import json
+import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from functools import lru_cache
 from operator import attrgetter
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
 from pydantic_core import to_json
 from sqlalchemy import Connection, LargeBinary, Table, Text
@@ -142,9 +143,11 @@ class _TableWriteSpec:
 
     def find_empty_columns(self, columns: Columns) -> frozenset[str]:
         """Return the columns that need not be sent: those of each `sparse` group whose values are all defaults."""
-        by_name = dict(zip(self.columns, columns, strict=True))
-        groups = (group for group in self.sparse if all(_is_all_default(by_name[name], name) for name in group))
-        return frozenset(name for group in groups for name in group)
+        if not self.sparse:
+            return frozenset()
+        size = len(columns[0])
+        used = {group for index, default, group in _list_sparse_columns(self) if columns[index].count(default) != size}
+        return _get_unused_columns(self, frozenset(used))
 
     def get_change_number_column(self, number: str) -> dict[str, str]:
         """Return `{"changed": number}` if this edit writes tasks, and otherwise an empty dictionary.
@@ -162,8 +165,16 @@ class _TableWriteSpec:
         return columns
 
 
-def _is_all_default(column: Sequence[Any], name: str) -> bool:
-    return column.count(_COLUMN_DEFAULTS.get(name)) == len(column)
+@lru_cache
+def _list_sparse_columns(edit: _TableWriteSpec) -> list[tuple[int, object, int]]:
+    """Return the index, the default and the group number of each sparse column."""
+    groups = enumerate(edit.sparse)
+    return [(edit.columns.index(name), _COLUMN_DEFAULTS.get(name), n) for n, group in groups for name in group]
+
+
+@lru_cache
+def _get_unused_columns(edit: _TableWriteSpec, used_groups: frozenset[int]) -> frozenset[str]:
+    return frozenset(name for n, group in enumerate(edit.sparse) if n not in used_groups for name in group)
 
 
 def _build_insert_edit(
@@ -702,6 +713,18 @@ _INCREMENT_CHANGE = (
 )
 
 
+def execute_on_sqlite(connection: Connection, statement: str, rows: Iterable[Sequence[Any]] | None = None) -> int:
+    """Execute a statement, once for each row of parameters if there are any, and return the number of changed rows.
+
+    This bypasses SQLAlchemy, which would take longer than SQLite does, but it raises SQLAlchemy's exceptions.
+    """
+    driver = cast("sqlite3.Connection", connection.connection.dbapi_connection)
+    try:
+        return (driver.execute(statement) if rows is None else driver.executemany(statement, rows)).rowcount
+    except sqlite3.Error as error:
+        raise DBAPIError.instance(statement, None, error, sqlite3.Error) from error
+
+
 def increment_change_number(connection: Connection, epochs: Mapping[int, int]) -> bool:
     """Increment the counter that numbers task changes, if this scheduler still leads its shards at these epochs.
 
@@ -710,7 +733,7 @@ def increment_change_number(connection: Connection, epochs: Mapping[int, int]) -
     Returns:
         Whether all epochs are current.
     """
-    return bool(connection.exec_driver_sql(_INCREMENT_CHANGE, (len(epochs), json.dumps(dict(epochs)))).rowcount)
+    return bool(execute_on_sqlite(connection, _INCREMENT_CHANGE, [(len(epochs), to_json(dict(epochs)).decode())]))
 
 
 def write_to_sqlite(connection: Connection, changes: ChangeSet) -> None:
@@ -723,9 +746,9 @@ def write_to_sqlite(connection: Connection, changes: ChangeSet) -> None:
         empty = edit.find_empty_columns(columns)
         given = [column for name, column in zip(edit.columns, columns, strict=True) if name not in empty]
         given = [*given[edit.guards :], *given[: edit.guards]]  # In an update, SET precedes WHERE.
-        written = connection.exec_driver_sql(_build_sqlite_statement(edit, empty), list(zip(*given, strict=True)))
-        if edit.field == _GUARDED_FIELD and written.rowcount != len(changes.tasks.updated):
-            missed = len(changes.tasks.updated) - written.rowcount
+        written = execute_on_sqlite(connection, _build_sqlite_statement(edit, empty), zip(*given, strict=True))
+        if edit.field == _GUARDED_FIELD and written != len(changes.tasks.updated):
+            missed = len(changes.tasks.updated) - written
             raise FencedError(f"{missed} of {len(changes.tasks.updated)} tasks were changed by another process")
 
 

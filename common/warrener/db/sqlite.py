@@ -22,6 +22,7 @@ from sqlalchemy.exc import OperationalError
 
 from warrener.core.errors import StoreRejectedError, StoreUnavailableError
 from warrener.db.base import Transaction
+from warrener.db.change_writer import execute_on_sqlite
 from warrener.db.driver import ChangeProducer, DatabaseDriver, PendingDatabaseWrite, T, TransactionMode
 from warrener.fs.threads import await_uninterruptibly
 
@@ -88,7 +89,7 @@ def _get_writer_thread(path: Path) -> ThreadPoolExecutor:
 class SqliteDriver:
     """A `DatabaseDriver` for an SQLite file in WAL mode, with an fsync on every commit.
 
-    It uses one thread for writing and another for reading.
+    It uses one thread for writing and another for reading. Each keeps its connection until a transaction fails.
     """
 
     def __init__(self, path: Path) -> None:
@@ -98,6 +99,7 @@ class SqliteDriver:
         self._engine = create_sqlite_engine(str(path))
         self._writer = _get_writer_thread(path)
         self._reader = ThreadPoolExecutor(1, thread_name_prefix="sqlite-reader")
+        self._connections: dict[TransactionMode, Connection] = {}
 
     async def run(self, work: Callable[[Connection], T], mode: TransactionMode) -> T:
         # In a local variable, the writer would be kept alive by the traceback of any error or cancellation.
@@ -108,7 +110,13 @@ class SqliteDriver:
 
     def _run_checked(self, work: Callable[[Connection], T], mode: TransactionMode) -> T:
         self._file.check()
-        result = _run_in_transaction(self._engine, work, mode)
+        connection = self._connections.pop(mode, None) or self._engine.connect()
+        try:
+            result = _run_in_transaction(connection, work, mode)
+        except BaseException:
+            connection.close()  # This also rolls back a transaction whose commit has failed.
+            raise
+        self._connections[mode] = connection
         self._file.record_identity()
         return result
 
@@ -116,11 +124,21 @@ class SqliteDriver:
         return await _apply_after(self, read, previous)
 
     async def close(self) -> None:
+        loop = asyncio.get_running_loop()
         try:
-            await asyncio.get_running_loop().run_in_executor(self._writer, self._engine.dispose)
+            await asyncio.gather(
+                loop.run_in_executor(self._reader, self._disconnect, "read"),
+                loop.run_in_executor(self._writer, self._disconnect, "transact"),
+            )
         finally:
             self._reader.shutdown(wait=False)
             self._writer = self._reader  # Reject further work, and release the shared writer thread.
+
+    def _disconnect(self, mode: TransactionMode) -> None:
+        if connection := self._connections.pop(mode, None):
+            connection.invalidate()  # Otherwise it would stay open in the pool.
+            connection.close()
+        self._engine.dispose()
 
 
 class InlineSqliteDriver:
@@ -132,7 +150,8 @@ class InlineSqliteDriver:
         self._engine = engine
 
     async def run(self, work: Callable[[Connection], T], mode: TransactionMode) -> T:
-        return _run_in_transaction(self._engine, work, mode)
+        with self._engine.connect() as connection:
+            return _run_in_transaction(connection, work, mode)
 
     async def apply(self, read: ChangeProducer[T], previous: PendingDatabaseWrite | None) -> T:
         return await _apply_after(self, read, previous)
@@ -142,13 +161,13 @@ class InlineSqliteDriver:
 
 
 def create_sqlite_engine(path: str) -> Engine:
-    """Create an engine whose transactions begin explicitly, and take the write lock up front unless read-only."""
+    """Create an engine for a database file."""
     engine = create_engine(
         URL.create("sqlite", database=path),
-        connect_args={"timeout": 30, "check_same_thread": False},
+        connect_args={"timeout": 30, "check_same_thread": False, "cached_statements": 256},
         hide_parameters=True,  # Errors are logged, and submitted values must not appear in the log.
     )
-    enable_explicit_transactions(engine)
+    configure_connections(engine)
     return engine
 
 
@@ -169,8 +188,8 @@ def _enable_wal(connection: Any) -> None:
             return
 
 
-def enable_explicit_transactions(engine: Engine) -> None:
-    """Configure an SQLite engine's connections and transactions as described for `create_sqlite_engine`."""
+def configure_connections(engine: Engine) -> None:
+    """Make an engine's connections use WAL mode, flush each commit, and leave `BEGIN` to the drivers in this module."""
 
     @event.listens_for(engine, "connect")
     def _connect(connection: Any, _record: object) -> None:
@@ -182,14 +201,10 @@ def enable_explicit_transactions(engine: Engine) -> None:
         _enable_wal(connection)
         connection.execute("PRAGMA synchronous = FULL")
 
-    @event.listens_for(engine, "begin")
-    def _begin(connection: Connection) -> None:
-        write = connection.get_execution_options().get("write", True)
-        connection.exec_driver_sql("BEGIN IMMEDIATE" if write else "BEGIN")
 
-
-def _run_in_transaction(engine: Engine, work: Callable[[Connection], T], mode: TransactionMode) -> T:
-    with engine.connect().execution_options(write=mode != "read") as connection, connection.begin():
+def _run_in_transaction(connection: Connection, work: Callable[[Connection], T], mode: TransactionMode) -> T:
+    with connection.begin():
+        execute_on_sqlite(connection, "BEGIN" if mode == "read" else "BEGIN IMMEDIATE")
         try:
             return work(connection)
         except OperationalError as error:
