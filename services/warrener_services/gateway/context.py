@@ -44,7 +44,7 @@ from warrener_services.gateway.cluster_status import (
 )
 from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.live_pages import LivePageRegistry
-from warrener_services.gateway.long_polling import RunChangeWaiterRegistry
+from warrener_services.gateway.long_polling import RunChangeWaiterRegistry, wait_for_event
 from warrener_services.gateway.metrics import GatewayMetrics
 from warrener_services.gateway.run_graphs.reader import RunGraphReader
 from warrener_services.gateway.submissions.validation import TargetsAndSchedulingPolicy
@@ -108,8 +108,10 @@ log = structlog.get_logger(__name__)
 PROPAGATION_DELAY_S = 1.2
 """The time for an administrator's change to reach the schedulers, which poll for changes once per second."""
 _WAKE_TIMEOUT_S = 5.0
-_WAKE_INTERVAL_S = 0.01
+_WAKE_INTERVAL_S = 0.005
 """The minimum time between wakeups. A scheduler starts many runs in one tick almost as cheaply as one."""
+_WAKE_BATCHING_S = 0.05
+"""The time between wakeups while runs keep arriving and no client waits for them."""
 
 
 @dataclass(slots=True)
@@ -177,6 +179,7 @@ class GatewayContext:
     _wake_event_processor: bool = False
     _shards_to_wake: set[int] = field(default_factory=set)
     _wake_requested: asyncio.Event = field(default_factory=asyncio.Event)
+    _wake_is_urgent: asyncio.Event = field(default_factory=asyncio.Event)
 
     def __post_init__(self) -> None:
         self.submission_writer = SubmissionWriter(self.store)
@@ -275,19 +278,28 @@ class GatewayContext:
             Message(CONTROL_EXCHANGE, topic, body.KIND, encode(body), message_id, durable=False, mandatory=False)
         )
 
-    def wake(self, shards: set[int]) -> None:
-        """Queue a message that tells the schedulers of these shards to check the database for new work now.
+    def wake(self, shards: set[int], *, is_urgent: bool = True) -> None:
+        """Queue a message that tells the schedulers of these shards to check the database for new work.
 
-        This does not wait. The message may be lost, which is harmless because the schedulers also poll.
+        This does not wait. The message may be lost, which is harmless because the schedulers also poll. Unless it is
+        urgent, it is batched with later ones if another was sent within the last `_WAKE_BATCHING_S`.
         """
         self._shards_to_wake |= shards
         self._wake_requested.set()
+        if is_urgent:
+            self.flush_wakeups()
+
+    def flush_wakeups(self) -> None:
+        """Stop batching the queued wakeups, because a client is waiting for their effect."""
+        if self._shards_to_wake:
+            self._wake_is_urgent.set()
 
     async def publish_wakeups(self) -> None:
         """Send the scheduler wakeups that `wake` has queued to the broker, in batches, until cancelled."""
         while True:
             await self._wake_requested.wait()
             self._wake_requested.clear()
+            self._wake_is_urgent.clear()
             shards, self._shards_to_wake = sorted(self._shards_to_wake), set()
             wakeup = SchedulerWakeupMessage(shards=shards, event_processor=self._wake_event_processor)
             self._wake_event_processor = False
@@ -297,3 +309,4 @@ class GatewayContext:
             except (BrokerUnavailableError, TimeoutError) as error:
                 log.debug("cannot wake schedulers, relying on their polling", reason=str(error))
             await asyncio.sleep(_WAKE_INTERVAL_S)
+            await wait_for_event(self._wake_is_urgent, _WAKE_BATCHING_S - _WAKE_INTERVAL_S)

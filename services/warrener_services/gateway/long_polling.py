@@ -30,7 +30,7 @@ class RunChangeWaiterRegistry:
 
     async def sleep(self, delay_s: float) -> bool:
         """Sleep, unless the gateway is shutting down, and return whether it is."""
-        return await _wait_for_event(self._closed, delay_s)
+        return await wait_for_event(self._closed, delay_s)
 
     @contextmanager
     def watch(self, *runs: str) -> Iterator[RunChangeWaiter]:
@@ -65,7 +65,7 @@ class RunChangeWaiter:
         self._changed, self._ended = asyncio.Event(), asyncio.Event()
         self._ended_runs: set[str] = set()
 
-    def notify(self, run: str, *, has_ended: bool) -> None:
+    def notify(self, run: str, *, has_ended: bool = False) -> None:
         self._changed.set()
         if has_ended:
             self._ended_runs.add(run)
@@ -89,18 +89,19 @@ class RunChangeWaiter:
         Returns:
             Whether there was a change. If not, the caller should poll.
         """
-        has_changed = await _wait_for_event(self._changed, min(timeout_s, FALLBACK_POLL_S))
+        has_changed = await wait_for_event(self._changed, min(timeout_s, FALLBACK_POLL_S))
         if has_changed and debounce_s:
-            await _wait_for_event(self._ended, debounce_s)
+            await wait_for_event(self._ended, debounce_s)
         self.clear()
         return has_changed
 
     async def wait_for_end(self, timeout_s: float) -> bool:
         """Wait until a run ends, and return whether one has. If not, the caller should poll."""
-        return await _wait_for_event(self._ended, min(timeout_s, FALLBACK_POLL_S))
+        return await wait_for_event(self._ended, min(timeout_s, FALLBACK_POLL_S))
 
 
-async def _wait_for_event(event: asyncio.Event, timeout_s: float) -> bool:
+async def wait_for_event(event: asyncio.Event, timeout_s: float) -> bool:
+    """Wait at most `timeout_s` seconds for an event, and return whether it is set."""
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             await event.wait()

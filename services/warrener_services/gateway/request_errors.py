@@ -23,7 +23,6 @@ from warrener.core.validation_messages import MAX_PROBLEMS, format_error_detail,
 
 M = TypeVar("M", bound=BaseModel)
 
-M = TypeVar("M", bound=BaseModel)
 
 log = structlog.get_logger(__name__)
 

@@ -11,6 +11,7 @@ from datetime import datetime
 from functools import partial
 
 from warrener.api.runs import SubmitResponse
+from warrener.broker.base import MAX_PRIORITY
 from warrener.core.cpu_limit import CpuClock, CpuTimeLimit
 from warrener.core.errors import ConflictError, InvalidWorkflowError, OverloadedError
 from warrener.db.base import Transaction
@@ -86,7 +87,7 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
     submitted = await gateway.submission_writer.add(submission)
     new = {row.shard for row, run in zip(submission.rows, submitted.runs, strict=True) if run.new}
     if new:
-        gateway.wake(new)
+        gateway.wake(new, is_urgent=any(row.priority == MAX_PRIORITY for row in submission.rows))
     if warnings:
         update = {"note": "\n".join(warnings)}
         return SubmitResponse(

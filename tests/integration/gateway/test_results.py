@@ -7,13 +7,17 @@ import json
 
 import httpx
 import pytest
+from sqlalchemy import Engine, event
 
 from tests.support.databases import NOW, make_run_row, make_task_row
 from tests.support.gateway import WORKFLOW, set_run_state
 from warrener.client.async_client import AsyncClient
+from warrener.core.errors import ConflictError
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store
-from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
+from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges, TaskChanges
+from warrener.db.rows.run_commands import REOPENING_ACTIONS, NewRunCommand
+from warrener_services.gateway.queries import runs as run_queries
 
 
 async def test_wait_for_results_returns_when_first_run_finishes(
@@ -23,7 +27,7 @@ async def test_wait_for_results_returns_when_first_run_finishes(
     waiting = asyncio.create_task(raw.post("/api/v1/runs/results", json={"runs": runs, "wait": 60}, timeout=90))
     await set_run_state(store, runs[7], "cancelled")
     (result,) = (await waiting).json()
-    assert (result["run"], result["state"], result["output"]) == (runs[7], "cancelled", None)
+    assert (result["run"], result["state"], result["outputs"]) == (runs[7], "cancelled", None)
 
 
 async def test_results_that_exceed_response_size_come_in_next_response(raw: httpx.AsyncClient, store: Store) -> None:
@@ -35,11 +39,11 @@ async def test_results_that_exceed_response_size_come_in_next_response(raw: http
     answers = 0
     while left:
         answer = await raw.post("/api/v1/runs/results", json={"runs": sorted(left), "wait": 60})
-        assert len(answer.content) < 5 * 1024 * 1024
-        assert {result["output"] for result in answer.json()} == {"x" * 60_000}
+        assert len(answer.content) < 2 * 1024 * 1024
+        assert {result["outputs"]["t0"] for result in answer.json()} == {"x" * 60_000}
         left -= {result["run"] for result in answer.json()}
         answers += 1
-    assert answers == 2
+    assert answers == 6
 
 
 async def test_unknown_run_is_returned_without_waiting(raw: httpx.AsyncClient) -> None:
@@ -56,3 +60,49 @@ async def test_response_is_empty_if_no_run_finishes_in_time(client: AsyncClient,
 @pytest.mark.parametrize("body", [{"runs": []}, {"runs": ["../x"]}, {"runs": ["0" * 16], "wait": 61}, {"run": "x"}])
 async def test_invalid_results_request_is_rejected(raw: httpx.AsyncClient, body: dict[str, object]) -> None:
     assert (await raw.post("/api/v1/runs/results", json=body)).status_code == 422
+
+
+async def insert_succeeded_run(store: Store, size: int) -> str:
+    run = make_run_row(state="succeeded", finished_at=NOW, tasks=size)
+    tasks = [make_task_row(run.id, n, state=TaskState.SUCCEEDED, finished_at=NOW, output=str(n)) for n in range(size)]
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[run]), tasks=TaskChanges(new=tasks))))
+    return run.id
+
+
+async def test_result_takes_two_statements(client: AsyncClient, store: Store) -> None:
+    run, statements = await client.get_run(await insert_succeeded_run(store, 30)), []
+
+    def record(_connection, _cursor, statement, parameters, *_) -> None:
+        if run.id in str(parameters):
+            statements.append(statement)
+
+    event.listen(Engine, "before_cursor_execute", record)
+    try:
+        assert await run.result() == {f"t{n}": n for n in range(30)}
+    finally:
+        event.remove(Engine, "before_cursor_execute", record)
+    assert len(statements) == 2
+
+
+@pytest.mark.parametrize("action", [*sorted(REOPENING_ACTIONS), "pause"])
+async def test_run_has_a_result_exactly_when_its_status_is_finished(
+    client: AsyncClient, store: Store, action: str
+) -> None:
+    run = await client.get_run(await insert_succeeded_run(store, 1))
+    command = NewRunCommand(run.id, action, NOW, None, "{}")
+    await store.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
+    if (await run.status()).is_finished:
+        assert (action, await run.result(timeout=0)) == ("pause", {"t0": 0})
+    else:
+        with pytest.raises(TimeoutError):
+            await run.result(timeout=0)
+
+
+async def test_outputs_that_are_too_large_raise_an_error_but_do_not_affect_waiting(
+    client: AsyncClient, store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(run_queries, "_MAX_RUN_OUTPUT_CHARS", 5)
+    run = await client.get_run(await insert_succeeded_run(store, 6))
+    assert (await run.wait()).state == "succeeded"
+    with pytest.raises(ConflictError, match="fetch the tasks individually"):
+        await run.result()

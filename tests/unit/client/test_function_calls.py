@@ -61,7 +61,7 @@ class FakeGateway:
             return [run for run in make_request.body["runs"] if self.runs[run]["n"] not in self.held]
 
         found = await wait_until(over, lambda found: found or make_request.body["wait"] < 1)
-        return [{"run": run, "state": "succeeded", "output": self.runs[run]["n"]} for run in found]
+        return [{"run": run, "state": "succeeded", "outputs": {"add": self.runs[run]["n"]}} for run in found]
 
     async def _cancel(self, make_request: HttpRequest) -> Any:
         self.cancelled += make_request.body["runs"]

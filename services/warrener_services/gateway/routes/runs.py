@@ -225,6 +225,7 @@ async def _poll_run(
     """Return a view of the run once `until` is true for it, or `wait_s` seconds have passed."""
     clock = asyncio.get_running_loop().time
     deadline_s = clock() + wait_s
+    gateway.flush_wakeups()
     with gateway.run_watchers.watch(run) as watcher:
         while True:
             view = await gateway.read(lambda tx: build_view(tx, find_run(tx, run)))
@@ -414,6 +415,7 @@ async def poll_results(request: PollResultsRequest, gateway: GatewayDep) -> list
     batching_s = min(_DEBOUNCE_S, _BATCHING_PER_RUN_S * (len(runs) - 1), request.wait)
     clock = asyncio.get_running_loop().time
     deadline_s = clock() + request.wait
+    gateway.flush_wakeups()
     with gateway.run_watchers.watch(*runs) as watcher:
         has_event = False
         while True:
