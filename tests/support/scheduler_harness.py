@@ -18,6 +18,7 @@ from sqlalchemy import Connection, Dialect, create_engine
 from sqlalchemy import Engine as SqlEngine
 from sqlalchemy.pool import StaticPool
 
+from tests.support.stored_plans import forget_definitions
 from warrener.broker.base import BrokerDelivery, Message
 from warrener.broker.topology import get_report_queue
 from warrener.core.cpu_limit import CpuClock, stopped_cpu_clock
@@ -284,6 +285,7 @@ class SchedulerHarness:
 
     def crash(self) -> None:
         """Discard all in-memory state and reload it from the store."""
+        forget_definitions()
         self.engine = SchedulerEngine(self.config)
         self.engine.state.peers.name = "scheduler-a"
         self.acquire_shards()

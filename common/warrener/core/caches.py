@@ -4,28 +4,50 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from operator import itemgetter
 from threading import Lock
 from typing import Generic, TypeVar
 
-from cachetools import LRUCache, cached
+from cachetools import LRUCache
 
 T = TypeVar("T")
 
 
+class TextCache(Generic[T]):
+    """A thread-safe LRU cache whose keys are texts, and which is bounded by their total length."""
+
+    def __init__(self, capacity_chars: int) -> None:
+        """Create an empty cache. The values need many times as much memory as the `capacity_chars` of their keys."""
+        self._entries, self._lock = LRUCache[str, tuple[int, T]](capacity_chars, getsizeof=itemgetter(0)), Lock()
+
+    def get(self, text: str) -> T | None:
+        """Return the value for a text, or None if it is not cached."""
+        with self._lock:
+            entry = self._entries.get(text)
+        return None if entry is None else entry[1]
+
+    def put(self, text: str, value: T, *, min_chars: int = 0) -> None:
+        """Cache a value unless it exceeds the capacity. It counts as the length of `text`, or at least `min_chars`."""
+        with self._lock, suppress(ValueError):
+            self._entries[text] = max(len(text), min_chars), value
+
+    def clear(self) -> None:
+        """Remove all values."""
+        with self._lock:
+            self._entries.clear()
+
+
 def cache_by_text(compute: Callable[[str], T], *, capacity_chars: int) -> Callable[[str], T]:
-    """Wrap a function in a thread-safe LRU cache that is bounded by the total length of its keys.
+    """Wrap a function in a `TextCache`. Neither its exceptions nor a result of None are cached."""
+    cache = TextCache[T](capacity_chars)
 
-    Args:
-        compute: The function whose results are cached. Its exceptions propagate and are not cached.
-        capacity_chars: The maximum total length of the cached keys. The results need many times as much memory.
-    """
+    def get_result(text: str) -> T:
+        if (result := cache.get(text)) is None:
+            cache.put(text, result := compute(text))
+        return result
 
-    @cached(LRUCache(capacity_chars, getsizeof=itemgetter(0)), key=str, lock=Lock())
-    def get_size_and_result(text: str) -> tuple[int, T]:
-        return len(text), compute(text)
-
-    return lambda text: get_size_and_result(text)[1]
+    return get_result
 
 
 class LatestResultCache(Generic[T]):

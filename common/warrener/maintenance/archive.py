@@ -362,6 +362,7 @@ def _validate_definition_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
         "version": rebuilt.version,
         "definition": rebuilt.definition,
         "package": rebuilt.package,
+        "plan": rebuilt.plan,
     }
 
 

@@ -56,7 +56,7 @@ async def test_deployed_definition_is_retained_without_runs(store: Store) -> Non
     )
     await store.transact(lambda tx: tx.schedules.deploy(FIRST, 1))
     assert await store.transact(lambda tx: tx.retention.delete_definitions(["d", "e"])) == 1
-    assert await store.read(lambda tx: tx.runs.get_short_definitions(["d", "e"])) == {"d": "{}"}
+    assert await store.read(lambda tx: tx.runs.get_short_definitions(["d", "e"])) == {"d": ("{}", None)}
 
 
 async def test_rule_at_given_time_comes_from_version_deployed_then(store: Store) -> None:

@@ -329,11 +329,12 @@ class RunRetentionQueries(BaseQueries):
         """Return copies of the runs' definitions for the archive. The originals stay in the database."""
         if not finish_times:
             return []
-        query = select(runs.c.id.label("run"), workflows).join(workflows, workflows.c.digest == runs.c.digest)
+        columns = [column for column in workflows.c if column is not workflows.c.plan]  # Restoring rebuilds the plan.
+        query = select(runs.c.id.label("run"), *columns).join(workflows, workflows.c.digest == runs.c.digest)
         found: dict[str, ArchiveRow] = {}
         condition = self._is_in(runs.c.id, finish_times)
         for row in self._connection.execute(query.where(condition)).mappings():
-            fields = _serialize_row(workflows, row)
+            fields = _serialize_row(workflows, {**row, "plan": None})
             found.setdefault(
                 row["digest"], ArchiveRow(workflows.name, RunId(row["run"]), finish_times[row["run"]], fields)
             )

@@ -190,7 +190,9 @@ _HAS_STARTED = select(
     )
     | exists().where(attempts.c.run == bindparam("run"), attempts.c.started_at.is_not(None))
 )
-_SHORT_DEFINITION_BYTES = 16 * 1024
+_SELECT_DEFINITION = select(workflows.c.definition).where(workflows.c.digest == bindparam("digest"))
+_SELECT_PLAN = _SELECT_DEFINITION.with_only_columns(workflows.c.plan)
+_SHORT_DEFINITION_BYTES, _SHORT_PLAN_BYTES = 16 * 1024, 64 * 1024
 _LONG_DEFINITION_BYTES = 256 * 1024
 """A longer definition is not loaded with its accepted run, because planning that run takes too long for one tick."""
 _MAX_DEFINITION_BATCH_BYTES = 8 * 1024 * 1024
@@ -201,12 +203,17 @@ class RunQueries(BaseQueries):
     """Queries for runs and workflow definitions."""
 
     def get_definition(self, digest: str) -> str | None:
-        return self._connection.scalar(select(workflows.c.definition).where(workflows.c.digest == digest))
+        return self._connection.scalar(_SELECT_DEFINITION, {"digest": digest})
 
-    def get_short_definitions(self, digests: Collection[str]) -> dict[str, str]:
-        """Return those of the definitions that are at most a few thousand characters long, by digest."""
+    def get_plan(self, digest: str) -> str | None:
+        """Return the plan that is stored with a definition, if there is one."""
+        return self._connection.scalar(_SELECT_PLAN, {"digest": digest})
+
+    def get_short_definitions(self, digests: Collection[str]) -> dict[str, tuple[str, str | None]]:
+        """Return those of the definitions that are at most a few thousand characters long, each with its plan."""
         query, bound = _build_select_by_digests(self._dialect)
-        return self._fetch_dict(query, bound.bind_values(digests))
+        rows = self._connection.execute(query, bound.bind_values(digests))
+        return {digest: (definition, plan) for digest, definition, plan in rows}
 
     def get_by_keys(self, keys: Collection[RunIdempotencyKey]) -> dict[RunIdempotencyKey, RunRow]:
         """Return the existing runs with these idempotency keys."""
@@ -503,8 +510,8 @@ def _parse_run_state(run: RunRow) -> RunState:
         return RunState.RUNNING if run.tasks else RunState.ACCEPTED
 
 
-def _get_definition_length(dialect: str) -> ColumnElement[int]:
-    return (func.octet_length if dialect == "postgresql" else func.length)(workflows.c.definition)
+def _get_length(column: ColumnElement[str], dialect: str) -> ColumnElement[int]:
+    return (func.octet_length if dialect == "postgresql" else func.length)(column)
 
 
 @lru_cache
@@ -521,7 +528,7 @@ def _build_select_accepted(dialect: str, shards: tuple[int, ...], *, excludes: b
         .limit(LIMIT_PARAMETER)
         .subquery()
     )
-    length = _get_definition_length(dialect)
+    length = _get_length(workflows.c.definition, dialect)
     short = length <= _LONG_DEFINITION_BYTES
     before = func.sum(case((short, length), else_=0)).over(order_by=build_creation_key(found.c.id), rows=(None, -1))
     definition = case((short, workflows.c.definition)).label("definition")
@@ -568,8 +575,9 @@ def _build_select_by_ids(dialect: str) -> tuple[Select[Any], SqlRowListParameter
 @lru_cache
 def _build_select_by_digests(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
     bound = build_text_parameter(dialect)
-    query = select(workflows.c.digest, workflows.c.definition).where(
-        _get_definition_length(dialect) <= _SHORT_DEFINITION_BYTES
+    query = select(workflows.c.digest, workflows.c.definition, workflows.c.plan).where(
+        _get_length(workflows.c.definition, dialect) <= _SHORT_DEFINITION_BYTES,
+        func.coalesce(_get_length(workflows.c.plan, dialect), 0) <= _SHORT_PLAN_BYTES,
     )
     return query.join(bound.table, workflows.c.digest == bound.table.c.text), bound
 

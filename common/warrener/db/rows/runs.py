@@ -185,6 +185,8 @@ class WorkflowDefinitionRow:
     created_at: datetime
     package: str | None = None
     """The digest of the workflow's code package."""
+    plan: str | None = None
+    """The result of parsing the definition. See `warrener.workflows.planning.stored_plan`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,8 @@
 """The validated definition of a workflow, which is parsed once and then planned for each run.
 
 `WorkflowDefinition.parse` reports all problems of a definition together. `WorkflowDefinition.plan` fills in the
-parameters of a run, and renders the templates whose values are known at submission.
+parameters of a run, and renders the templates whose values are known at submission. The result of parsing is
+stored with the definition (see `stored_plan.py`), and `WorkflowDefinition.load_stored` reads it back.
 """
 
 from __future__ import annotations
@@ -12,11 +13,11 @@ from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC
-from functools import partial
+from functools import cached_property, partial
 from graphlib import TopologicalSorter
 from typing import Any, TypeVar
 
-from warrener.core.caches import cache_by_text
+from warrener.core.caches import TextCache, cache_by_text
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json, dump_json_unicode
 from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
@@ -69,6 +70,7 @@ from warrener.workflows.planning.plan import (
     validate_constant_conditions,
     validate_constant_templates,
 )
+from warrener.workflows.planning.stored_plan import decode_plan, dump_tasks, encode_plan, load_tasks
 from warrener.workflows.planning.sub_workflow_validation import (
     build_sub_definition,
     list_called_workflows,
@@ -93,7 +95,7 @@ from warrener.workflows.spec.template_checks import (
 )
 from warrener.workflows.spec.triggers import find_self_loops, parse_trigger
 from warrener.workflows.templates import TEMPLATE_OPEN
-from warrener.workflows.templates.compiler import RUN_FIELDS, TemplateReferences, compile_expression
+from warrener.workflows.templates.compiler import NO_REFERENCES, RUN_FIELDS, compile_expression
 from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, check_cpu_limit
 
 T = TypeVar("T")
@@ -105,6 +107,7 @@ _MAX_CACHED_LENGTH = 512 * 1024
 The cache pays off because submissions usually repeat the same workflow. A definition with sub-workflows must not exceed
 this length, because the scheduler loads it again for every task that starts a sub-workflow.
 """
+_MAX_STORED_PLAN_LENGTH = 16 * 1024 * 1024
 MAX_TOTAL_TASKS = 1_000_000
 """The maximum number of tasks in a run and all its child runs, as far as the definition determines that number."""
 _FILE_MATCHING_COST = 100_000
@@ -128,7 +131,7 @@ def _wrap_template_errors() -> Iterator[None]:
         raise InvalidWorkflowError([f"workflow: {problem}"]) from problem
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(frozen=True, eq=False)
 class WorkflowDefinition:
     """A validated workflow. Treat it as read-only, because parsing the same definition may return a cached object."""
 
@@ -162,6 +165,8 @@ class WorkflowDefinition:
     _graph: _DeclaredGraph | None = field(repr=False)
     """What is needed to infer the dependencies from files again, if they can depend on the parameters of a run."""
     _uncached_tasks: frozenset[str] = field(repr=False)
+    _shared_plans: dict[int, TaskPlan] = field(default_factory=dict, init=False, repr=False)
+    """The plans of tasks that have turned out to be the same for every run, by task number."""
 
     @classmethod
     def parse(
@@ -214,9 +219,51 @@ class WorkflowDefinition:
         return _parse_json_cached(text) if len(text) <= _MAX_CACHED_LENGTH else cls.parse(json.loads(text))
 
     @classmethod
-    def load_stored(cls, text: str) -> WorkflowDefinition:
-        """Load a stored definition, without repeating the expensive checks that it passed at submission."""
-        return _load_stored_cached(text) if len(text) <= _MAX_CACHED_LENGTH else _parse_text(text, accepted=True)
+    def load_stored(cls, text: str, read_plan: Callable[[], str | None] = lambda: None) -> WorkflowDefinition:
+        """Load a stored definition from this process's cache, or else from its stored plan.
+
+        A definition without a usable plan is parsed, without the expensive checks that it passed at submission.
+
+        Args:
+            text: The definition as JSON.
+            read_plan: Returns the stored plan. It is called only if the definition is not cached.
+
+        Raises:
+            InvalidWorkflowError: If the definition has to be parsed, and is invalid in this version of Warrener.
+        """
+        if (loaded := _loaded.get(text)) is None:
+            definition = json.loads(text)
+            if (plan := decode_plan(text, read_plan())) is not None:
+                loaded = _load_with_children(definition, plan)
+            else:
+                loaded = _parse_definition(definition, format_location, TemplateCostBudget(), accepted=True)
+            if len(text) <= _MAX_CACHED_LENGTH:
+                _loaded.put(text, loaded)
+        return loaded
+
+    @cached_property
+    def text(self) -> str:
+        """The definition as JSON, in the form in which it is stored. The order of its tasks is preserved."""
+        return dump_json(self.definition)
+
+    @cached_property
+    def stored_plan(self) -> str | None:
+        """The plan to store with the definition, or None if it is too large or its graph differs between runs."""
+        if any(workflow._graph is not None for workflow in (self, *self.children.values())):  # noqa: SLF001
+            return None
+        children = {name: child._dump_fields() for name, child in self.children.items()}  # noqa: SLF001
+        plan = encode_plan(self.text, [self._dump_fields(), children])
+        return plan if len(plan) <= _MAX_STORED_PLAN_LENGTH else None
+
+    def _dump_fields(self) -> dict[str, Json]:
+        return {
+            **{name: getattr(self, name) for name in _JSON_FIELDS},
+            **{name: sorted(getattr(self, name)) for name in (*_NAME_SET_FIELDS, "limits")},
+            "params": {name: spec.model_dump(exclude_unset=True) for name, spec in self.params.items()},
+            "concurrency": self.concurrency and self.concurrency.model_dump(exclude_unset=True),
+            "children": [*self.children],
+            "tasks": dump_tasks(self._tasks),
+        }
 
     @property
     def task_names(self) -> tuple[str, ...]:
@@ -258,7 +305,8 @@ class WorkflowDefinition:
         with _wrap_template_errors():
             problems = [] if problems is None else problems
             parsed = self._get_tasks(context, eval_budget, problems)
-            tasks, size = plan_tasks(parsed, context, run.priority, eval_budget, problems)
+            shared = self._shared_plans if parsed is self._tasks else {}
+            tasks, size = plan_tasks(parsed, context, run.priority, eval_budget, problems, shared_plans=shared)
         if any(use.name.endswith("*") for use in self.limits):
             tasks = resolve_limits(tasks, context, eval_budget)
         if run.is_throttled and "" not in self.groups:
@@ -337,12 +385,48 @@ class WorkflowDefinition:
         return dict(zip(RUN_FIELDS, (run.id, timestamp, run.owner, self.name), strict=True))
 
 
-def _parse_text(text: str, *, accepted: bool = False) -> WorkflowDefinition:
-    return _parse_definition(json.loads(text), format_location, TemplateCostBudget(), accepted=accepted)
+_JSON_FIELDS = ("name", "version", "digest", "finally_count", "on_failure", "groups", "total_task_count", "uses_cache")
+_NAME_SET_FIELDS = ("classes", "unbounded_groups", "_uncached_tasks")
 
 
+def _load_with_children(definition: dict[str, Json], plan: Json) -> WorkflowDefinition:
+    """Build a definition from its stored plan, which lists each sub-workflow after those that it runs."""
+    stored, stored_children = plan
+    children: dict[str, WorkflowDefinition] = {}
+    if stored_children:
+        bodies = propagate_shared_fields(definition["workflows"], definition, [])
+        calls = {name: list_called_workflows(body) for name, body in bodies.items()}
+        for name, child in stored_children.items():
+            children[name] = _load_fields(build_sub_definition(name, bodies, calls), child, children)
+    return _load_fields(definition, stored, children)
+
+
+def _load_fields(
+    definition: dict[str, Json], stored: Mapping[str, Json], children: Mapping[str, WorkflowDefinition]
+) -> WorkflowDefinition:
+    values = {name: stored[name] for name in _JSON_FIELDS} | {
+        name: frozenset(stored[name]) for name in _NAME_SET_FIELDS
+    }
+    return WorkflowDefinition(
+        definition=definition,
+        params={name: ParamSpec.model_validate(spec) for name, spec in stored["params"].items()},
+        concurrency=stored["concurrency"] and fields.RunConcurrencySpec.model_construct(**stored["concurrency"]),
+        children={name: children[name] for name in stored["children"]},
+        limits=frozenset(map(LimitUse._make, stored["limits"])),
+        _tasks=tuple(load_tasks(stored["tasks"])),
+        _graph=None,
+        **values,
+    )
+
+
+def _parse_text(text: str) -> WorkflowDefinition:
+    parsed = _parse_definition(json.loads(text), format_location, TemplateCostBudget())
+    _loaded.put(parsed.text, parsed)  # A scheduler in the same process is about to need it.
+    return parsed
+
+
+_loaded = TextCache[WorkflowDefinition](_CACHE_CAPACITY_CHARS)
 _parse_cached = cache_by_text(_parse_text, capacity_chars=_CACHE_CAPACITY_CHARS)
-_load_stored_cached = cache_by_text(partial(_parse_text, accepted=True), capacity_chars=_CACHE_CAPACITY_CHARS)
 _parse_json_cached = cache_by_text(
     lambda text: WorkflowDefinition.parse(json.loads(text)), capacity_chars=_CACHE_CAPACITY_CHARS
 )
@@ -403,6 +487,7 @@ def _parse_definition(
         problems.append(ValidationProblem(("workflows",), f"{message}; the maximum is {MAX_TOTAL_TASKS:,}"))
     if problems or child_errors or workflow is None:
         raise InvalidWorkflowError([*format_problems(sort_problems(problems, definition), locate), *child_errors])
+    check_cpu_limit()  # Some steps tolerate templates that fail. Their result is incomplete if they were interrupted.
     policies = [task.plan.policy for task in tasks]
     classes = frozenset(policy.task_class for policy in policies if policy.task_class)
     unbounded_groups = frozenset(policy.group for policy in policies if policy.group)
@@ -714,7 +799,7 @@ def _parse_task(
     task_refs, numbers = graph.references[n], graph.numbers
     spec, references, is_workerless = task.spec, task_refs.task, task.kind in WORKERLESS_KINDS
     is_plain = task.when is None and task.for_each is None and task.repeat is None and not task.data
-    is_constant = is_plain and references == TemplateReferences() and not is_workerless
+    is_constant = is_plain and references == NO_REFERENCES and not is_workerless
     is_constant = is_constant and not any(TEMPLATE_OPEN in text for _, text in list_spec_templates(task.kind, spec, ()))
     if is_constant:
         spec = validate_spec(task.kind, spec, task.spec_path, problems)
@@ -766,7 +851,7 @@ def _parse_for_each(n: int, graph: _DeclaredGraph, list_owners: Mapping[int, int
         directory["needs_directory"] = get_glob_path(for_each.glob) in directory.pop("source_paths", ())
         listing = {"pattern": stored.pop("over"), "in_run": in_run, "ignored": files.glob_ignored}
         stored["glob"] = GlobListingSpec(**listing, **directory).to_payload()
-    condition = TemplateReferences() if task.when is None else compile_expression(task.when).references
+    condition = NO_REFERENCES if task.when is None else compile_expression(task.when).references
     is_when_per_item = (
         any(need.condition == ON_EACH for need in task.needs)
         or not condition.names.isdisjoint(for_each.variables)

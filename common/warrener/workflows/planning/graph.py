@@ -37,6 +37,7 @@ from warrener.workflows.spec.secrets import find_misplaced_secrets
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LITERAL_FIELDS
 from warrener.workflows.templates.compiler import (
+    NO_REFERENCES,
     Template,
     TemplateReferences,
     compile_expression,
@@ -244,7 +245,7 @@ class TaskTemplateReferences(NamedTuple):
     """The names that a task's templates refer to, and the names that its `for_each` item sources refer to."""
 
     task: TemplateReferences
-    items: TemplateReferences = TemplateReferences()
+    items: TemplateReferences = NO_REFERENCES
 
 
 def collect_references(
@@ -255,7 +256,7 @@ def collect_references(
     variables = (
         (*FIRST_ITERATION_CONTEXT,) if task.repeat is not None else () if for_each is None else for_each.variables
     )
-    found = TemplateReferences()
+    found = NO_REFERENCES
     for templates, extra_names in _iter_task_templates(task):
         found |= _collect_template_references(task, templates, workflow, numbers, problems, *variables, *extra_names)
     problems.extend(_validate_retry_changes(task, found, workflow.params))
@@ -317,7 +318,7 @@ def _collect_template_references(
     *extra_names: str,
 ) -> TemplateReferences:
     """Return the names that the templates refer to. `extra_names` are valid in addition to the standard names."""
-    found = TemplateReferences()
+    found = NO_REFERENCES
     for path, text, compile_text in texts:
         if len(problems) > MAX_PROBLEMS:
             break

@@ -201,10 +201,13 @@ def plan_tasks(
     priority: int | None,
     eval_budget: TemplateCostBudget,
     problems: list[ValidationProblem],
+    *,
+    shared_plans: dict[int, TaskPlan],
 ) -> tuple[tuple[TaskPlan, ...], int]:
     """Plan the tasks of a run. Return the task plans and the total size of their specs.
 
-    `known` holds the values of `params` and `run`. The cost of planning is added to `eval_budget`.
+    `known` holds the values of `params` and `run`. The cost of planning is added to `eval_budget`. `shared_plans`
+    collects the plans that later runs can reuse, by task number. Reuse changes neither the result nor the cost.
 
     Raises:
         InvalidWorkflowError: If any task cannot be planned. The details are also added to `problems`.
@@ -213,7 +216,13 @@ def plan_tasks(
     eval_budget.cost += _TASK_COST * len(parsed)
     large = LargeParameters(known["params"])
     for task in parsed:
-        planned = _plan_task(_refer_to_large_params(task, large), known, eval_budget, problems)
+        if (planned := shared_plans.get(task.plan.n)) is not None:
+            eval_budget.cost += _SPEC_COST + len(planned.spec_json)
+        else:
+            cost_before = eval_budget.cost
+            planned = _plan_task(_refer_to_large_params(task, large), known, eval_budget, problems)
+            if not problems and _is_reusable(task, planned, eval_budget.cost - cost_before):
+                shared_plans[planned.n] = planned
         if priority is not None and priority != planned.priority:
             planned = replace(planned, priority=priority)
         tasks.append(planned)
@@ -226,6 +235,13 @@ def plan_tasks(
     if problems:
         raise InvalidWorkflowError(format_problems(problems))
     return tuple(tasks), size
+
+
+def _is_reusable(task: ParsedTask, planned: TaskPlan, cost: int) -> bool:
+    """Return whether a task's plan is the same for every run, and only holds templates for which it is too early."""
+    references = task.references
+    is_same = not (references.params or references.run or task.for_each)
+    return is_same and planned.is_unresolved and cost == _SPEC_COST + len(planned.spec_json)
 
 
 def add_to_run_group(tasks: Sequence[TaskPlan]) -> tuple[TaskPlan, ...]:

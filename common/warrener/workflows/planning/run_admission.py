@@ -166,10 +166,17 @@ def get_run_context(run: RunRow) -> RunAttributes:
 
 
 def build_definition_row(definition: WorkflowDefinition, now: datetime) -> WorkflowDefinitionRow:
-    """Return the database row for a definition. The order of its tasks is preserved."""
-    text = dump_json(definition.definition)
+    """Return the database row for a definition and its plan."""
     package_digest = code["digest"] if (code := definition.definition.get("code")) else None
-    return WorkflowDefinitionRow(definition.digest, definition.name, definition.version, text, now, package_digest)
+    return WorkflowDefinitionRow(
+        definition.digest,
+        definition.name,
+        definition.version,
+        definition.text,
+        now,
+        package_digest,
+        definition.stored_plan,
+    )
 
 
 _COUNT_TTL = timedelta(seconds=1)

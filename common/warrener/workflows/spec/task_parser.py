@@ -362,14 +362,14 @@ class TaskParser:
             if for_each.max_parallel is not None:
                 self.map_groups[name + MAP_GROUP_SUFFIX] = for_each.max_parallel
                 groups += (name + MAP_GROUP_SUFFIX,)
-        updates = {
+        updates: dict[str, Any] = {
             "groups": groups,
             "group": None if task.group in groups else task.group,
             "uses_events": bool(data),
             "outer_workflows": self.inherited.workflows,
             "requires": tuple(dict.fromkeys((*self.inherited.requires, *task.requires))),
         }
-        policy = _build_policy(task, spec, is_finally=is_finally).model_copy(update=updates)
+        policy = _build_policy(task, spec, is_finally=is_finally, **updates)
         when = None if task.when is True else str(task.when).lower() if task.when is False else task.when
         self.problems.extend(
             ValidationProblem((*path, field), message)
@@ -498,7 +498,7 @@ def _get_task_queue(kind: TaskKind, spec: Mapping[str, Json]) -> task_queues.Tas
     return task_queues.get_job_queue(spec.get("target")) if kind is TaskKind.JOB else task_queues.TaskQueue(kind.value)
 
 
-def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally: bool) -> TaskPolicy:
+def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally: bool, **others: Any) -> TaskPolicy:
     return TaskPolicy(
         timeout_s=_to_seconds(task.timeout),
         lease_s=_to_seconds(task.lease),
@@ -528,6 +528,7 @@ def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally:
         prefer=task.prefer,
         spread=task.spread,
         together=task.together,
+        **others,
     )
 
 

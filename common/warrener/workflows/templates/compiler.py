@@ -141,6 +141,8 @@ class TemplateReferences:
         return bool(self.tasks or self.run_status) or not self.names.isdisjoint(("awaited", "defer_token"))
 
     def __or__(self, other: TemplateReferences) -> TemplateReferences:
+        if self is NO_REFERENCES or other is NO_REFERENCES:
+            return other if self is NO_REFERENCES else self
         return TemplateReferences(
             self.params | other.params,
             self.run | other.run,
@@ -150,6 +152,9 @@ class TemplateReferences:
             attempt=self.attempt or other.attempt,
             run_status=self.run_status | other.run_status,
         )
+
+
+NO_REFERENCES = TemplateReferences()
 
 
 @dataclass(frozen=True, slots=True)
@@ -260,7 +265,7 @@ def _split_pieces(body: list[nodes.Node]) -> Iterator[str | nodes.Expr]:
 
 
 def _collect_references(pieces: tuple[str | nodes.Expr, ...]) -> TemplateReferences:
-    found = TemplateReferences()
+    found = NO_REFERENCES
     for piece in pieces:
         if not isinstance(piece, str):
             found |= _scan(piece, 0)
@@ -284,7 +289,7 @@ def _scan(node: nodes.Node, depth: int) -> TemplateReferences:
         raise TemplateError(f"unknown test 'is {node.name}'{suggest_name(node.name, TESTS)}")
     if isinstance(node, nodes.CondExpr) and node.expr2 is None:
         raise TemplateError("an 'if' in a template needs an 'else'")
-    found = TemplateReferences()
+    found = NO_REFERENCES
     for child in node.iter_child_nodes():
         found |= _scan(child, depth + 1)
     return found
@@ -301,7 +306,7 @@ def _validate_filter(node: nodes.Filter) -> None:
 
 def _scan_path(node: nodes.Node, depth: int) -> TemplateReferences:
     keys: list[Json] = []
-    found = TemplateReferences()
+    found = NO_REFERENCES
     while isinstance(node, (nodes.Getattr, nodes.Getitem)):
         if isinstance(node, nodes.Getitem) and not isinstance(node.arg, nodes.Const):
             found |= _scan(node.arg, depth + 1)

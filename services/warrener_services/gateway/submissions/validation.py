@@ -13,6 +13,7 @@ from random import SystemRandom
 from typing import NamedTuple
 
 from warrener.api.runs import RunRequest, SubmitRequest
+from warrener.core.caches import TextCache
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import new_token
 from warrener.core.json_utils import dump_json
@@ -42,6 +43,7 @@ from warrener_services.gateway.request_errors import MalformedRequestError, pars
 from warrener_services.gateway.rescue_files import RescuePlan, get_reusable_outputs, plan_rescue
 
 _rng = SystemRandom()
+_yaml_definitions = TextCache[WorkflowDefinition](capacity_chars=1024 * 1024)
 
 
 _MAX_CONSTRAINED_TASKS = 20
@@ -205,7 +207,13 @@ def _has_placement_constraints(task: TaskPlan) -> bool:
 
 
 def _parse_definition(workflow: dict[str, object] | str) -> WorkflowDefinition:
-    return load_workflow(workflow, "workflow") if isinstance(workflow, str) else WorkflowDefinition.parse(workflow)
+    """Validate a definition given as JSON values or as YAML, unless the same one was validated recently."""
+    if not isinstance(workflow, str):
+        return WorkflowDefinition.parse_json(dump_json(workflow))
+    if (definition := _yaml_definitions.get(workflow)) is None:
+        definition = load_workflow(workflow, "workflow")
+        _yaml_definitions.put(workflow, definition, min_chars=len(definition.text))  # Anchors can expand a short text.
+    return definition
 
 
 def _list_run_requests(submission: SubmitRequest) -> Sequence[RunRequest]:

@@ -345,8 +345,9 @@ class EventConsumerActions:
         tx, name = self._journal.tx, build_schedule_name(self._consumer.project, self._action["run"])
         self._run_factory.active_policy = load_active_policy(tx, self._run_factory.active_policy)
         row = tx.schedules.load([name]).get(name)
-        text = None if row is None or row.deployed.digest is None else tx.runs.get_definition(row.deployed.digest)
-        return None if row is None or text is None else (row.deployed.owner, WorkflowDefinition.load_stored(text))
+        if row is None or (digest := row.deployed.digest) is None or (text := tx.runs.get_definition(digest)) is None:
+            return None
+        return row.deployed.owner, WorkflowDefinition.load_stored(text, lambda: tx.runs.get_plan(digest))
 
 
 def _collect_notifications(

@@ -207,7 +207,7 @@ def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
     try:
         with CpuTimeLimit(tick.config.cpu_clock, MAX_INLINE_PARSE_S) as limit:
             plan = tick.prepare_plan(
-                WorkflowDefinition.load_stored(text).plan(
+                tick.runs.load_definition(run.digest, text).plan(
                     json.loads(run.params), run=get_run_context(run), eval_budget=work
                 )
             )

@@ -165,7 +165,7 @@ def _get_child_definition(tick: Tick, row: TaskRow, workflow: str) -> WorkflowDe
         )
     task = row.name.partition("[")[0]
     try:
-        return WorkflowDefinition.load_stored(text).build_sub_workflow(
+        return tick.runs.load_definition(parent.digest, text).build_sub_workflow(
             task, workflow, json.loads(parent.params), get_run_context(parent), tick.cost.new_evaluation_budget()
         )
     except InvalidWorkflowError as error:

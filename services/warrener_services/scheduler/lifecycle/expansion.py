@@ -85,8 +85,9 @@ class NewRunPlanningJob:
             load_active_targets(tx, NO_ACTIVE_TARGETS).config,
             load_active_policy(tx, ActiveSchedulingPolicy()).policy,
         )
+        plan = tx.runs.get_plan(run.digest)
         return _plan_or_reject(
-            RunExpansionInput(run, definition, means_s, existing, self.now, targets, latest_deadline, file)
+            RunExpansionInput(run, definition, means_s, existing, self.now, targets, latest_deadline, file, plan)
         )
 
 
@@ -107,6 +108,7 @@ class RunExpansionInput:
     parent_deadline: datetime = NEVER
     """The deadline of the parent task, if this is a child run."""
     scheduling: SchedulingPolicy = DEFAULT_POLICY
+    stored_plan: str | None = None
 
 
 def is_large_plan(plan: RunPlan) -> bool:
@@ -121,7 +123,8 @@ def plan_in_chunks(inputs: RunExpansionInput) -> Iterator[RunPlanChunk]:
         InvalidWorkflowError: If the run cannot be planned.
     """
     run = inputs.run
-    plan = WorkflowDefinition.load_stored(inputs.definition).plan(json.loads(run.params), run=get_run_context(run))
+    definition = WorkflowDefinition.load_stored(inputs.definition, lambda: inputs.stored_plan)
+    plan = definition.plan(json.loads(run.params), run=get_run_context(run))
     plan = apply_targets(apply_task_classes(plan, inputs.scheduling), inputs.targets)
     needs = [task.needs for task in plan.tasks]
     followers = build_successor_lists(needs)

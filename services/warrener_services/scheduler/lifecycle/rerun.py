@@ -26,7 +26,6 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.scheduling.joins import ON_EACH, ON_STARTED, DependencyVerdict, EdgeCondition, JoinMode, evaluate_edge
-from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.revision import group_generated_tasks
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets
@@ -604,7 +603,7 @@ def _restore_unresolved_specs(tick: Tick, run: RunRow, rows: Sequence[TaskRow], 
     definition = tick.runs.get_definition(run.digest) if started else None
     if definition is None or _TASK_REFERENCE_PATTERN.search(definition) is None:
         return  # No template in the definition refers to another task's result.
-    plan = WorkflowDefinition.load_stored(definition).plan(
+    plan = tick.runs.load_definition(run.digest, definition).plan(
         json.loads(run.params), run=get_run_context(run), eval_budget=tick.cost.new_evaluation_budget()
     )
     plan = tick.prepare_plan(plan.renumber(numbers), late=True)

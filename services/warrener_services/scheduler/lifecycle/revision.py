@@ -388,7 +388,7 @@ def _plan_run(tick: Tick, run: RunRow) -> tuple[WorkflowDefinition, RunPlan]:
     if text is None:
         raise InvalidStateError("the definition of the run is missing from the database")
     try:
-        definition = WorkflowDefinition.load_stored(text)
+        definition = tick.runs.load_definition(run.digest, text)
         return definition, definition.plan(
             json.loads(run.params), run=get_run_context(run), eval_budget=tick.cost.new_evaluation_budget()
         )

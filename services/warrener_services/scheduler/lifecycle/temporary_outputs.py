@@ -36,7 +36,6 @@ from warrener.messages.cache import TEMPORARY_FIELD, TemporaryOutputsRequest
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
-from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec, resolve_spec
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
@@ -397,7 +396,7 @@ def _load_graph(tick: Tick, run: RunRow) -> TemporaryFileGraph:
     known = tick.state.runs.temporary_graphs
     if (graph := known.get(run.id)) is not None and graph.source == (run.digest, run.params):
         return graph
-    definition = WorkflowDefinition.load_stored(tick.runs.get_definition(run.digest) or "{}")
+    definition = tick.runs.load_definition(run.digest, tick.runs.get_definition(run.digest) or "{}")
     plan = definition.plan(
         json.loads(run.params), run=get_run_context(run), eval_budget=tick.cost.new_evaluation_budget()
     )

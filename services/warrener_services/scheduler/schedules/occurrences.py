@@ -51,7 +51,7 @@ class ScheduleOccurrenceBatch:
         self._unread = {
             row.deployed.digest: row.deployed.workflow for row in rows if row.deployed.digest and _may_be_due(row, tick)
         }
-        self._definitions: dict[str, str] = {}
+        self._definitions: dict[str, tuple[str, str | None]] = {}
         self._last_started: str | None = None
         self.slots = RunSlotsByOrigin(tick, [row.name for row in rows])
 
@@ -101,9 +101,10 @@ class ScheduleOccurrenceBatch:
         backfill: BackfillRow | None = None,
     ) -> ScheduleOccurrenceRow:
         """Create the run of an occurrence. If that fails, the occurrence is skipped with the reason `rejected`."""
-        text, self._last_started = self._get_definition(deployed), deployed.schedule
+        (text, plan), self._last_started = self._get_definition(deployed), deployed.schedule
         try:
-            run = self._build_run(occurrence, deployed, schedule, WorkflowDefinition.load_stored(text), backfill)
+            definition = WorkflowDefinition.load_stored(text, lambda: plan)
+            run = self._build_run(occurrence, deployed, schedule, definition, backfill)
         except InvalidWorkflowError as error:
             return self.skip(
                 occurrence, OccurrenceSkipReason.REJECTED, sanitize_for_storage(error.problems[0][:_MAX_DETAIL_LENGTH])
@@ -160,8 +161,8 @@ class ScheduleOccurrenceBatch:
         )
         return run
 
-    def _get_definition(self, deployed: WorkflowDeploymentRow) -> str:
-        """Return a deployed workflow's definition.
+    def _get_definition(self, deployed: WorkflowDeploymentRow) -> tuple[str, str | None]:
+        """Return a deployed workflow's definition and its stored plan.
 
         The first call loads the short definitions and the run times of all schedules that may be due, to save queries.
         """
@@ -172,7 +173,7 @@ class ScheduleOccurrenceBatch:
         if deployed.digest not in self._definitions:
             text = self.tick.runs.get_definition(deployed.digest)
             assert text is not None, "the deployed workflow's definition is missing"
-            self._definitions[deployed.digest] = text
+            self._definitions[deployed.digest] = text, self.tick.tx.runs.get_plan(deployed.digest)
         return self._definitions[deployed.digest]
 
 

@@ -167,6 +167,11 @@ class TickRuns:
         new = self.definitions.get(digest)
         return self._tx.runs.get_definition(digest) if new is None else new.definition
 
+    def load_definition(self, digest: str, text: str) -> WorkflowDefinition:
+        """Return the parsed form of a stored definition. Its plan is read from the database unless it is cached."""
+        new = self.definitions.get(digest)
+        return WorkflowDefinition.load_stored(text, lambda: self._tx.runs.get_plan(digest) if new is None else new.plan)
+
     def has_jobs_in_run_dir(self, run: RunId) -> bool:
         """Return whether a job of a run may work directly in the run directory, and so could modify any file in it."""
         digest, known = self.read_many({run})[run].digest, self._state.runs.has_jobs_in_run_dir
