@@ -8,6 +8,8 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
+from sqlalchemy import select
+
 from benchmarks.installation import BenchmarkInstallation, make_call_workflow
 from benchmarks.metrics import percentile
 from tests.support.load.bulk_deploy import deploy_workflows
@@ -22,28 +24,24 @@ from warrener.workflows.spec.schedule import load_schedule, serialize_schedule
 
 _MINUTE = timedelta(minutes=1)
 _DUE_PER_S, _BUSY_S = 850, 20
-_DEPLOY_DURATION = timedelta(milliseconds=4)
+_DEPLOY_DURATION = timedelta(milliseconds=6)
+_RESTART_DURATION = timedelta(seconds=10)
 
 
 async def schedules(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """Measure how late per-minute schedules of one call start, both spread over the minute and all due at once."""
-    return await _measure_lateness(installation, tasks, "spread", jitter_s=60) | await _measure_lateness(
-        installation, tasks, "together", jitter_s=0
-    )
+    """Measure how late per-minute schedules of one call start, both all due at once and spread over the minute.
+
+    The `first` figures are for the first minute after the scheduler of a fleet has restarted.
+    """
+    together = await _measure_lateness(installation, tasks, ["together_first", "together"], jitter_s=0)
+    return together | await _measure_lateness(installation, tasks, ["spread_first", "spread"], jitter_s=60)
 
 
 async def dailies(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
     """Measure startup and lateness with many daily schedules of one workflow, 850 of them due per second for 20 s."""
     now, due = datetime.now(UTC), min(tasks, _DUE_PER_S * _BUSY_S)
     await _write_dailies(installation, "quiet", tasks - due, now + timedelta(hours=12))
-    start_s = time.perf_counter()
-    if installation.fleet is not None:
-        await asyncio.to_thread(installation.fleet.stop, "scheduler")
-        start_s = time.perf_counter()
-        installation.fleet.start("scheduler")
-        installation.pids[0] = installation.fleet.pid("scheduler")
-    await installation.run(make_call_workflow("noop", 1), "after the start")
-    start_s, rss_mib = time.perf_counter() - start_s, installation.get_rss_mib()
+    start_s, rss_mib = await _restart_scheduler(installation), installation.get_rss_mib()
     due_at = await _write_dailies(installation, "busy", due, datetime.now(UTC) + _MINUTE + timedelta(seconds=10))
     last = max(due_at.values())
     await asyncio.sleep((last - datetime.now(UTC)).total_seconds())
@@ -102,40 +100,58 @@ async def _write_dailies(
     return due_at
 
 
+async def _restart_scheduler(installation: BenchmarkInstallation) -> float:
+    """Restart the scheduler of a fleet, and return the seconds from its start until a run has succeeded."""
+    started_s = time.perf_counter()
+    if installation.fleet is not None:
+        await asyncio.to_thread(installation.fleet.stop, "scheduler")
+        started_s = time.perf_counter()
+        installation.fleet.start("scheduler")
+        installation.pids[0] = installation.fleet.pid("scheduler")
+    await installation.run(make_call_workflow("noop", 1), f"restart-{started_s}")
+    return time.perf_counter() - started_s
+
+
 async def _measure_lateness(
-    installation: BenchmarkInstallation, number: int, mode: str, *, jitter_s: int
+    installation: BenchmarkInstallation, number: int, labels: list[str], *, jitter_s: int
 ) -> dict[str, float]:
-    """Measure the second of two minutes, because in the first one the scheduler has to load each definition."""
-    first = (datetime.now(UTC) + number * _DEPLOY_DURATION + _MINUTE).replace(second=0, microsecond=0)
-    ends = {"from": first.isoformat(), "until": (first + 2 * _MINUTE).isoformat()}
+    """Deploy schedules, restart the scheduler, and measure one minute for each label."""
+    ready_at = datetime.now(UTC) + number * _DEPLOY_DURATION + _RESTART_DURATION
+    minutes = [ready_at.replace(second=0, microsecond=0) + (n + 1) * _MINUTE for n in range(len(labels) + 1)]
+    ends = {"from": minutes[0].isoformat(), "until": minutes[-1].isoformat()}
     template = make_call_workflow("noop", 1) | {"schedule": {"cron": "* * * * *", "jitter": jitter_s, **ends}}
     names = await deploy_workflows(
-        installation.store, (template | {"workflow": f"{mode}-{n}"} for n in range(number)), datetime.now(UTC)
+        installation.store, (template | {"workflow": f"{labels[-1]}-{n}"} for n in range(number)), datetime.now(UTC)
     )
-    before_s = await _get_cpu_s_at(installation, first + _MINUTE)
-    used_s = await _get_cpu_s_at(installation, first + 2 * _MINUTE) - before_s
+    await _restart_scheduler(installation)
+    if datetime.now(UTC) >= minutes[0]:
+        raise SystemExit("the schedules were due before the scheduler had restarted, so the results would be invalid")
+    cpu_s = [await _get_cpu_s_at(installation, minute) for minute in minutes]
     await asyncio.sleep(5)
-    schedule, triggered_s, started_s = load_schedule(serialize_schedule(template) or ""), [], []
-    histories = await installation.store.read(
-        lambda tx: [tx.occurrences.list_history(name, MAX_DATETIME, 9) for name in names]
+    schedule, results = load_schedule(serialize_schedule(template) or ""), dict[str, float]()
+    for n, label in enumerate(labels):
+        fired_s, started_s = [], []
+        for name, fired_at, started_at in await installation.store.read(partial(_list_starts, minutes[n])):
+            due_at = schedule.get_due_time(name, minutes[n])
+            fired_s.append((fired_at - due_at).total_seconds())
+            started_s.append((started_at - due_at).total_seconds())
+        if len(started_s) != len(names):
+            raise SystemExit(f"{len(started_s)} of {len(names)} schedules have run, so the results would be invalid")
+        results |= {
+            f"{label}_fired_p99_s": percentile(fired_s, 99),
+            f"{label}_started_p99_s": percentile(started_s, 99),
+            f"{label}_cores": round((cpu_s[n + 1] - cpu_s[n]) / _MINUTE.seconds, 3),
+        }
+    return results | {"rss_mib": round(installation.get_rss_mib())}
+
+
+def _list_starts(logical_time: datetime, tx: Any) -> list[tuple[str, datetime, datetime]]:
+    """Return the schedules that ran for a logical time, each with the times when it fired and when its task started."""
+    occurrence, task = tables.occurrences.c, tables.tasks.c
+    query = select(occurrence.schedule, occurrence.at, task.started_at).where(
+        occurrence.logical_time == logical_time, task.run == occurrence.run, task.started_at.is_not(None)
     )
-    for occurrence, *others in histories:
-        started_at = (
-            (await installation.list_tasks(occurrence.run))[0].started_at
-            if occurrence.run and len(others) == 1
-            else None
-        )
-        if started_at is None:
-            raise SystemExit(f"{occurrence.schedule} did not run twice, so the results would be invalid")
-        due_at = schedule.get_due_time(occurrence.schedule, occurrence.logical_time)
-        triggered_s.append((occurrence.at - due_at).total_seconds())
-        started_s.append((started_at - due_at).total_seconds())
-    return {
-        f"{mode}_fired_p99_s": percentile(triggered_s, 99),
-        f"{mode}_started_p99_s": percentile(started_s, 99),
-        f"{mode}_cores": round(used_s / _MINUTE.seconds, 3),
-        "rss_mib": round(installation.get_rss_mib()),
-    }
+    return [*tx._connection.execute(query)]  # noqa: SLF001
 
 
 async def _get_cpu_s_at(installation: BenchmarkInstallation, moment: datetime) -> float:

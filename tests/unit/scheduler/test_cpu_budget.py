@@ -31,7 +31,7 @@ from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import FILTERS, TemplateCostBudget, TemplateError, TemplateOutputBudget
 from warrener_services.gateway import submission_admission
 from warrener_services.scheduler.handlers import database_polling, event_processor_bridge
-from warrener_services.scheduler.schedules import polling as schedules
+from warrener_services.scheduler.state import schedule_poll_timer
 
 SLOW = "{{ 'x' | upper }}"
 SWITCH = {"switch": {"on": "1", "cases": {"1": "a"}}}
@@ -293,7 +293,7 @@ def test_backlog_of_commands_does_not_delay_cancel_by_another_owner(harness: Har
 def test_many_schedules_of_one_owner_do_not_delay_another_owner(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(schedules, "_SCHEDULE_BATCH_SIZE", 5)
+    monkeypatch.setattr(schedule_poll_timer, "_MAX_PAGE_SIZE", 5)
     slow = {"params": {"p": {"type": "string"}}, "schedule": {"cron": "* * * * *", "params": {"p": SLOW}}}
     for n in range(20):
         harness.client.deploy({"workflow": f"w{n}", "tasks": {"s": SWITCH}, **slow})

@@ -24,6 +24,7 @@ from sqlalchemy import (
     false,
     func,
     insert,
+    literal_column,
     select,
     true,
     union_all,
@@ -461,18 +462,23 @@ def _build_select_open_backfills(dialect: str) -> tuple[Select[Any], SqlRowListP
 
 @lru_cache
 def _build_select_slots(dialect: str) -> tuple[Executable, SqlRowListParameter]:
-    active, bound = _build_select_active_runs(dialect)
+    active, bound = _build_select_active_runs(dialect, "waits_for", "queue_priority")
     origin = runs.c.origin_type, runs.c.origin_id
     more = runs.c.waits_for, runs.c.queue_priority
     # There are few `admit` commands and few child runs with an origin, so they are read for all workflows.
     slot = runs.c.id, runs.c.project, func.coalesce(runs.c.origin_workflow, runs.c.workflow), *origin, *more
     grants = select(*slot, true()).select_from(run_commands.join(runs, runs.c.id == run_commands.c.run)).where(IS_GRANT)
-    return union_all(active.add_columns(*more, false()), grants, select(*slot, false()).where(INHERITS_ORIGIN)), bound
+    return union_all(active.add_columns(false()), grants, select(*slot, false()).where(INHERITS_ORIGIN)), bound
 
 
 @lru_cache
-def _build_select_active_runs(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_active_runs(dialect: str, *more_columns: str) -> tuple[Select[Any], SqlRowListParameter]:
     bound = SqlRowListParameter(dialect, {"project": Text(), "workflow": Text()})
     named = (runs.c.project == bound.table.c.project) & (runs.c.workflow == bound.table.c.workflow)
-    query = select(runs.c.id, runs.c.project, runs.c.workflow, runs.c.origin_type, runs.c.origin_id)
-    return query.select_from(bound.table.join(runs, named)).where(HOLDS_ORIGIN_SLOT, runs.c.parent.is_(None)), bound
+    query = select(*runs.c["id", "project", "workflow", "origin_type", "origin_id", *more_columns])
+    query = query.where(HOLDS_ORIGIN_SLOT, runs.c.parent.is_(None))
+    if dialect != "postgresql":
+        return query.select_from(bound.table.join(runs, named)), bound
+    # PostgreSQL expects few active runs, and would compare each with every name. OFFSET forces a lookup for each name.
+    found = query.where(named).offset(literal_column("0")).lateral()
+    return select(found).select_from(bound.table.join(found, true())), bound

@@ -54,7 +54,15 @@ class SubmissionPlanner:
         """The cost of planning so far, in `TemplateCostBudget` units."""
 
     def create_run(
-        self, owner: str, request: RunSubmission, *, now: datetime, shards: int, rng: Random, project: str
+        self,
+        owner: str,
+        request: RunSubmission,
+        *,
+        now: datetime,
+        shards: int,
+        rng: Random,
+        project: str,
+        shard: int | None = None,
     ) -> RunRow:
         """Build the row for the next run. Raise `InvalidWorkflowError` if its concurrency key or times are invalid."""
         if request.expires and request.not_before and request.expires <= request.not_before:
@@ -70,7 +78,7 @@ class SubmissionPlanner:
             # Distinct timestamps make runs with the same key start in submission order.
             now += timedelta(microseconds=next(self._sequence))
         return build_run_row(
-            owner, self._definition, request, now=now, shards=shards, rng=rng, project=project, key=key
+            owner, self._definition, request, now=now, shards=shards, rng=rng, project=project, key=key, shard=shard
         )
 
     def plan(self, run: RunRow, params: Mapping[str, Json]) -> RunPlan:
@@ -104,16 +112,18 @@ def build_run_row(
     rng: Random,
     project: str = DEFAULT_PROJECT,
     key: str | None = None,
+    shard: int | None = None,
 ) -> RunRow:
     """Build the database row for a new run whose tasks have not been created yet. `key` is its concurrency key.
 
     All runs with the same concurrency key are assigned to the same shard, so that a single scheduler decides which of
-    them may run.
+    them may run. Any other run is assigned to `shard`, which by default follows from its idempotency key.
     """
     concurrency = definition.concurrency
-    shard = choose_shard(
-        RunIdempotencyKey(owner, request.key, project) if key is None else RunIdempotencyKey("", key, project), shards
-    )
+    if key is not None:
+        shard = choose_shard(RunIdempotencyKey("", key, project), shards)
+    elif shard is None:
+        shard = choose_shard(RunIdempotencyKey(owner, request.key, project), shards)
     not_before = request.not_before if request.not_before and request.not_before > now else None
     notify = get_notify_spec(definition.definition)
     notify_on = () if notify is None else notify.on

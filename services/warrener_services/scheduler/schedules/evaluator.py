@@ -113,7 +113,7 @@ class ScheduleEvaluator:
         """Queue or skip an occurrence for each scheduled time that is due, and return when the next one is due."""
         row, schedule, remaining = self._row, self._schedule, MAX_PER_SCHEDULE
         while True:
-            logical_time, excluded = schedule.timetable.get_next_entry(row.cursor)
+            logical_time, excluded = self._batch.get_next_entry(row, schedule)
             row.next_at = None if excluded else logical_time
             if logical_time is None:
                 return None

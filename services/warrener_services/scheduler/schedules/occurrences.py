@@ -10,7 +10,6 @@ from datetime import datetime, timedelta
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.field_types import sanitize_for_storage
-from warrener.core.ids import new_run_id
 from warrener.core.timezones import format_timestamp
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import (
@@ -52,6 +51,7 @@ class ScheduleOccurrenceBatch:
             row.deployed.digest: row.deployed.workflow for row in rows if row.deployed.digest and _may_be_due(row, tick)
         }
         self._definitions: dict[str, tuple[str, str | None]] = {}
+        self._next_entries: dict[tuple[str | None, datetime], tuple[datetime | None, OccurrenceSkipReason | None]] = {}
         self._last_started: str | None = None
         self.slots = RunSlotsByOrigin(tick, [row.name for row in rows])
 
@@ -69,6 +69,14 @@ class ScheduleOccurrenceBatch:
     def must_wait(self, deployed: WorkflowDeploymentRow) -> bool:
         """Return whether a schedule's next run must wait for a later tick. The CPU budget always allows one run."""
         return self.is_full or (self._last_started == deployed.schedule and not self.tick.cpu.allows(deployed))
+
+    def get_next_entry(
+        self, row: ScheduleRow, schedule: Schedule
+    ) -> tuple[datetime | None, OccurrenceSkipReason | None]:
+        """Return the timetable's entry after a schedule's cursor. Schedules that are due together often share it."""
+        if (key := (row.deployed.rule, row.cursor)) not in self._next_entries:
+            self._next_entries[key] = schedule.timetable.get_next_entry(row.cursor)
+        return self._next_entries[key]
 
     def filter_with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
         """Return those of the logical times that already have a run."""
@@ -143,13 +151,16 @@ class ScheduleOccurrenceBatch:
                 key="occurrence", params=params, logical_time=occurrence.logical_time, task_class=task_class
             )
             run = planner.create_run(
-                deployed.owner, request, now=tick.now, shards=config.shards, rng=config.rng, project=deployed.project
+                deployed.owner,
+                request,
+                now=tick.now,
+                shards=config.shards,
+                rng=config.rng,
+                project=deployed.project,
+                shard=get_schedule_shard(occurrence.schedule, config.shards),
             )
         finally:
             tick.cost.planning += work.cost + planner.cost
-        if run.concurrency is None:
-            run.shard = get_schedule_shard(occurrence.schedule, config.shards)
-            run.id = new_run_id(tick.now, run.shard, config.rng)
         # Including the run's ID guarantees that no other run has this key.
         run.key = f"{run.workflow}@{format_timestamp(occurrence.logical_time)}/{run.id}"
         run.origin = SCHEDULE_ORIGIN if backfill is None else backfill.origin

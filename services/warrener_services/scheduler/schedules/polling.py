@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from itertools import chain, zip_longest
 from operator import attrgetter
 
@@ -28,7 +28,10 @@ from warrener_services.scheduler.schedules.occurrences import ScheduleOccurrence
 from warrener_services.scheduler.state.schedule_poll_timer import LOOKAHEAD
 from warrener_services.scheduler.tick.tick import Tick
 
-_SCHEDULE_BATCH_SIZE = 500
+_DUE_PER_REFRESH = 10
+"""The number of due schedules per refresh request while there is a backlog. Most refreshes find nothing to do."""
+_SEARCH_INTERVAL = timedelta(seconds=1)
+"""The time between searches for other owners' schedules behind a backlog. One search of 10,000 takes a whole tick."""
 _get_schedule_progress = attrgetter("cursor", "next_at", "due_at", "waiting", "backfilled_until", "is_lagging")
 
 
@@ -37,24 +40,27 @@ def process_due_schedules(tick: Tick, horizon: datetime) -> datetime | None:
 
     Due times are read from the database only up to `horizon`.
     """
-    refreshes = tick.tx.schedules.list_refreshes(tick.state.epochs, _SCHEDULE_BATCH_SIZE)
-    upcoming = tick.tx.schedules.list_due(tick.state.epochs, horizon, _SCHEDULE_BATCH_SIZE)
+    limit = tick.state.schedules.page_size
+    upcoming = tick.tx.schedules.list_due(tick.state.epochs, horizon, limit)
     due = [name for name, due_at in upcoming.items() if due_at <= tick.now]
-    is_page_full = _SCHEDULE_BATCH_SIZE in (len(refreshes), len(due))
-    for exclusion in tick.cpu.get_exclusions("schedules") if is_page_full else ():
+    refresh_limit = max(limit - len(due), 1 + limit // _DUE_PER_REFRESH)
+    refreshes = tick.tx.schedules.list_refreshes(tick.state.epochs, refresh_limit)
+    is_page_full = len(due) == limit or len(refreshes) == refresh_limit
+    for exclusion in tick.cpu.get_exclusions("schedules", _SEARCH_INTERVAL) if is_page_full else ():
         if exclusion.owners:  # Schedules of owners who use little CPU go first, even if they are beyond this page.
             refreshes = {
-                **tick.tx.schedules.list_refreshes(tick.state.epochs, _SCHEDULE_BATCH_SIZE, exclusion.owners),
+                **tick.tx.schedules.list_refreshes(tick.state.epochs, limit, exclusion.owners),
                 **refreshes,
             }
             due = [
-                *tick.tx.schedules.list_due(tick.state.epochs, tick.now, _SCHEDULE_BATCH_SIZE, exclusion.owners),
+                *tick.tx.schedules.list_due(tick.state.epochs, tick.now, limit, exclusion.owners),
                 *due,
             ]
     # Alternate between due schedules and refresh requests, so that neither starves the other.
     names = [*dict.fromkeys(filter(None, chain(*zip_longest(due, refreshes.values()))))]
     rows = tick.tx.schedules.load(names) if names else {}
     postponed = _evaluate_schedules(tick, [rows[name] for name in names if name in rows]) if rows else set()
+    tick.state.schedules.adapt_page_size(len(rows) - len(postponed), has_postponed=bool(postponed))
     tick.changes.schedules.done_refreshes += [
         refresh_id for refresh_id, name in refreshes.items() if name not in postponed
     ]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 _MAX_INTERVAL = timedelta(seconds=1)
@@ -13,6 +13,7 @@ A higher value means fewer ticks when there are many schedules, but later starts
 """
 LOOKAHEAD = 2 * _MAX_INTERVAL
 """How far ahead a poll reads due times."""
+_MIN_PAGE_SIZE, _MAX_PAGE_SIZE = 20, 500
 
 
 @dataclass(slots=True)
@@ -21,6 +22,8 @@ class SchedulePollTimer:
 
     _next_at: datetime | None = None
     _has_work: bool = False
+    page_size: int = field(default_factory=lambda: _MAX_PAGE_SIZE)
+    """The number of due schedules that the next poll reads."""
 
     @property
     def wake_at(self) -> datetime | None:
@@ -38,6 +41,16 @@ class SchedulePollTimer:
             self._next_at = now
         else:
             self._next_at = min(max(first_due_at, now + _MIN_INTERVAL), now + _MAX_INTERVAL)
+
+    def adapt_page_size(self, evaluated: int, *, has_postponed: bool) -> None:
+        """Make the next poll read about as many schedules as a tick can evaluate, because the rest is read in vain.
+
+        If a tick could evaluate only a few, they are expensive, and a full page lets other schedules overtake them.
+        """
+        if not has_postponed:
+            self.page_size = min(self.page_size * 5 // 4, _MAX_PAGE_SIZE)
+        else:
+            self.page_size = evaluated if _MIN_PAGE_SIZE <= evaluated < _MAX_PAGE_SIZE else _MAX_PAGE_SIZE
 
     def request_poll(self, now: datetime) -> None:
         """Poll again soon, because a schedule needs a refresh."""

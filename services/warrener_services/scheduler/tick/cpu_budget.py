@@ -117,16 +117,16 @@ class TickCpuBudget:
                 if outer is not None:
                     outer.limit.exempt(used_s)
 
-    def get_exclusions(self, table: str) -> list[RunExclusionFilter]:
+    def get_exclusions(self, table: str, interval: timedelta = _SEARCH_INTERVAL) -> list[RunExclusionFilter]:
         """Return query filters that skip the owners and workflows that have recently used much CPU time.
 
         They find other work that is queued behind such a backlog in `table`. The list is empty if no owner is busy, or
-        if the table was searched a moment ago.
+        if the table was searched less than `interval` ago.
         """
         usage = self._usage
         if not usage.busy_owners or self._now < usage.next_search_at.get(table, self._now):
             return []
-        usage.next_search_at[table] = self._now + _SEARCH_INTERVAL
+        usage.next_search_at[table] = self._now + interval
         owners, workflows = [*usage.busy_owners], [name for _, name in usage.busy_workflows]
         return [
             RunExclusionFilter(owners=owners[-_MAX_EXCLUDED:]),

@@ -21,7 +21,8 @@ from warrener.core.errors import ConflictError, FencedError, InvalidWorkflowErro
 from warrener.core.timezones import format_timestamp
 from warrener_services.cli.formatting.schedules import describe_next_occurrence, print_schedules
 from warrener_services.scheduler.engine import SchedulerEngine
-from warrener_services.scheduler.schedules import evaluator, occurrences, polling
+from warrener_services.scheduler.schedules import evaluator, occurrences
+from warrener_services.scheduler.state import schedule_poll_timer
 
 MINUTELY, HOURLY = {"cron": "* * * * *"}, {"cron": "@hourly"}
 
@@ -321,7 +322,7 @@ def test_each_logical_time_has_one_occurrence_under_random_faults(seed: int, mon
     for module, name in (
         (evaluator, "MAX_PER_SCHEDULE"),
         (occurrences, "_MAX_OCCURRENCES"),
-        (polling, "_SCHEDULE_BATCH_SIZE"),
+        (schedule_poll_timer, "_MAX_PAGE_SIZE"),
     ):
         monkeypatch.setattr(module, name, rng.choice((1, 3, 100)))
     overlap = rng.choice(("queue", "skip", "replace_waiting", "cancel_running", "allow", 2))
