@@ -498,6 +498,14 @@ _SCHEDULE_EDITS = (
 _EVENT_EDITS = (
     _build_insert_edit("events.inbox_items", inbox_items),
     _build_insert_edit("events.wakeups", wakeups),
+    _TableWriteSpec(
+        "events.remaining_wakeups",
+        "update",
+        wakeups,
+        ("id", "n", "followers"),
+        attrgetter("id", "n", "followers"),
+        guards=1,
+    ),
     _TableWriteSpec("events.done_wakeups", "delete", wakeups, ("id",), lambda key: (key,)),
 )
 

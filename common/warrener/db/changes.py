@@ -128,6 +128,7 @@ class EventProcessorQueueChanges:
     inbox_items: list[EventProcessorInboxRow] = field(default_factory=list)
     wakeups: list[TaskWakeupRow] = field(default_factory=list)
     done_wakeups: list[int] = field(default_factory=list)  # IDs of processed wakeups.
+    remaining_wakeups: list[TaskWakeupRow] = field(default_factory=list)  # Wakeups that now have fewer tasks.
 
 
 @dataclass(slots=True)

@@ -8,7 +8,8 @@ A task passes these steps in order, and skips those that its workflow does not u
    Otherwise it follows the task that is already computing the result, or becomes the leader that computes it.
 4. It runs. If it has `defer`, it may then wait for a callback or for an external job.
 
-Each wait has a random ticket, and a wakeup applies only if it carries the task's current ticket.
+Each wait has a random ticket, and a wakeup applies only if it carries the task's current ticket. Tasks of a run
+that begin to wait for the same `awaits` conditions in the same tick get the same ticket.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass
 from datetime import datetime
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Literal
 
 from pydantic import TypeAdapter
@@ -138,6 +139,7 @@ _ADAPTER = TypeAdapter(TaskWaitState)
 INITIAL_WAIT_STATE = TaskWaitState()
 
 
+@lru_cache(maxsize=8)  # Tasks that share a wait have the same state, and are read together.
 def parse_wait_state(text: str) -> TaskWaitState:
     """Parse the `wait_state` column of a task.
 

@@ -30,6 +30,7 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import FILTERS, TemplateCostBudget, TemplateError, TemplateOutputBudget
 from warrener_services.gateway import submission_admission
+from warrener_services.scheduler.events import wait_changes
 from warrener_services.scheduler.handlers import database_polling, event_processor_bridge
 from warrener_services.scheduler.state import schedule_poll_timer
 
@@ -236,9 +237,13 @@ def test_expensive_event_filters_are_evaluated_in_short_steps(harness: Harness) 
     assert "consumers" not in harness.transact(lambda tx: tx.events.get_next_due_times())
 
 
+def _start_expensive_waits(harness: Harness, number: int) -> None:
+    """Start a run whose tasks have different conditions, so that they cannot share a wait."""
+    harness.start_run({f"t{n}": call(awaits=[{"event": "e", "match": f"'x' | upper == '{n}'"}]) for n in range(number)})
+
+
 def test_expensive_waits_do_not_delay_those_of_other_runs(harness: Harness) -> None:
-    slow = call(awaits=[{"event": "e", "match": "'x' | upper == 'y'"}])
-    harness.start_run({f"t{n}": slow for n in range(40)})
+    _start_expensive_waits(harness, 40)
     harness.client.signal("e", {})
     harness.cost_s = 0.1
     harness.round()
@@ -261,9 +266,11 @@ def test_waits_of_many_runs_of_one_owner_do_not_delay_another_owner(harness: Har
     assert 0 < harness.cpu_until_end(_cached_run_of_another_owner(harness)) < 1.5
 
 
+@pytest.mark.parametrize("tasks_per_wait", [1, 100])
 def test_backlog_of_finished_waits_does_not_delay_another_owner(
-    harness: Harness, monkeypatch: pytest.MonkeyPatch
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, tasks_per_wait: int
 ) -> None:
+    monkeypatch.setattr(wait_changes, "_MAX_TASKS_PER_WAIT", tasks_per_wait)
     monkeypatch.setattr(event_processor_bridge, "_WAKEUP_BATCH_SIZE", 10)
     harness.start_run(
         {f"t{n}": call(args={"x": SLOW + "{{ awaited[0] }}"}, awaits=[{"event": "e"}]) for n in range(60)}
@@ -329,7 +336,7 @@ def test_long_event_processor_steps_delay_another_owner_only_once(harness: Harne
     if work == "events":
         _events(harness)
     else:
-        harness.start_run({f"t{n}": call(awaits=[{"event": "e", "match": "'x' | upper == 'y'"}]) for n in range(20)})
+        _start_expensive_waits(harness, 20)
         harness.client.signal("e", {})
     harness.cost_s = 0.9
     harness.round()

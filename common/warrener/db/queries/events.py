@@ -286,6 +286,15 @@ class EventQueries(BaseQueries):
             self._connection.execute(_FORCE_INDEX_SCANS)
         return int(self._connection.execute(_LOCK_JOURNAL).scalar_one())
 
+    def get_task_waits(self, names: Iterable[str]) -> dict[str, TaskWaitRow]:
+        """Return waits by name, for display. A follower of a shared wait has the current state of its leader."""
+        found = self.waits.get(names)
+        leaders = self.waits.get(wait.leader for wait in found.values() if wait.leader)
+        return {
+            name: wait.with_state_of(leaders[wait.leader]) if wait.leader in leaders else wait
+            for name, wait in found.items()
+        }
+
     def get_latest_result(self, task_id: str) -> ResultCacheEntryRow | None:
         """Return the cache entry that a task has computed or used most recently, in any run."""
         query = select(results).where(results.c.task_id == task_id, results.c.output.is_not(None))

@@ -394,7 +394,9 @@ def _belongs_to(run: Mapping[str, Any], table: str, row: Mapping[str, Any]) -> b
     """Return whether a row agrees with its run in all the columns that they have in common."""
     if table == workflows.name:
         return bool(row["digest"] == run["digest"])
-    if table == waits.name and not row["name"].startswith(f"{run['id']}/"):
+    if table == waits.name and not all(
+        name.startswith(f"{run['id']}/") for name in (row["name"], row.get("leader") or row["name"])
+    ):
         return False
     shared = {"run": run["id"], "shard": run["shard"], "project": run["project"], "owner": run["owner"]}
     return all(row.get(name) in (None, value) for name, value in shared.items())

@@ -9,11 +9,13 @@ The fields of each row class are the columns of its table, and the leading field
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterable
 from datetime import datetime
 from enum import StrEnum
 from typing import NamedTuple
 
-from warrener.core.field_types import MIN_DATETIME
+from warrener.core.field_types import MAX_INT32, MIN_DATETIME
 from warrener.core.ids import AttemptRef, RunId, get_creation_key
 
 EVENT_PROCESSOR_SHARD = 0
@@ -70,7 +72,7 @@ class EventProcessorInboxRow(NamedTuple):
 class TaskWakeupRow(NamedTuple):
     """A notification from the event processor to a task's scheduler that what the task waited for has ended.
 
-    `ticket` identifies the wait, and `value` is JSON.
+    `ticket` identifies the wait, and `value` is JSON. The wakeup also applies to the wait's `followers`.
     """
 
     id: int
@@ -81,6 +83,22 @@ class TaskWakeupRow(NamedTuple):
     reason: str
     message: str
     value: str
+    followers: str = ""
+
+    @property
+    def task_numbers(self) -> list[int]:
+        """The numbers of all tasks to wake."""
+        return [self.n, *parse_task_numbers(self.followers)]
+
+
+def format_task_numbers(numbers: Iterable[int]) -> str:
+    """Return the stored form of a list of task numbers."""
+    return " ".join(map(str, numbers))
+
+
+def parse_task_numbers(text: str) -> list[int]:
+    """Parse a stored list of task numbers. Corrupt entries are left out, so that they cannot stop other tasks."""
+    return [n for n in map(int, re.findall(r"\b[0-9]{1,10}\b", str(text))) if n <= MAX_INT32]
 
 
 class EventJournalEntryRow(NamedTuple):
@@ -230,6 +248,9 @@ class TaskWaitRow(NamedTuple):
 
     `name` has the form `RUN/N/TYPE`. `conditions`, `progress` and `interests` are JSON lists. The first two are read
     with `warrener.events.wait_conditions.load_conditions`.
+
+    Tasks of a run that begin the same wait together share it. The row of one task, the *leader*, is checked for all of
+    them, and lists the numbers of the others in `followers`. Their rows are closed, and name that row in `leader`.
     """
 
     name: str
@@ -250,6 +271,17 @@ class TaskWaitRow(NamedTuple):
     is_open: bool = True
     is_stuck: bool = False
     owner: str = ""
+    leader: str | None = None
+    followers: str = ""
+
+    @property
+    def task_numbers(self) -> list[int]:
+        """The numbers of all tasks that share this wait."""
+        return [self.n, *parse_task_numbers(self.followers)]
+
+    def with_state_of(self, leader: TaskWaitRow) -> TaskWaitRow:
+        """Return the row that this task would have if it did not share the wait of `leader`."""
+        return leader._replace(name=self.name, n=self.n, path_s=self.path_s, followers="")
 
     @property
     def has_progress(self) -> bool:

@@ -104,7 +104,7 @@ def load_run_explanation_context(tx: Transaction, run: RunRow, tasks: Sequence[T
         for group in full.keys() & row.policy.groups:
             full[group].append(row)
     maps = tx.maps.load([task.ref for task in tasks if task.state is TaskState.DEFERRED])
-    waits = tx.events.waits.get(
+    waits = tx.events.get_task_waits(
         format_wait_name(item.ref, wait_type)
         for item in tasks
         if item.policy.uses_events

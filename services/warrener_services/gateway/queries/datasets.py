@@ -6,6 +6,7 @@ import json
 from collections import defaultdict
 from collections.abc import Sequence
 from datetime import datetime
+from itertools import islice
 from typing import Any
 
 from warrener.api.base import MAX_PAGE_SIZE
@@ -57,7 +58,9 @@ def list_waiting_tasks(tx: Transaction, topic: str, partition: str) -> list[Wait
     """Return some of the tasks that are waiting for a data set, or for one partition of it, oldest first."""
     keys: list[dict[str, Any]] = [{"key": key} for key in (partition, ANY_KEY)] if partition else [{}]
     names = {row.wait for key in keys for row in tx.events.interests.find(_MAX_LISTED_RUNS, topic=topic, **key)}
-    waits = {TaskRef(wait.run, wait.n): wait for wait in tx.events.waits.get(names).values() if wait.is_open}
+    found = sorted(wait for wait in tx.events.waits.get(names).values() if wait.is_open)
+    by_task = ((TaskRef(wait.run, n), wait) for wait in found for n in wait.task_numbers)
+    waits = dict(islice(by_task, len(keys) * _MAX_LISTED_RUNS))
     views = [
         WaitingTaskView(run=ref.run, task=row.name, since=waits[ref].at) for ref, row in tx.tasks.load(waits).items()
     ]

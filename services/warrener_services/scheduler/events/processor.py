@@ -77,6 +77,7 @@ class EventInboxHandler:
         names = [f"{task}/{wait_type}" for task in tasks for wait_type in EVENT_WAIT_TYPES]
         names += [item.subject for item in items if item.type == EventProcessorInboxType.WAIT]
         self._waits = WaitChangeSet(journal, journal.rows.waits.get(names).values())
+        self._started: set[str] = set()
         self._expected_partitions: dict[str, list[TaskWaitTopicRow]] = {}
         self._announcements: dict[str, list[DatasetAnnouncement]] = defaultdict(list)
 
@@ -97,6 +98,7 @@ class EventInboxHandler:
         journal.changed_keys.update(
             (interest.topic.removeprefix(EXPECTED_TOPIC_PREFIX), interest.key) for interest in old ^ new
         )
+        self._waits.share(self._started)
         self._waits.save()
         rows.inbox_items.delete(item.id for item in handled)
         return len(handled) == len(self._items)
@@ -156,6 +158,9 @@ class EventInboxHandler:
             "deadline_at": datetime.fromisoformat(fields["deadline_at"]),
         }
         wait = TaskWaitRow(item.subject, due_at=self._journal.now, **fields)
+        if wait.name.endswith(DeferredWaitType.AWAITS):
+            self._waits.unshare(wait.name)
+            self._started.add(wait.name)
         old = self._waits.current.get(item.subject)
         if old is not None and old.conditions == wait.conditions and old.has_progress:
             conditions = load_conditions(old)
@@ -181,6 +186,8 @@ class EventInboxHandler:
 
     def _end_task_waits(self, task: str, output: str | None = None, attempt: int = 0) -> None:
         self._expected_partitions[task] = []
+        if self._waits.is_open(name := f"{task}/{DeferredWaitType.AWAITS}"):
+            self._waits.unshare(name)
         for wait_type in EVENT_WAIT_TYPES:
             wait = self._waits.current.get(f"{task}/{wait_type}")
             if wait is not None and wait.is_open and not self._cancel_external_job(wait):

@@ -1,17 +1,32 @@
-"""Saves changes to waits, and updates the topics they subscribe to and the priorities that awaited runs inherit."""
+"""Saves changes to waits, and updates the topics they subscribe to and the priorities that awaited runs inherit.
+
+Tasks of a run that begin the same wait together share it, so that it is checked and ended only once (see
+`TaskWaitRow`). Before the wait of one of these tasks is cancelled or replaced, each of them gets its own copy.
+"""
 
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from collections.abc import Collection, Iterable
 from itertools import islice
 
-from warrener.core.ids import RunId, get_run_shard
-from warrener.db.rows.events import INHERITANCE_TOPIC, InheritedUrgencyRow, TaskWaitRow, TaskWaitTopicRow
+from warrener.core.ids import RunId, TaskRef, get_run_shard
+from warrener.core.task_states import DeferredWaitType
+from warrener.db.rows.events import (
+    INHERITANCE_TOPIC,
+    InheritedUrgencyRow,
+    TaskWaitRow,
+    TaskWaitTopicRow,
+    format_task_numbers,
+)
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.events.journal import EventJournal
+from warrener.events.topics import format_wait_name
 from warrener.scheduling.alerts import Alert, AlertKind
 
+_MAX_TASKS_PER_WAIT = 100
+_COPY_COST, _CHARACTER_COST = 100_000, 10
 _MAX_DESCENDANT_RUNS = 50
 _MAX_INHERITANCE_DEPTH = 50
 """The maximum length of a chain of waiting runs through which a priority is inherited."""
@@ -23,6 +38,42 @@ class WaitChangeSet:
     def __init__(self, journal: EventJournal, stored: Iterable[TaskWaitRow]) -> None:
         self._journal, self._stored = journal, {wait.name: wait for wait in stored}
         self.current = dict(self._stored)
+        self._load(wait.leader for wait in self._stored.values() if wait.leader)
+
+    def _load(self, names: Iterable[str]) -> None:
+        found = self._journal.rows.waits.get({*names} - self.current.keys())
+        self._stored |= found
+        self.current |= found
+
+    def share(self, names: Iterable[str]) -> None:
+        """Let the tasks of these new waits share one wait wherever they differ only in their critical paths."""
+        groups = defaultdict[TaskWaitRow, list[TaskWaitRow]](list)
+        for wait in (self.current[name] for name in sorted(names)):
+            if wait.is_open:
+                groups[wait._replace(name="", n=0, path_s=0.0)].append(wait)
+        for group in groups.values():
+            group.sort(key=lambda wait: (-wait.path_s, wait.n))  # Awaited runs inherit the urgency of the leader.
+            for first in range(0, len(group), _MAX_TASKS_PER_WAIT):
+                leader, *followers = group[first : first + _MAX_TASKS_PER_WAIT]
+                self.current[leader.name] = leader._replace(followers=format_task_numbers(wait.n for wait in followers))
+                for wait in followers:
+                    self.current[wait.name] = wait._replace(leader=leader.name, is_open=False, due_at=None)
+
+    def is_open(self, name: str) -> bool:
+        """Return whether a task's wait, which may be shared, exists and has not ended."""
+        wait = self.current.get(name)
+        return wait is not None and self.current.get(wait.leader or name, wait).is_open
+
+    def unshare(self, name: str) -> None:
+        """Give each task that shares this wait its own copy of it."""
+        wait = self.current.get(name)
+        leader = wait and self.current.get(wait.leader or name)
+        if leader is None or not leader.followers:
+            return
+        names = [format_wait_name(TaskRef(leader.run, n), DeferredWaitType.AWAITS) for n in leader.task_numbers]
+        self._load(names)
+        self.current |= {other: self.current[other].with_state_of(leader) for other in names if other in self.current}
+        self._journal.cost += len(names) * (_COPY_COST + _CHARACTER_COST * len(leader.conditions + leader.progress))
 
     def close(self, wait: TaskWaitRow) -> None:
         """Mark a task's wait as ended, and resolve any alert about it. The wait's row is kept as long as its run."""

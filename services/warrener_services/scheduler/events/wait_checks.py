@@ -107,7 +107,7 @@ def check_waits(
 
 
 def end_wait(journal: EventJournal, waits: WaitChangeSet, wait: TaskWaitRow, result: WaitConditionResult) -> None:
-    """End a wait and wake its task."""
+    """End a wait and wake its tasks."""
     reason = result.reason or TaskWakeReason.REJECTED
     message = to_single_line(result.message, _MAX_MESSAGE_LENGTH)
     value = dump_json(result.value)
@@ -116,7 +116,7 @@ def end_wait(journal: EventJournal, waits: WaitChangeSet, wait: TaskWaitRow, res
     journal.cost += _CHARACTER_COST * len(value)
     waits.close(wait._replace(message=message))
     journal.changes.events.wakeups.append(
-        TaskWakeupRow(0, get_run_shard(wait.run), wait.run, wait.n, wait.ticket, reason, message, value)
+        TaskWakeupRow(0, get_run_shard(wait.run), wait.run, wait.n, wait.ticket, reason, message, value, wait.followers)
     )
     journal.shards_to_wake.add(get_run_shard(wait.run))
 

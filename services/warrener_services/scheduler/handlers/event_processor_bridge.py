@@ -8,9 +8,11 @@ items that tell the event processor what has changed.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections import deque
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
-from typing import Any
+from functools import lru_cache
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, TaskRef
@@ -23,11 +25,12 @@ from warrener.db.rows.events import (
     EventProcessorInboxType,
     TaskWakeReason,
     TaskWakeupRow,
+    format_task_numbers,
 )
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import CACHE_TOPIC, format_task_key, format_topic
 from warrener.messages.control import SchedulerWakeupMessage
-from warrener.scheduling.wait_state import CacheHit
+from warrener.scheduling.wait_state import CacheHit, TaskWaitState, parse_wait_state
 from warrener_services.scheduler.events.conditions.run_windows import get_time_key
 from warrener_services.scheduler.handlers.reports import fail_attempt
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets, succeed_from_cache, succeed_task
@@ -38,6 +41,7 @@ from warrener_services.scheduler.tick.outbox import format_event_prefix
 from warrener_services.scheduler.tick.tick import Tick
 
 _WAKEUP_BATCH_SIZE = 200
+_TASKS_PER_QUERY, _MAX_TASKS_PER_TICK = 100, 1_000
 
 
 def handle_wakeups(tick: Tick) -> None:
@@ -50,29 +54,64 @@ def handle_wakeups(tick: Tick) -> None:
     found = {wakeup.id: wakeup for wakeup in page}
     for exclusion in tick.cpu.get_exclusions("wakeups") if len(page) == limit else ():
         found |= {wakeup.id: wakeup for wakeup in tick.tx.events.list_wakeups(state.epochs, limit, exclusion)}
-    wakeups = [found[key] for key in sorted(found)]
-    rows = tick.tx.tasks.load([TaskRef(wakeup.run, wakeup.n) for wakeup in wakeups])
-    is_postponed = False
     tick.cpu.next_phase()
-    for wakeup in wakeups:
-        tick.current_row = ref = TaskRef(wakeup.run, wakeup.n)
-        if state.quarantine.holds(ref, tick.now) or not tick.owns(wakeup.shard):
-            continue
-        row = tick.tasks.get_current(rows[ref]) if ref in rows else None
-        if row is not None and not tick.cpu.allows(row):
-            is_postponed = True
-            continue
-        tick.changes.events.done_wakeups.append(wakeup.id)
-        if row is not None and wakeup.reason == TaskWakeReason.HAND_OVER:
-            with tick.cpu.step(row):
-                _release_cache_lead(tick, row, wakeup.ticket)
-        elif row is not None and row.state is TaskState.DEFERRED and not tick.fail_if_corrupt(row):
-            with tick.cpu.step(row):
-                _wake_task(tick, row, wakeup)
+    is_postponed = _apply_wakeups(tick, [found[key] for key in sorted(found)])
     tick.current_row = None
     state.events.has_wakeups = is_postponed or len(page) == limit
     if state.events.has_wakeups and not is_postponed:
         state.schedule_poll(tick.now)
+
+
+def _apply_wakeups(tick: Tick, wakeups: Sequence[TaskWakeupRow]) -> bool:
+    """Apply wakeups as far as the CPU budget allows, and return whether any are left for a later tick.
+
+    The tasks are read in small batches, because a page of shared waits has far more tasks than one tick can wake.
+    """
+    runs = tick.runs.read_many({wakeup.run for wakeup in wakeups})
+    tiers = {run.id: tick.cpu.get_tier(run) for run in runs.values()}
+    pending = deque(sorted(wakeups, key=lambda wakeup: tiers.get(wakeup.run, 0)))
+    is_postponed, read_count = False, 0
+    while pending and read_count < _MAX_TASKS_PER_TICK:
+        batch, refs = list[TaskWakeupRow](), list[TaskRef]()
+        while pending and len(refs) < _TASKS_PER_QUERY:
+            wakeup = pending.popleft()
+            if wakeup.run in runs and not tick.cpu.allows(runs[wakeup.run]):
+                is_postponed = True
+            elif tick.owns(wakeup.shard):
+                batch.append(wakeup)
+                refs += [TaskRef(wakeup.run, n) for n in wakeup.task_numbers]
+        tick.current_row = None
+        rows = tick.tx.tasks.load(refs)
+        read_count += sum(not tick.state.quarantine.holds(ref, tick.now) for ref in refs)
+        for wakeup in batch:
+            with tick.cpu.step(runs[wakeup.run]) if wakeup.run in runs else nullcontext():
+                is_postponed |= _apply_wakeup(tick, wakeup, rows)
+    if pending:
+        tick.state.schedule_poll(tick.now)
+    return is_postponed or bool(pending)
+
+
+def _apply_wakeup(tick: Tick, wakeup: TaskWakeupRow, rows: Mapping[TaskRef, TaskRow]) -> bool:
+    """Wake the tasks of a wakeup and remove them from it. Return whether the CPU budget has postponed any."""
+    numbers, remaining, is_postponed = wakeup.task_numbers, list[int](), False
+    for n in numbers:
+        tick.current_row = ref = TaskRef(wakeup.run, n)
+        if is_postponed or tick.state.quarantine.holds(ref, tick.now):
+            remaining.append(n)
+        elif ref in rows:
+            row = tick.tasks.get_current(rows[ref])
+            if is_postponed := not tick.cpu.allows(row):
+                remaining.append(n)
+            elif wakeup.reason == TaskWakeReason.HAND_OVER:
+                _release_cache_lead(tick, row, wakeup.ticket)
+            elif row.state is TaskState.DEFERRED and not tick.fail_if_corrupt(row):
+                _wake_task(tick, row, wakeup)
+    if not remaining:
+        tick.changes.events.done_wakeups.append(wakeup.id)
+    elif remaining != numbers:
+        rest = wakeup._replace(n=remaining[0], followers=format_task_numbers(remaining[1:]))
+        tick.changes.events.remaining_wakeups.append(rest)
+    return is_postponed
 
 
 def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
@@ -84,7 +123,7 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
     elif reason is TaskWakeReason.HIT:
         hit = CacheHit(**json.loads(wakeup.value)[0], message=wakeup.message)
         if state.has_output_files:
-            _resume_after_wait(tick, row, cache_hit=hit, cache_attempt="restore")
+            _resume_after_wait(tick, row, replace(state, ticket=None, cache_hit=hit, cache_attempt="restore"))
             _keep_queue_time(tick, row)
         else:
             succeed_from_cache(tick, row, TaskTransition.RESOLVE, hit)
@@ -92,12 +131,11 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
         (lead,) = json.loads(wakeup.value)
         tick.tasks.mark_dirty(row)
         row.cache_miss = lead["reason"]
-        _resume_after_wait(tick, row, leader_ticket=wakeup.ticket)
+        _resume_after_wait(tick, row, replace(state, ticket=None, leader_ticket=wakeup.ticket))
         if lead["has_followed"] or row.cache_attempts:
             _keep_queue_time(tick, row)
     elif reason is TaskWakeReason.MET:
-        last_await = state.last_await and replace(state.last_await, is_met=True)
-        _resume_after_wait(tick, row, conditions_met=True, awaited=wakeup.value, last_await=last_await)
+        _resume_after_wait(tick, row, _build_met_state(str(state.text), wakeup.value))
     elif reason is TaskWakeReason.UPSTREAM_FAILED:
         tick.transition(row, TaskTransition.UNDEFER)
         tick.transition(row, TaskTransition.UPSTREAM_FAIL, cause=AWAITED_RUN_FAILED, message=wakeup.message)
@@ -111,9 +149,16 @@ def _keep_queue_time(tick: Tick, row: TaskRow) -> None:
         restore_queue_times(tick, [(row, since, since)])
 
 
-def _resume_after_wait(tick: Tick, row: TaskRow, **wait_fields: Any) -> None:
-    tick.update_wait_state(row, ticket=None, **wait_fields)
-    tick.transition(row, TaskTransition.UNDEFER, message=None)
+@lru_cache(maxsize=1)  # The tasks of a shared wait get one object, which is then serialized only once.
+def _build_met_state(text: str, awaited: str) -> TaskWaitState:
+    """Return the wait state that follows a stored one when the task's `awaits` conditions are met."""
+    state = parse_wait_state(text)
+    last_await = state.last_await and replace(state.last_await, is_met=True)
+    return replace(state, ticket=None, conditions_met=True, awaited=awaited, last_await=last_await)
+
+
+def _resume_after_wait(tick: Tick, row: TaskRow, state: TaskWaitState) -> None:
+    tick.transition(row, TaskTransition.UNDEFER, message=None, wait_state=state)
     start_task(tick, row)
 
 
@@ -178,7 +223,7 @@ def notify_event_processor(tick: Tick) -> bool:
     ]
     if updates := {
         (format_topic("runs", project, name), get_time_key(time))
-        for project, name, time in (*tick.outbox.changed_runs, *occurrences)
+        for project, name, time in {*tick.outbox.changed_runs, *occurrences}
     }:
         tick.add_inbox_item(EventProcessorInboxType.RUNS, "", dump_json(sorted(updates)))
     if ended := [entry.deployed for entry in tick.changes.schedules.backfills if entry.finished_at]:

@@ -30,6 +30,7 @@ from warrener.workflows.planning.unresolved_spec import (
     parse_unresolved_spec,
     resolve_spec,
 )
+from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.child_runs import cancel_child, start_child_run
 from warrener_services.scheduler.lifecycle.maps import (
@@ -321,6 +322,8 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
         if has_waited or check_delay_and_approval(tick, row):
             _start_workerless_task(tick, row, unresolved_spec, results)
         return False
+    if unresolved_spec.get("attempt") and TEMPLATE_OPEN not in row.spec and "target_settings" not in unresolved_spec:
+        return True  # The spec is built when it is dispatched, and has no template whose errors could be found now.
     spec = serialize_spec(
         row,
         resolve_spec(

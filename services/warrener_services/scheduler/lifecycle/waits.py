@@ -93,7 +93,7 @@ def list_run_ancestry(tick: Tick, run: RunId) -> list[RunRow]:
 def start_wait(
     tick: Tick, row: TaskRow, wait_type: DeferredWaitType, conditions: Sequence[Condition], *, ticket: str | None = None
 ) -> None:
-    """Defer a task, and send its conditions to the event processor. Pass `ticket` to resume an earlier wait."""
+    """Defer a task, and send its conditions to the event processor. Pass `ticket` to resume or share a wait."""
     ticket = ticket or new_token(tick.config.rng)
     priority, deadline_at, path_s = row.own_urgency
     fields = {
@@ -135,11 +135,13 @@ def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], resu
     )
     last, digest = row.wait_state.last_await, compute_short_digest(dump_conditions(conditions))
     if last is None or last.digest != digest:
-        tick.update_wait_state(row, last_await=LastAwaitRecord(digest, tick.now))
+        last = LastAwaitRecord(digest, tick.now)
+        tick.update_wait_state(row, last_await=last)
     elif last.is_met:
         tick.update_wait_state(row, conditions_met=True)
         return True
-    start_wait(tick, row, DeferredWaitType.AWAITS, conditions)
+    ticket = tick.tasks.await_tickets.setdefault((row.run, last), new_token(tick.config.rng))
+    start_wait(tick, row, DeferredWaitType.AWAITS, conditions, ticket=ticket)
     if row.parent is not None:  # A waiting item occupies no slot, and the conditions of later items may already be met.
         tick.state.maps.mark_pending(TaskRef(row.run, row.parent))
         tick.state.schedule_poll(tick.now)
@@ -159,10 +161,15 @@ def assign_defer_token(tick: Tick, row: TaskRow) -> None:
     Each try gets its own token. An attempt that replaces a lost one reuses the token.
     """
     state = row.wait_state
-    if row.policy.uses_events and state.token_tries != row.tries and "defer" in row.parse_spec().get("data", ()):
+    if row.policy.uses_events and state.token_tries != row.tries and _has_data_field(row, "defer"):
         token = f"{row.run}.{row.n}.{tick.config.rng.getrandbits(128):032x}"
         tokens = (*state.defer_tokens, token)[-_MAX_DEFER_TOKENS:]
         tick.update_wait_state(row, token_tries=row.tries, defer_tokens=tokens)
+
+
+def _has_data_field(row: TaskRow, name: str) -> bool:
+    """Return whether a task has a field such as `defer`. The text search saves most tasks the parsing of their spec."""
+    return f'"{name}"' in row.spec and name in row.parse_spec().get("data", ())
 
 
 def check_cache(tick: Tick, row: TaskRow) -> bool:
@@ -173,7 +180,7 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
     state = row.wait_state
     if not row.policy.uses_events or state.leader_ticket or state.cache_attempt or state.is_uncacheable:
         return True
-    unresolved_spec = parse_unresolved_spec(row)
+    unresolved_spec = parse_unresolved_spec(row) if '"cache"' in row.spec else {}
     if (cache := unresolved_spec.get("data", {}).get("cache")) is None:
         return True
     try:

@@ -16,6 +16,7 @@ from warrener.db.changes import TaskChanges
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
 from warrener.scheduling.task_policy import TaskPolicy
+from warrener.scheduling.wait_state import LastAwaitRecord
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
 
@@ -37,6 +38,8 @@ class TickTasks:
         """The tasks that became ready after their start deadline, each with the name of its last dependency."""
         self.new_helpers: dict[RunId, list[TaskRow]] = {}
         """The tasks that this tick has added to delete, check or recreate temporary outputs, in ascending order."""
+        self.await_tickets: dict[tuple[RunId, LastAwaitRecord], str] = {}
+        """The tickets of the waits for `awaits` conditions that began in this tick. Equal waits share a ticket."""
         self._propagated = self._counted = 0  # Positions in `finished`.
         self._runs_with_new_tasks: set[RunId] = set()  # The runs that already had tasks and got more in this tick.
 
