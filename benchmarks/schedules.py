@@ -14,7 +14,7 @@ from benchmarks.installation import BenchmarkInstallation, make_call_workflow
 from benchmarks.metrics import percentile
 from tests.support.load.bulk_deploy import deploy_workflows
 from tests.support.waiting import wait_until
-from warrener.core.field_types import MAX_DATETIME
+from warrener.core.timezones import MAX_DATETIME
 from warrener.db import tables
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.schedules import WorkflowDeploymentRow, build_schedule_name, get_schedule_shard

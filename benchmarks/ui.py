@@ -40,7 +40,7 @@ from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.process import ManagedProcess, find_free_port
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer, build_ui_settings, connect_to_ui_server, post_login_code
-from warrener.api.base import API_PREFIX
+from warrener.api.links import API_PREFIX
 from warrener.api.runs import RunDetailView
 from warrener.config.settings import Settings
 from warrener.db.base import Store

@@ -331,6 +331,20 @@ def test_client_commands_do_not_import_server_modules(terminal: Terminal) -> Non
         assert not loaded & HEAVY, args
 
 
+def test_commands_that_only_read_import_little(terminal: Terminal) -> None:
+    run = terminal.submit("hello.yaml")
+    terminal.run("status", run, "--watch")
+    task = json.loads(terminal.run("status", run, "--json").stdout)["tasks"][0]["name"]
+    commands = f"status {run}", f"status {run}/{task}", f"logs {run}/{task}", f"why {run}", "runs --since 1h --tag a"
+    for command in (*commands, "runs", "--help"):
+        done = terminal.run(*command.split(), PYTHONPROFILEIMPORTTIME="1")
+        assert done.returncode == 0, done.stderr
+        loaded = set(re.findall(r"\| +([\w.]+)$", done.stderr, re.MULTILINE))
+        assert not loaded & {"pydantic", "asyncio", "httpx", "ssl", "yaml", "jinja2", "structlog"}, command
+        assert "importlib.metadata" not in loaded or command == "--help", command
+        assert sum(name.startswith("warrener") for name in loaded) <= 60, command
+
+
 def test_second_up_in_same_directory_is_rejected(terminal: Terminal) -> None:
     second = terminal.run("up")
     assert second.returncode == 2

@@ -15,7 +15,7 @@ import httpx
 
 from tests.support.event_loop import InlineExecutorLoop
 from tests.support.scheduler_harness import SchedulerHarness, run_sync
-from warrener.api.base import API_PREFIX
+from warrener.api.links import API_PREFIX
 from warrener.broker.base import BrokerDelivery
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet

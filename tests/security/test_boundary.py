@@ -9,10 +9,10 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, insert_run, job
 from warrener.core.errors import FailureCause
-from warrener.core.field_types import MIN_DATETIME
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
+from warrener.core.timezones import MIN_DATETIME
 from warrener.db.rows.runs import RunFilter
 from warrener.messages.base import decode
 from warrener.messages.events import AlertMessage

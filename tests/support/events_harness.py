@@ -12,9 +12,10 @@ import httpx
 
 from tests.support.scheduler_harness import call, run_sync
 from tests.support.schedules_harness import SchedulesHarness
+from warrener.client.blocking import get_result
 from warrener.client.connection import BlockingGatewayConnection
 from warrener.client.requests import HttpRequest
-from warrener.client.sync_client import Client, _CombinedClientApi, _get_result
+from warrener.client.sync_client import Client, _CombinedClientApi
 from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import RunId, get_run_shard
 from warrener.core.json_utils import dump_json
@@ -82,7 +83,7 @@ class InProcessClient(Client):
         self._wrapped = _CombinedClientApi(self._connection)
 
     def _send(self, request: HttpRequest) -> Any:
-        return _get_result(self._connection.send(request))
+        return get_result(self._connection.send(request))
 
 
 class EventsHarness(SchedulesHarness):

@@ -50,5 +50,6 @@ def isolate_process() -> None:
         if name.upper().startswith(("WARRENER_", "OTEL_")) and name not in _KEPT_VARIABLES:
             del os.environ[name]
     os.environ.pop("XDG_CONFIG_HOME", None)
+    os.environ.pop("XDG_CACHE_HOME", None)
     os.environ["HOME"] = os.environ[HOME_VARIABLE] = str(home)
     os.environ["WARRENER_STATE"] = str(get_default_state_dir())

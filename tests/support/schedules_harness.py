@@ -10,8 +10,8 @@ from typing import Any
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, run_sync
 from warrener.api.schedules import BackfillRequest, BackfillView, DeployRequest, DeployResponse, PauseScheduleRequest
-from warrener.core.field_types import MAX_DATETIME
 from warrener.core.ids import RunId
+from warrener.core.timezones import MAX_DATETIME
 from warrener.db.rows.schedules import ScheduleOccurrenceRow
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import schedules as routes

@@ -12,9 +12,6 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 from warrener.api.tables import RowList
 from warrener.core.field_types import MAX_RESPONSE_ITEMS, LongString, SanitizeForStorage
 
-API_PREFIX = "/api/v1"
-"""The path prefix of all routes of the REST API, except for the health check."""
-
 MAX_PAGE_SIZE = 1000
 """The maximum number of items in one page of a response."""
 

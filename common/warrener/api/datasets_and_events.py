@@ -21,12 +21,12 @@ from warrener.core.field_types import (
     MessageText,
     SanitizeForStorage,
     Seconds,
+    SecretReference,
     SequenceNumber,
     ShortString,
     UtcDatetime,
 )
 from warrener.core.json_utils import Json
-from warrener.core.redaction import SecretReference
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.messages.base import KeyText, NameText, NoteText

@@ -10,6 +10,9 @@ from urllib.parse import quote
 
 from warrener.core.ids import ITEM_NAME_PATTERN
 
+API_PREFIX = "/api/v1"
+"""The path prefix of all routes of the REST API, except for the health check."""
+
 
 def is_path_segment(name: str) -> bool:
     """Return whether a name remains one segment of a URL's path, even if something decodes and normalizes the path."""

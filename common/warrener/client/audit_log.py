@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING
 
-from warrener.api.runs import AuditEntryView
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.json_utils import Json
+
+if TYPE_CHECKING:
+    from warrener.api.runs import AuditEntryView
 
 _MAX_CHANGE_CHARS = 200
 _OPTION_LABELS = {

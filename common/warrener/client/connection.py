@@ -6,15 +6,17 @@ import json
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
-from warrener.api.admin import GatewayHealthView
 from warrener.client.gateway_address import GatewayAddress, parse_gateway_url
 from warrener.client.requests import TIMEOUT_S, HttpRequest
 from warrener.client.responses import RequestRetrier, build_unavailable_error, parse_response, parse_view
 from warrener.client.transport import BlockingHttpTransport, HttpResponse
 from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError, describe_error
 from warrener.core.json_utils import Json
+
+if TYPE_CHECKING:
+    from warrener.api.admin import GatewayHealthView
 
 T = TypeVar("T")
 BusyCallback = Callable[[OverloadedError, float], None]
@@ -69,6 +71,8 @@ class GatewayConnection(ABC):
 
     async def get_health(self) -> GatewayHealthView:
         """Return the gateway's health report, which it also sends with an error status. There are no retries."""
+        from warrener.api.admin import GatewayHealthView
+
         response = await self._send_once("GET", "/health", b"", TIMEOUT_S)
         try:
             return parse_view(GatewayHealthView, json.loads(response.body))

@@ -5,16 +5,21 @@ from __future__ import annotations
 import getpass
 import os
 import re
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 from warrener.client.local_server import LocalServerSession, is_gateway_configured
-from warrener.client.state_directory import GATEWAY_SOCKET, SERVER_LOCK, read_record
-from warrener.config.config_file import load_configuration
-from warrener.config.settings import Settings
+from warrener.client.state_directory import GATEWAY_SOCKET, SERVER_LOCK, get_default_state_dir, read_record
+from warrener.config.client_settings import read_client_settings
+from warrener.config.config_file import NO_CONFIGURATION, load_configuration
 from warrener.core.errors import InvalidRequestError
 from warrener.core.redaction import redact_secrets
+
+if TYPE_CHECKING:
+    from warrener.config.settings import Settings
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,22 +87,29 @@ def resolve_gateway_address(
     if isinstance(gateway, GatewayAddress):
         return gateway
     if gateway:
-        return build_gateway_address(Settings.read(gateway=gateway), token)
+        return _build_address(read_client_settings(NO_CONFIGURATION, gateway=gateway), token, None)
     configuration = load_configuration(directory, profile)
     if token:
         configuration.protect_credential("token")
     session = None if is_gateway_configured(configuration) else LocalServerSession(configuration, directory)
-    return build_gateway_address(configuration.read_settings(Settings), token, session=session)
+    return _build_address(read_client_settings(configuration), token, session)
 
 
 def build_gateway_address(
     settings: Settings, token: str | None = None, *, session: LocalServerSession | None = None
 ) -> GatewayAddress:
     """Return the address of the gateway that the settings name. Raise `InvalidRequestError` if it is invalid."""
-    address = parse_gateway_url(
-        settings.gateway_url, settings.token.partition(",")[0].strip() if token is None else token
-    )
-    is_distributed = bool(settings.gateway or settings.join or not settings.has_memory_broker)
+    return _build_address(vars(settings), token, session)
+
+
+def _build_address(
+    settings: Mapping[str, Any], token: str | None, session: LocalServerSession | None
+) -> GatewayAddress:
+    url = settings.get("gateway") or settings.get("listen")
+    url = url or f"unix:{Path(settings.get('state') or get_default_state_dir(), GATEWAY_SOCKET).absolute()}"
+    address = parse_gateway_url(url, settings.get("token", "").partition(",")[0].strip() if token is None else token)
+    has_broker = not settings.get("broker", "memory:").startswith("memory:")
+    is_distributed = bool(settings.get("gateway") or settings.get("join") or has_broker)
     return replace(address, is_distributed=is_distributed, session=session)
 
 

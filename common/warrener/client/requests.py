@@ -1,4 +1,7 @@
-"""The HTTP request type, and helpers that validate and serialize the arguments of client methods."""
+"""The HTTP request type, and helpers that validate and serialize the arguments of client methods.
+
+The functions import pydantic themselves, because commands that only read load this module and do not need it.
+"""
 
 from __future__ import annotations
 
@@ -12,18 +15,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, unquote, urlencode
 
-from pydantic import ValidationError
-from pydantic_core import from_json
-
-from warrener.api.base import API_PREFIX
-from warrener.api.links import is_path_segment
-from warrener.api.runs import RunRequest
+from warrener.api.links import API_PREFIX, is_path_segment
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
 from warrener.core.ids import ITEM_NAME_PATTERN
 from warrener.core.json_utils import Json, dump_json_unicode
-from warrener.core.validation_messages import find_non_json, format_error_detail, format_problems
 
 if TYPE_CHECKING:
+    from warrener.api.runs import RunRequest
     from warrener.client.workflow_builder import WorkflowBuilder
     from warrener.sdk.decorators import WorkflowFunction
 
@@ -158,6 +156,10 @@ def serialize_run(run: RunRequest) -> str:
     Raises:
         InvalidWorkflowError: If the parameters cannot be represented as JSON.
     """
+    from pydantic_core import from_json
+
+    from warrener.core.validation_messages import find_non_json, format_problems
+
     fields: dict[str, Json] = {"key": run.key or secrets.token_hex(10)}
     if run.params:
         fields["params"] = run.params
@@ -251,6 +253,11 @@ def build_run_request(params: Mapping[str, Json] | None, **fields: Any) -> RunRe
 
 def validate_run_request(run: RunRequest | Mapping[str, Any]) -> RunRequest:
     """Convert a mapping to a `RunRequest` if necessary. Invalid values raise `InvalidWorkflowError`."""
+    from pydantic import ValidationError
+
+    from warrener.api.runs import RunRequest
+    from warrener.core.validation_messages import format_error_detail
+
     if isinstance(run, RunRequest):
         return run
     try:

@@ -5,13 +5,9 @@ from __future__ import annotations
 import json
 import secrets
 import time
-from collections.abc import Callable
 from functools import cache
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from pydantic import TypeAdapter, ValidationError
-
-from warrener.api.runs import RunDetailView
 from warrener.client.gateway_address import GatewayAddress
 from warrener.client.requests import HttpRequest
 from warrener.client.transport import ConnectError, HttpResponse
@@ -30,7 +26,11 @@ from warrener.core.errors import (
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
-from warrener.core.validation_messages import format_error_detail
+
+if TYPE_CHECKING:
+    from pydantic import TypeAdapter
+
+    from warrener.api.runs import RunDetailView
 
 V = TypeVar("V")
 MAX_TRIES = 4
@@ -173,7 +173,11 @@ def _parse_problems(response: HttpResponse, address: GatewayAddress) -> list[str
     return [str(problem) for problem in problems]
 
 
-_get_adapter: Callable[[Any], TypeAdapter[Any]] = cache(TypeAdapter)
+@cache
+def _get_adapter(view: Any) -> TypeAdapter[Any]:
+    from pydantic import TypeAdapter
+
+    return TypeAdapter(view)
 
 
 def parse_view(view: type[V], value: Json) -> V:
@@ -182,8 +186,12 @@ def parse_view(view: type[V], value: Json) -> V:
     Raises:
         GatewayUnavailableError: If the body does not match, which means that the server is not a gateway.
     """
+    from pydantic import ValidationError  # Commands that only read load this module, and do not need pydantic.
+
+    from warrener.core.validation_messages import format_error_detail
+
     try:
-        parsed: V = _get_adapter(view).validate_python(value)
+        parsed: V = _get_adapter(cast("Any", view)).validate_python(value)
     except ValidationError as error:
         raise GatewayUnavailableError(
             f"the response is not a valid gateway response: {format_error_detail(error.errors()[0])}"

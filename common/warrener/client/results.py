@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from warrener.client.blocking import blocking
 from warrener.client.endpoints.return_values import read_run_result
-from warrener.client.sync_client import blocking
 
 load_run_result = blocking(read_run_result)
 """`read_run_result` for a `Client`."""

@@ -19,7 +19,8 @@ from itertools import islice
 from typing import Literal, NamedTuple, TextIO, TypeVar
 
 from warrener.api.runs import RunDetailView
-from warrener.api.tasks import MapItemsView, TaskView
+from warrener.api.tasks import TaskView
+from warrener.client.map_progress import format_map_progress
 from warrener.client.sync_client import Client
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.durations import format_elapsed
@@ -116,15 +117,6 @@ def get_display_state(task: TaskView) -> str:
         return TaskState.RUNNING if is_running or task.wait_type == "callback" else TaskState.WAITING
     is_pending = task.state is TaskState.RUNNING and task.progress is not None and task.progress.is_waiting
     return "queued" if is_pending or task.state in (TaskState.READY, TaskState.DISPATCHED) else task.state
-
-
-def format_map_progress(items: MapItemsView) -> str:
-    """Format the progress of a map, such as `12/500 done, 4 running, 3 failed`. Only succeeded items count as done."""
-    states = ("running", "failed", "expired", "cancelled", "upstream_failed", "skipped")
-    others = [f"{items.counts[state]} {state.replace('_', ' ')}" for state in states if items.counts.get(state)]
-    done = items.counts.get(TaskState.SUCCEEDED, 0)
-    cached = f" ({items.cached} cached, {done - items.cached} ran)" if items.cached else ""
-    return ", ".join([f"{done}/{items.size} done{cached}", *others])
 
 
 def _get_start_time(run: RunDetailView) -> datetime:

@@ -19,14 +19,14 @@ thread and inside a running event loop, and Ctrl-C interrupts it like any other 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
-from functools import wraps
 from threading import Lock
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from warrener.api.runs import RunDetailView, SubmittedRun
+from warrener.client.blocking import BlockingWrapper, blocking, get_result
 from warrener.client.connection import BlockingGatewayConnection, BusyCallback
 from warrener.client.endpoints.admin import AdminApi
 from warrener.client.endpoints.code_packages import CodePackageApi
@@ -45,45 +45,8 @@ if TYPE_CHECKING:  # These modules are imported on first use, because most CLI c
     from warrener.client.blocking_function_calls import FunctionCallThread, RemoteExecutor
     from warrener.client.workflow_files import LoadedWorkflow
 
-A = TypeVar("A")
-A_co = TypeVar("A_co", covariant=True)
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-class _BlockingWrapper(Generic[A_co]):
-    """An object whose `blocking` methods call the coroutine methods of another object."""
-
-    def __init__(self, wrapped: A_co) -> None:
-        self._wrapped = wrapped
-
-
-def blocking(method: Callable[Concatenate[A, P], Awaitable[T]]) -> Callable[Concatenate[_BlockingWrapper[A], P], T]:
-    """Convert a coroutine method to a blocking method with the same signature and docstring.
-
-    If the method has `**kwargs`, mypy requires its `self` to be positional-only.
-    """
-
-    @wraps(method)
-    def call(self: _BlockingWrapper[A], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return _get_result(method(self._wrapped, *args, **kwargs))
-
-    return call
-
-
-def _get_result(awaitable: Awaitable[T]) -> T:
-    """Run an awaitable that never suspends, and return its result."""
-    steps = awaitable.__await__()
-    try:
-        next(steps)
-    except StopIteration as finished:
-        result: T = finished.value
-        return result
-    steps.close()
-    raise RuntimeError("a client method awaited something other than its connection")
-
-
-class Run(_BlockingWrapper[AsyncRun]):
+class Run(BlockingWrapper[AsyncRun]):
     """A handle for a run that the gateway has accepted.
 
     Attributes:
@@ -106,7 +69,7 @@ class Run(_BlockingWrapper[AsyncRun]):
     def _repr_html_(self) -> str:
         """Show the run's current state in a notebook, or only the handle if the state cannot be read."""
         try:
-            return _get_result(self._wrapped._render_status())  # noqa: SLF001
+            return get_result(self._wrapped._render_status())  # noqa: SLF001
         except WarrenerError:
             return self._wrapped._repr_html_()
 
@@ -124,7 +87,7 @@ class Run(_BlockingWrapper[AsyncRun]):
         updates = self._wrapped.watch()
         with suppress(StopAsyncIteration):
             while True:
-                yield _get_result(anext(updates))
+                yield get_result(anext(updates))
 
 
 class _CombinedClientApi(RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi):
@@ -134,7 +97,7 @@ class _CombinedClientApi(RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi,
         return Run(AsyncRun(self, self._connection, run, traced))
 
 
-class Client(_BlockingWrapper[_CombinedClientApi]):
+class Client(BlockingWrapper[_CombinedClientApi]):
     """A blocking client for the gateway. It is safe to use from several threads, and in forked processes."""
 
     def __init__(

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import os
 import re
-import tomllib
 import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -32,7 +31,7 @@ S = TypeVar("S", bound="Settings")
 CONFIG_FILE = "warrener.toml"
 PROFILE_VARIABLE = "WARRENER_PROFILE"
 _PREFIX = "WARRENER_"
-_JOB_VARIABLE = "WARRENER_ATTEMPT"
+JOB_VARIABLE = "WARRENER_ATTEMPT"
 _FILE_KEY_SUFFIX = FILE_SUFFIX.lower()
 
 PATH_SETTINGS = frozenset(
@@ -169,6 +168,10 @@ class Configuration:
             raise InvalidSettingsError("\n".join(problems))
 
 
+NO_CONFIGURATION = Configuration("", {}, (), ())
+"""The configuration for which only the environment counts."""
+
+
 def _read_text(value: ConfiguredValue) -> str:
     if value.key == value.setting or not value.text:
         return value.text
@@ -189,8 +192,8 @@ def load_configuration(directory: Path | None = None, profile: str | None = None
             one of the user's credentials to a server that the user has not configured.
     """
     profile = profile or os.environ.get(PROFILE_VARIABLE, "")
-    if _JOB_VARIABLE in os.environ and not profile:
-        return Configuration("", {}, (), ())
+    if JOB_VARIABLE in os.environ and not profile:
+        return NO_CONFIGURATION
     user_file = get_user_config_path()
     project_file = _find_project_file(directory)
     files = [file for file in dict.fromkeys((user_file, project_file)) if file and os.path.isfile(file)]  # noqa: PTH113
@@ -273,6 +276,8 @@ def _suggest(name: str, known: Iterable[str]) -> str:
 
 def _parse_file(file: Path) -> tuple[list[ConfiguredValue], list[str]]:
     """Return the entries of a file, and the names of its profiles."""
+    import tomllib
+
     try:
         text = file.read_text(encoding="utf-8")
         top_level = tomllib.loads(text)

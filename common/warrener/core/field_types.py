@@ -11,13 +11,16 @@ value, or adding a duration to it, would fail later, when it is too late to reje
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime
+from datetime import datetime
 from email.errors import MessageError
 from email.headerregistry import Address
 from typing import Annotated, Any
 
 from pydantic import AfterValidator, AwareDatetime, BeforeValidator, Field, ValidationError, WrapValidator
 from pydantic_core import PydanticCustomError
+
+from warrener.core.redaction import is_secret_reference
+from warrener.core.timezones import to_utc
 
 MAX_INT32 = 2**31 - 1
 """The largest value of an integer column."""
@@ -70,25 +73,6 @@ MAX_RESPONSE_ITEMS = 100_000
 """The maximum number of items in a response that this installation produces itself."""
 
 
-MIN_DATETIME = datetime(2, 1, 1, tzinfo=UTC)
-MAX_DATETIME = datetime(9998, 12, 31, 23, 59, 59, 999_999, tzinfo=UTC)
-
-
-def to_utc(timestamp: datetime) -> datetime:
-    """Convert a timezone-aware datetime to UTC.
-
-    Raises:
-        ValueError: If the result is outside the range from `MIN_DATETIME` to `MAX_DATETIME`.
-    """
-    try:
-        found = timestamp.astimezone(UTC)
-    except OverflowError:
-        found = None
-    if found is None or not MIN_DATETIME <= found <= MAX_DATETIME:
-        raise ValueError(f"a timestamp must be between {MIN_DATETIME.date()} and {MAX_DATETIME.date()} in UTC")
-    return found
-
-
 def _validate_datetime(value: Any, handler: Any) -> datetime:
     try:
         timestamp: datetime = handler(value)
@@ -117,3 +101,12 @@ def validate_email_address(text: str) -> str:
     except (MessageError, IndexError, ValueError):  # The `email` package can raise any of these.
         pass
     raise ValueError(f"{text[:80]!r} is not an email address such as ada@example.org")
+
+
+def _validate_secret_reference(text: str) -> str:
+    if not is_secret_reference(text):
+        raise ValueError("write secret://NAME, and keep the value in a file of that name in WARRENER_SECRETS")
+    return text
+
+
+SecretReference = Annotated[str, Field(max_length=1_000), AfterValidator(_validate_secret_reference)]

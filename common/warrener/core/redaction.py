@@ -12,10 +12,8 @@ A secret reference, `secret://NAME`, stands for the content of a file on a worke
 from __future__ import annotations
 
 import re
-from typing import Annotated, Final
+from typing import Final
 from urllib.parse import urlsplit, urlunsplit
-
-from pydantic import AfterValidator, Field
 
 _URL_PASSWORD_REGEX = r"""
     (?P<url>(?P<store>(?<=postgres)|(?<=postgresql))? ://(?!\[)[^\s:/]*+) :
@@ -86,15 +84,6 @@ def is_secret_reference(text: str) -> bool:
     return (
         text.startswith(SECRET_PREFIX) and SECRET_NAME_PATTERN.fullmatch(text.removeprefix(SECRET_PREFIX)) is not None
     )
-
-
-def _validate_secret_reference(text: str) -> str:
-    if not is_secret_reference(text):
-        raise ValueError("write secret://NAME, and keep the value in a file of that name in WARRENER_SECRETS")
-    return text
-
-
-SecretReference = Annotated[str, Field(max_length=1_000), AfterValidator(_validate_secret_reference)]
 
 
 # These patterns run on untrusted input, so they must take linear time. Each repetition either ends where the next part

@@ -148,3 +148,22 @@ def get_next_wall_time(text: str, after: datetime) -> datetime:
         for n in range(3)
         if (instant := resolve_wall_time(datetime.combine(today + n * DAY, wall), zone)) > after
     )
+
+
+MIN_DATETIME = datetime(2, 1, 1, tzinfo=UTC)
+MAX_DATETIME = datetime(9998, 12, 31, 23, 59, 59, 999_999, tzinfo=UTC)
+
+
+def to_utc(timestamp: datetime) -> datetime:
+    """Convert a timezone-aware datetime to UTC.
+
+    Raises:
+        ValueError: If the result is outside the range from `MIN_DATETIME` to `MAX_DATETIME`.
+    """
+    try:
+        found = timestamp.astimezone(UTC)
+    except OverflowError:
+        found = None
+    if found is None or not MIN_DATETIME <= found <= MAX_DATETIME:
+        raise ValueError(f"a timestamp must be between {MIN_DATETIME.date()} and {MAX_DATETIME.date()} in UTC")
+    return found

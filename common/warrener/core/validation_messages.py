@@ -9,11 +9,12 @@ import typing
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Any
-
-from pydantic import BaseModel, ValidationError
+from typing import TYPE_CHECKING, Any
 
 from warrener.core.json_utils import Json
+
+if TYPE_CHECKING:
+    from pydantic import BaseModel, ValidationError
 
 JsonPath = tuple[str | int, ...]
 """The location of a value in a JSON document, as the keys and list indexes that lead to it."""
@@ -387,6 +388,8 @@ def _list_model_fields(model: type[BaseModel], location: tuple[str | int, ...]) 
 
 
 def _find_model(annotation: Any) -> type[BaseModel] | None:
+    from pydantic import BaseModel
+
     if isinstance(annotation, type) and issubclass(annotation, BaseModel):
         return annotation
     return next((model for part in typing.get_args(annotation) if (model := _find_model(part))), None)

@@ -45,8 +45,8 @@ from sqlalchemy import (
 from sqlalchemy.schema import SchemaItem
 
 from warrener.core.errors import StoreRejectedError
-from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.ids import DEFAULT_PROJECT, RANDOM_PREFIX_LENGTH
+from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME
 from warrener.db.rows import events
 from warrener.db.rows.alerts import EmailAddressRow, NotificationRow
 from warrener.db.rows.configuration import ConfigFileRow, SettingRow

@@ -9,10 +9,10 @@ import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 
-from warrener.core.field_types import MAX_DATETIME
+from warrener.core.durations import parse_duration
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
-from warrener.core.timezones import SUPPORTED_YEARS, format_timestamp, get_timezone
+from warrener.core.timezones import MAX_DATETIME, SUPPORTED_YEARS, format_timestamp, get_timezone
 from warrener.core.validation_messages import format_location, suggest_name
 from warrener.db.base import Transaction
 from warrener.db.queries.events import EventQueries
@@ -22,7 +22,6 @@ from warrener.db.rows.schedules import WorkflowDeploymentRow, build_schedule_nam
 from warrener.events.datasets import update_freshness
 from warrener.events.journal import EventJournal, build_dead_letter_alert
 from warrener.events.topics import format_source_topic, format_topic, get_display_name, split_data_path
-from warrener.scheduling.retries import parse_duration
 from warrener.scheduling.timetables.relative_windows import parse_window
 from warrener.scheduling.timetables.schedule import EPSILON
 from warrener.workflows.planning.graph import format_cycle

@@ -30,9 +30,9 @@ from typing import IO, Any, BinaryIO, NamedTuple
 from cachetools import FIFOCache
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, describe_error
-from warrener.core.field_types import MIN_DATETIME
 from warrener.core.ids import RunId, is_project_name, is_run_id, is_valid_name
 from warrener.core.task_kinds import TaskKind
+from warrener.core.timezones import MIN_DATETIME
 from warrener.core.validation_messages import find_non_json
 from warrener.db.rows.retention import ArchiveRow
 from warrener.fs.safe_io import MAX_INPUT_BYTES, get_filesystem_time_s, read_lines_limited

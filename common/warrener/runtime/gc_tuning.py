@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import gc
 
 GC_THRESHOLDS = (10_000, 20, 20)
@@ -14,3 +15,11 @@ By default, Python collects after every 700 new objects, which takes a tenth of 
 def set_gc_thresholds() -> None:
     """Make this process run the cyclic garbage collector less often than Python's default."""
     gc.set_threshold(*GC_THRESHOLDS)
+
+
+def skip_collection_at_exit() -> None:
+    """Leave it to the operating system to free the modules at exit. Python would spend a tenth of a command's time.
+
+    Do not call this in a process that imports a user's module, whose open files may rely on that collection.
+    """
+    atexit.register(gc.freeze)

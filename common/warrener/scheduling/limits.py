@@ -13,8 +13,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import NamedTuple, TypeVar
 
+from warrener.core.durations import parse_duration
 from warrener.core.validation_messages import suggest_name
-from warrener.scheduling.retries import format_duration, parse_duration
+from warrener.scheduling.retries import format_duration
 
 LIMIT_NAME_PATTERN = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._:-]{0,62}[A-Za-z0-9])?")
 LIMIT_FAMILY_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]{0,62}\*")

@@ -26,6 +26,7 @@ from pydantic import (
     model_validator,
 )
 
+from warrener.core.durations import MAX_DURATION, parse_duration
 from warrener.core.errors import FailureCause
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.sizes import SIZE_REGEX, parse_size
@@ -38,34 +39,6 @@ if TYPE_CHECKING:
 JITTER = 0.1
 """Retry delays vary randomly by ± this fraction, so that tasks that failed together are not retried together."""
 
-MAX_DURATION = timedelta(days=3650)
-"""The maximum value of any duration in a workflow."""
-
-_UNITS_S = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0}
-_NUMBER = r"\d{1,12}(?:\.\d{1,9})?"
-_DURATION_PART = re.compile(rf"({_NUMBER})(ms|s|m|h|d)")
-_DURATION_PATTERN = re.compile(rf"(?:{_DURATION_PART.pattern})+")
-_DURATION_HINT = "write a number of seconds, or a number with a unit: 500ms, 30s, 5m, 2h, 1d, 1h30m"
-
-
-def parse_duration(value: Any) -> timedelta:
-    """Parse a duration from a number of seconds or from text such as `1h30m`.
-
-    Raises:
-        ValueError: If the value is invalid. The message explains the expected format.
-    """
-    if isinstance(value, timedelta):
-        seconds = value.total_seconds()
-    elif isinstance(value, bool) or not isinstance(value, (int, float, str)):
-        raise ValueError(f"expected a duration; {_DURATION_HINT}")  # noqa: TRY004 - pydantic collects ValueErrors
-    elif isinstance(value, str):
-        seconds = _parse_duration_text(value)
-    else:
-        seconds = value
-    if not 0 <= seconds <= MAX_DURATION.total_seconds():  # This also rejects NaN.
-        raise ValueError(f"a duration must be between 0 and {MAX_DURATION.days} days")
-    return timedelta(seconds=seconds)
-
 
 def format_duration(seconds: float) -> str:
     """Format a number of seconds as a duration such as `1h30m`."""
@@ -74,16 +47,6 @@ def format_duration(seconds: float) -> str:
         number, remaining_s = divmod(remaining_s, length_s)
         parts += [f"{number:.0f}{unit}"] if number else []
     return "".join([*parts, *([f"{remaining_s:g}s"] if remaining_s or not parts else [])])
-
-
-def _parse_duration_text(text: str) -> float:
-    compact = text.strip().replace(" ", "")
-    # Accept a plain number as text, because environment variables are always strings.
-    if re.fullmatch(_NUMBER, compact):
-        return float(compact)
-    if not _DURATION_PATTERN.fullmatch(compact):
-        raise ValueError(f"{text[:40]!r} is not a duration; {_DURATION_HINT}")
-    return sum(float(number) * _UNITS_S[unit] for number, unit in _DURATION_PART.findall(compact))
 
 
 def _require_positive(value: timedelta) -> timedelta:

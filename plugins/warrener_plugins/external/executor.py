@@ -12,7 +12,7 @@ from typing import Any
 
 from pydantic import Field
 
-from warrener.api.base import API_PREFIX
+from warrener.api.links import API_PREFIX
 from warrener.config.base import OptionalPath
 from warrener.config.settings import Settings
 from warrener.core.errors import (

@@ -15,7 +15,8 @@ from typer.testing import CliRunner
 
 from warrener import plugins
 from warrener_services.cli.__main__ import app
-from warrener_services.cli.command_groups import COMMANDS, ExtensibleCommandGroup
+from warrener_services.cli.command_groups import COMMANDS, ExtensibleCommandGroup, load_command_app
+from warrener_services.cli.core_commands import CORE_COMMANDS
 
 _HEAVY_MODULES = ("asyncio", "httpx", "jinja2", "pydantic", "sqlalchemy", "yaml")
 
@@ -29,17 +30,17 @@ class CliCommandTestSuite:
         raise NotImplementedError
 
     def test_entry_point_loads(self, name: str) -> None:
-        typer.main.get_command(COMMANDS.load_instance(name))
+        typer.main.get_command(load_command_app(name))
 
     def test_parent_group_has_no_other_command_with_that_name(self, name: str) -> None:
         parent_name, _, command_name = name.rpartition(".")
         if parent_name:
-            parent = typer.main.get_command(COMMANDS.load_instance(parent_name))
+            parent = typer.main.get_command(load_command_app(parent_name))
             assert isinstance(parent, ExtensibleCommandGroup), f"{parent_name} is not a group from create_group"
             assert command_name not in parent.commands
 
     def test_help_has_description_and_example(self, name: str) -> None:
-        for command in _iter_commands(typer.main.get_command(COMMANDS.load_instance(name))):
+        for command in _iter_commands(typer.main.get_command(load_command_app(name))):
             assert command.help, f"{command.name} has no docstring"
             assert re.search(r"Example|\n  .*warrener ", f"{command.help}{command.epilog}"), (
                 f"add a line such as 'Example: warrener ...' to the docstring of {command.name}"
@@ -51,15 +52,19 @@ class CliCommandTestSuite:
 
     def test_module_imports_no_heavy_library(self, name: str) -> None:
         """Check that the command's module imports no slow library, because help screens import all listed commands."""
-        (module,) = (
-            entry_point.module
-            for entry_point in plugins.list_entry_points()
-            if (entry_point.group, entry_point.name) == (COMMANDS.group, name)
-        )
+        module = _find_module(name)
         assert _list_heavy_imports(module) == [], (
             f"{module} imports these libraries, possibly through another module such as its settings; "
             "move that import into the command's function"
         )
+
+
+def _find_module(name: str) -> str:
+    if name in CORE_COMMANDS:
+        return f"warrener_services.cli.commands.{CORE_COMMANDS[name].partition(':')[0]}"
+    return next(
+        entry.module for entry in plugins.list_entry_points() if (entry.group, entry.name) == (COMMANDS.group, name)
+    )
 
 
 def _iter_commands(command: Any) -> Iterator[Any]:

@@ -1,4 +1,4 @@
-"""The entry point of the `warrener` command. The commands themselves are loaded through entry points."""
+"""The entry point of the `warrener` command. The commands themselves are loaded on demand."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError, NotificationWarning, WarrenerError
-from warrener_services.cli.command_groups import ExtensibleCommandGroup
+from warrener_services.cli.command_groups import ExtensibleCommandGroup, skip_trivial_conversions
 from warrener_services.cli.formatting.terminal import print_error, print_stderr
 from warrener_services.cli.options import ProfileOption, select_profile
 
@@ -41,6 +41,7 @@ class _RootCommandGroup(ExtensibleCommandGroup):
     def __init__(self, **attributes: Any) -> None:
         super().__init__(**attributes)
         self.add_entry_points("")
+        skip_trivial_conversions(self)
 
     def list_commands(self, ctx: Any) -> list[str]:
         del ctx

@@ -8,6 +8,8 @@ listed in a help screen. To keep the help fast, command modules import heavy lib
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from functools import cached_property
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +17,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup, TyperOption
 
 from warrener.plugins import PluginError, PluginGroup
+from warrener_services.cli.core_commands import CORE_COMMANDS
 
 COMMANDS = PluginGroup("warrener.commands", "command", typer.Typer)
 
@@ -77,36 +80,90 @@ class _LazyCliCommands(Mapping[str, Any]):
     """The subcommands of a CLI group, by name. Those from entry points are imported on first access."""
 
     def __init__(self, own: Mapping[str, Any], prefix: str) -> None:
-        self._loaded, self._prefix = dict(own), prefix
-        names = (name.removeprefix(prefix) for name in COMMANDS.list_names() if name.startswith(prefix))
-        self._names = [*own, *(name for name in names if "." not in name and name not in own)]
+        self._own, self._loaded, self._prefix = own, dict(own), prefix
+
+    @cached_property
+    def _names(self) -> list[str]:
+        names = (name.removeprefix(self._prefix) for name in list_command_names() if name.startswith(self._prefix))
+        return [name for name in names if "." not in name and name not in self._own]
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._names)
+        yield from self._own  # Finding the default command must not scan the installed packages.
+        yield from self._names
 
     def __len__(self) -> int:
-        return len(self._names)
+        return len(self._own) + len(self._names)
 
     def __getitem__(self, name: str) -> Any:
-        if name in self._names and name not in self._loaded:
+        is_core = "." not in name and self._prefix + name in CORE_COMMANDS
+        if name not in self._loaded and (is_core or name in self._names):
             self._loaded[name] = _load_command(self._prefix + name)
             self._loaded[name].name = name
         return self._loaded[name]
 
 
+def list_command_names() -> list[str]:
+    """Return the sorted names of the commands of the core and of all plug-ins, such as `runs.provenance`."""
+    return sorted({*CORE_COMMANDS, *COMMANDS.list_names()})
+
+
+def load_command_app(name: str) -> typer.Typer:
+    """Import a command or group of the core or of a plug-in. Raise `PluginError` if the plug-in is broken."""
+    if name not in CORE_COMMANDS:
+        return COMMANDS.load_instance(name)
+    module, _, attribute = CORE_COMMANDS[name].partition(":")
+    app: typer.Typer = getattr(import_module(f"warrener_services.cli.commands.{module}"), attribute)
+    return app
+
+
 def _load_command(path: str) -> Any:
     """Load a command or group. If that fails, return a substitute that reports the error when it is run."""
     try:
-        loaded = typer.main.get_command(COMMANDS.load_instance(path))
+        loaded = typer.main.get_command(load_command_app(path))
     except PluginError as error:
         return _create_broken_command(error)
     except Exception as error:  # noqa: BLE001 - a plug-in's mistake must not break the help or other commands
         message = f"The command {path!r} is invalid ({type(error).__name__}: {error}). Repair or uninstall its package."
         return _create_broken_command(PluginError(message))
-    _name_values(loaded)
+    _adapt_params(loaded)
     if isinstance(loaded, ExtensibleCommandGroup):
         loaded.add_entry_points(f"{path}.")
     return loaded
+
+
+def _adapt_params(loaded: Any) -> None:
+    _name_values(loaded)
+    skip_trivial_conversions(loaded)
+    for inner in loaded.commands.values() if isinstance(loaded, TyperGroup) else ():
+        _adapt_params(inner)
+
+
+def skip_trivial_conversions(loaded: Any) -> None:
+    """Keep Typer from importing pydantic for those values of a command's parameters that need no conversion."""
+    list_params = loaded.get_params  # Unlike `params`, this includes --help.
+
+    def get_params(ctx: Any) -> list[Any]:
+        params: list[Any] = list_params(ctx)
+        for param in params:
+            param.get_runtime_param = _CliValueConverter
+        return params
+
+    loaded.get_params = get_params
+
+
+class _CliValueConverter:
+    """Passes on missing values, plain strings and integer defaults, and leaves all other values to Typer."""
+
+    def coerce(self, value: Any, param: Any, ctx: Any) -> Any:
+        if value is None:
+            return () if param.multiple or param.nargs == -1 else None
+        declared = param.type_descriptor
+        if declared.parameter_info.parser is None:
+            if declared.annotation == list[str] and isinstance(value, list):
+                return list(value)
+            if declared.annotation in (str, int) and type(value) is declared.annotation:
+                return value
+        return type(param).get_runtime_param(param).coerce(value, param=param, ctx=ctx)
 
 
 def _name_values(loaded: Any) -> None:
@@ -123,8 +180,6 @@ def _name_values(loaded: Any) -> None:
         return params
 
     loaded.get_params = get_params
-    for inner in loaded.commands.values() if isinstance(loaded, TyperGroup) else ():
-        _name_values(inner)
 
 
 def _choose_value_name(option: TyperOption) -> str:

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING
 
 from warrener.client.endpoints.code_packages import SubmissionCodeAndValues, prepare_attachments
 from warrener.client.workflow_files import LoadedWorkflow, load_workflow_file, split_workflow_name
+from warrener.core.durations import parse_duration
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
-from warrener.core.field_types import to_utc
 from warrener.core.json_utils import Json
+from warrener.core.timezones import to_utc
 from warrener.fs.safe_io import read_text_limited
-from warrener.scheduling.retries import parse_duration
 from warrener.workflows.loader import load_workflow, parse_param_text, parse_yaml
 from warrener.workflows.sources import find_missing_inputs
 from warrener.workflows.spec.params import ParamSpec

@@ -14,10 +14,13 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 import typer
 
 from warrener.core.errors import InvalidRequestError
+from warrener.runtime.gc_tuning import skip_collection_at_exit
 from warrener_services.cli.formatting.terminal import print_stderr
 
 if TYPE_CHECKING:
+    from warrener.client.gateway_address import GatewayAddress
     from warrener.client.sync_client import Client
+    from warrener_services.cli.run_reader import RunReader
 
 RunArgument = Annotated[str, typer.Argument(metavar="RUN", help="A run ID, a unique prefix of one, or `last`.")]
 RunsArgument = Annotated[list[str], typer.Argument(metavar="RUN", help="Run IDs, unique prefixes of them, or `last`.")]
@@ -75,8 +78,21 @@ def open_client(directory: Path | str | None = None, *, submits: bool = False, *
         submits: Whether the command will submit a run. This avoids starting a read-only server first.
         **options: Passed to `Client`.
     """
-    from warrener.client.gateway_address import resolve_gateway_address  # These imports would slow down `--help`.
-    from warrener.client.sync_client import Client
+    from warrener.client.sync_client import Client  # This import would slow down `--help`.
+
+    return Client(_find_gateway(directory, submits=submits), **options)
+
+
+def open_run_reader() -> RunReader:
+    """Like `open_client`, for a command that only reads runs. It starts much faster."""
+    from warrener_services.cli.run_reader import RunReader
+
+    skip_collection_at_exit()
+    return RunReader(_find_gateway(None, submits=False))
+
+
+def _find_gateway(directory: Path | str | None, *, submits: bool) -> GatewayAddress:
+    from warrener.client.gateway_address import resolve_gateway_address
 
     address = resolve_gateway_address(None, None, directory=Path(directory) if directory else None)
     if address.session is not None:
@@ -84,12 +100,12 @@ def open_client(directory: Path | str | None = None, *, submits: bool = False, *
         if submits:
             address.session.allow_new_project()
             address.session.require_full_server()
-    return Client(address, **options)
+    return address
 
 
 def parse_duration_option(option: str, text: str) -> timedelta:
     """Parse a duration such as `2h`. Raise `InvalidRequestError`, naming the option, if it is invalid."""
-    from warrener.scheduling.retries import parse_duration
+    from warrener.core.durations import parse_duration
 
     try:
         return parse_duration(text)
@@ -109,8 +125,8 @@ def parse_past_time(option: str, text: str | None, now: datetime | None = None) 
     Raises:
         InvalidRequestError: If the text has none of these forms.
     """
-    from warrener.core.field_types import to_utc
-    from warrener.scheduling.retries import parse_duration
+    from warrener.core.durations import parse_duration
+    from warrener.core.timezones import to_utc
 
     if text is None:
         return None

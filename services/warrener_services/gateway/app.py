@@ -23,7 +23,7 @@ from starlette.middleware.gzip import GZipMiddleware
 from starlette.routing import Match
 
 from warrener.api.alerts import AckAlertRequest
-from warrener.api.base import API_PREFIX
+from warrener.api.links import API_PREFIX
 from warrener.api.runs import PollResultsRequest, SubmitRequest
 from warrener.core.errors import WarrenerError
 from warrener.plugins import PluginError, PluginGroup

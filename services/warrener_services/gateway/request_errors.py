@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, TypeVar
 import structlog
 from pydantic import BaseModel, ValidationError
 
-from warrener.api.base import API_PREFIX
+from warrener.api.links import API_PREFIX
 from warrener.core.errors import (
     ConflictError,
     ForgedMessageError,

@@ -20,7 +20,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakValueDictionary
 
-from warrener.api.base import API_PREFIX
+from warrener.api.links import API_PREFIX
 from warrener.api.run_files import JsonTextPage
 from warrener.core.backoff import Backoff
 from warrener.core.errors import (

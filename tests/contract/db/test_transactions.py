@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.databases import NOW, POSTGRESQL, RUN, SHARDS, StoreFactory, make_run_row
 from warrener.core.errors import DependentWriteError, FencedError, StoreRejectedError, StoreUnavailableError
-from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
+from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import AttemptChanges, ChangeSet, RunChanges
 from warrener.db.rows.logs_and_messages import StaleReportRow

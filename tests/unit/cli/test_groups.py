@@ -15,11 +15,11 @@ from warrener.client.sync_client import Client
 from warrener.plugins import PluginError
 from warrener_plugins.testing.commands import CliCommandTestSuite
 from warrener_services.cli.__main__ import app
-from warrener_services.cli.command_groups import COMMANDS
+from warrener_services.cli.command_groups import COMMANDS, list_command_names
 
 
 class TestOurCommands(CliCommandTestSuite):
-    @pytest.fixture(params=COMMANDS.list_names())
+    @pytest.fixture(params=list_command_names())
     def name(self, request: pytest.FixtureRequest) -> str:
         return request.param
 

@@ -14,8 +14,8 @@ from generators.message_types import MESSAGE_TYPES
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core import task_queues
 from warrener.core.errors import InvalidMessageError
-from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.task_kinds import TaskKind
+from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME
 from warrener.messages.base import MessageBody, decode, encode, split_into_batches
 from warrener.messages.dispatches import Dispatch, DispatchBatch
 from warrener.messages.reports import ClaimBatch, LogBatch, LogChunk

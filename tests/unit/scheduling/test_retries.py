@@ -12,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
+from warrener.core.durations import parse_duration
 from warrener.core.errors import FailureCause
 from warrener.scheduling.retries import (
     COUNTED_CAUSES,
@@ -21,7 +22,6 @@ from warrener.scheduling.retries import (
     RetryResourceGrowth,
     compute_retry_delay,
     get_failure_names,
-    parse_duration,
 )
 
 SECONDS = st.floats(min_value=0, max_value=1e8)

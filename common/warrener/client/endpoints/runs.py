@@ -7,8 +7,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
-from functools import partial
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
 
 from warrener.api.run_graphs import RunGraphView, RunResourcesView, RunTimelineView
@@ -18,7 +17,6 @@ from warrener.api.runs import (
     DryRunView,
     RunCommandResponse,
     RunDetailView,
-    RunPage,
     RunRequest,
     RunResult,
     RunView,
@@ -28,15 +26,9 @@ from warrener.api.runs import (
 from warrener.api.tables import MAX_ROWS, RowList, TableRow, render_fields
 from warrener.api.tasks import (
     CombinedLogPage,
-    DependencyPage,
-    DependencyView,
-    FullLogPageView,
-    LogPage,
     RunExplanationView,
     StatsView,
     TaskDependenciesView,
-    TaskDetailView,
-    TaskExplanationView,
     TaskPage,
     TaskSortOrder,
     TimedTaskList,
@@ -45,6 +37,7 @@ from warrener.client.connection import GatewayConnection
 from warrener.client.endpoints.base import warn_of_undeliverable
 from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.endpoints.run_files import RunFileApi
+from warrener.client.endpoints.run_queries import RunQueryApi, format_past_time
 from warrener.client.requests import (
     LARGE_TIMEOUT_S,
     LONG_POLL_S,
@@ -63,9 +56,9 @@ from warrener.client.requests import (
     serialize_run,
 )
 from warrener.client.responses import build_run_error, parse_view
-from warrener.core.errors import InvalidRequestError, UnavailableError
+from warrener.core.errors import UnavailableError
 from warrener.core.ids import LAST_RUN_NAME
-from warrener.core.json_utils import Json, dump_json
+from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.messages.control import RunCompletionStatus
 
@@ -84,7 +77,7 @@ class HasRunId(Protocol):
     id: str
 
 
-class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
+class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
     """The client methods for runs and their tasks."""
 
     async def submit(
@@ -204,94 +197,6 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         """
         found = await self.get_status(run, max_tasks=0)
         return self._create_handle(SubmittedRun(id=found.id, key=found.key, new=False))
-
-    async def list_runs(
-        self,
-        *,
-        state: Sequence[str] = (),
-        owner: str | None = None,
-        workflow: str | None = None,
-        parent: str | None = None,
-        tags: Sequence[str] = (),
-        params: Mapping[str, Json] | None = None,
-        outputs: Mapping[str, Json] | None = None,
-        since: datetime | timedelta | None = None,
-        until: datetime | timedelta | None = None,
-        before: str | None = None,
-        limit: int = 50,
-        progress: bool = False,
-        wait_reason: bool = False,
-    ) -> RunPage:
-        """Return a page of runs, newest first.
-
-        With `since` or `until`, or with states that exclude `succeeded`, runs are sorted by their end, with unfinished
-        runs first. Each failed run has its first failed task and that task's error in `failure`.
-
-        The gateway examines only a few thousand runs per request. This method repeats the request until it has found
-        `limit` runs or examined all of them, so a search for a rare parameter or output can take a while.
-
-        Args:
-            state: The run states to list. The default is all states.
-            owner: List only the runs of this owner.
-            workflow: List only the runs of the workflow with this name.
-            parent: List only the child runs of the run with this full ID.
-            tags: List only runs that have all of these tags.
-            params: List only runs that were given all of these parameter values.
-            outputs: List only runs whose tasks' outputs contain all of these values.
-            since: List only unfinished runs and those that ended at or after this time, or at most this long ago.
-            until: List only runs that ended before this time, or more than this long ago.
-            before: The `next` value of the previous page.
-            limit: The maximum number of runs.
-            progress: Whether to set each run's `progress`.
-            wait_reason: Whether to set the `wait_reason` of the unfinished runs.
-        """
-        fetch = partial(
-            self._get,
-            RunPage,
-            "/runs",
-            state=as_list(state),
-            owner=owner,
-            workflow=workflow,
-            parent=parent,
-            tag=as_list(tags),
-            param=_format_pairs(params),
-            output=_format_pairs(outputs),
-            since=_format_past_time("since", since),
-            until=_format_past_time("until", until),
-            progress=progress or None,
-            wait_reason=wait_reason or None,
-        )
-        found: list[RunView] = []
-        while True:
-            page = await fetch(before=before, limit=limit - len(found))
-            found, before = [*found, *page.runs], page.next
-            if before is None or len(found) >= limit:
-                return RunPage(runs=found, next=before)
-
-    async def get_status(
-        self,
-        run: str,
-        *,
-        wait_s: float = 0,
-        etag: str = "",
-        max_tasks: int | None = None,
-        progress: bool = False,
-        tasks: bool = True,
-    ) -> RunDetailView:
-        """Return the current state of a run and its tasks.
-
-        Args:
-            run: The ID of the run.
-            wait_s: How many seconds to wait for the run to differ from the version identified by `etag`.
-            etag: The `etag` value of an earlier response.
-            max_tasks: The maximum number of tasks to return. Failed and running tasks are returned first.
-            progress: Whether to count the run's tasks as its summary does, including those of child runs.
-            tasks: Whether to set `tasks`, `counts`, `cached` and `omitted`. Without them, a large run is read quickly.
-        """
-        query = {"wait_s": wait_s or None, "etag": etag or None, "max_tasks": max_tasks, "progress": progress or None}
-        query["tasks"] = None if tasks else False
-        request = HttpRequest("GET", build_path("runs", run), query, timeout_s=TIMEOUT_S + wait_s)
-        return await self._send(RunDetailView, request)
 
     async def get_archived_run(self, run: str) -> ArchivedRunView:
         """Return the workflow and the final state of an archived or purged top-level run, given its full ID.
@@ -505,15 +410,6 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         """
         return await self._post(list[RunCompletionStatus], "/runs/completions", {"runs": _get_run_ids(runs)})
 
-    async def list_dependencies(self, run: str) -> list[DependencyView]:
-        """Return the dependencies between the tasks of a run."""
-        page = await self._get(DependencyPage, build_path("runs", run, "dependencies"))
-        return page.needs
-
-    async def explain_run(self, run: str, *, max_tasks: int | None = None) -> RunExplanationView:
-        """Explain what a run and its first `max_tasks` unfinished tasks (up to 100) are waiting for."""
-        return await self._get(RunExplanationView, build_path("runs", run, "explanation"), max_tasks=max_tasks)
-
     async def list_tasks(
         self,
         run: str,
@@ -583,7 +479,7 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             workflow: The name of a workflow. The default is all workflows.
             since: Count only the tasks that ended at or after this time, or at most this long ago.
         """
-        return await self._get(StatsView, "/stats", workflow=workflow, since=_format_past_time("since", since))
+        return await self._get(StatsView, "/stats", workflow=workflow, since=format_past_time("since", since))
 
     async def get_graph(self, run: str) -> RunGraphView:
         """Return a run's tasks as at most 60 groups, with their counts by state and the edges between them."""
@@ -610,43 +506,11 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         """Return the CPU time, memory and disk traffic of each group of a run, together with its requests."""
         return await self._get(RunResourcesView, build_path("runs", run, "resources"))
 
-    async def get_task(self, run: str, task: str, *, attempt: int | None = None) -> TaskDetailView:
-        """Return a task with its output and earlier attempts. With `attempt`, include the spec sent to that attempt."""
-        return await self._get(TaskDetailView, build_path("runs", run, "tasks", task), attempt=attempt)
-
     async def get_task_dependencies(self, run: str, task: str, *, limit: int = 20) -> TaskDependenciesView:
         """Return up to `limit` tasks that a task depends on directly, and as many that depend on it."""
         return await self._get(
             TaskDependenciesView, build_path("runs", run, "tasks", task, "dependencies"), limit=limit
         )
-
-    async def explain_task(self, run: str, task: str) -> TaskExplanationView:
-        """Return an explanation of what a task is waiting for."""
-        return await self._get(TaskExplanationView, build_path("runs", run, "tasks", task, "explanation"))
-
-    async def get_log_page(
-        self,
-        run: str,
-        task: str,
-        *,
-        stream: Literal["stdout", "stderr"] = "stdout",
-        attempt: int | None = None,
-        start: int = 0,
-    ) -> LogPage:
-        """Return a page of a task's log.
-
-        Args:
-            run: The ID of the run.
-            task: The name of the task.
-            stream: The output stream to read.
-            attempt: The number of the attempt. The default is the latest attempt.
-            start: The offset in characters at which to start.
-
-        Returns:
-            The page. While its `open` field is true, more output may follow at the offset `next`.
-        """
-        path = build_path("runs", run, "tasks", task, "logs")
-        return await self._get(LogPage, path, stream=stream, attempt=attempt, start=start)
 
     async def get_logs(
         self, run: str, task: str, *, stream: Literal["stdout", "stderr"] = "stdout", attempt: int | None = None
@@ -713,20 +577,6 @@ class RunApi(CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         path = build_path("runs", run, "tasks", task, "logs", "text")
         query = {"attempt": attempt, "stream": stream}
         return await self._send(str, HttpRequest("GET", path, query, returns_text=True))
-
-    async def get_full_log_page(
-        self, run: str, task: str, *, attempt: int | None = None, start: int = 0
-    ) -> FullLogPageView:
-        """Return a page of a job's full log, which is read from the job's site.
-
-        Pass the page's `next` as `start` to get the next page, until `next` is `None`.
-
-        Raises:
-            NotFoundError: If the site has no more of the log than the database has.
-            ConflictError: If no worker at the site responds.
-        """
-        path = build_path("runs", run, "tasks", task, "logs", "full")
-        return await self._get(FullLogPageView, path, attempt=attempt, start=start)
 
     @abstractmethod
     def _create_handle(self, run: SubmittedRun, traced: LoadedWorkflow | None = None) -> RunHandle: ...
@@ -894,19 +744,5 @@ def _compute_deadline(timeout: timedelta | float | None) -> float:
     return time.monotonic() + (timeout.total_seconds() if isinstance(timeout, timedelta) else timeout)
 
 
-def _format_past_time(name: str, value: object) -> str | None:
-    """Return a time, or the time that lies a duration in the past, in ISO 8601 format."""
-    if value is None:
-        return None
-    moment = datetime.now(UTC) - value if isinstance(value, timedelta) else value
-    if not isinstance(moment, datetime) or moment.tzinfo is None:
-        raise InvalidRequestError(f"{name} must be a timedelta or a datetime with a time zone, got {value!r:.60}")
-    return moment.isoformat()
-
-
 def _get_run_ids(runs: Sequence[str | HasRunId]) -> list[str]:
     return [run if isinstance(run, str) else run.id for run in runs]
-
-
-def _format_pairs(values: Mapping[str, Json] | None) -> list[str]:
-    return [f"{name}={value if isinstance(value, str) else dump_json(value)}" for name, value in (values or {}).items()]

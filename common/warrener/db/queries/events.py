@@ -30,9 +30,9 @@ from sqlalchemy import (
     update,
 )
 
-from warrener.core.field_types import MIN_DATETIME
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
+from warrener.core.timezones import MIN_DATETIME
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
     BaseQueries,

@@ -15,8 +15,9 @@ from datetime import datetime
 from enum import StrEnum
 from typing import NamedTuple
 
-from warrener.core.field_types import MAX_INT32, MIN_DATETIME
+from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import AttemptRef, RunId, get_creation_key
+from warrener.core.timezones import MIN_DATETIME
 
 EVENT_PROCESSOR_SHARD = 0
 """The leader of this shard runs the event processor."""

@@ -22,9 +22,16 @@ from functools import lru_cache
 from typing import Literal, NamedTuple, Protocol, TypeVar
 from zoneinfo import ZoneInfo
 
-from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.json_utils import Json
-from warrener.core.timezones import DAY, format_timestamp, get_start_of_day, get_utc_candidates, resolve_wall_time
+from warrener.core.timezones import (
+    DAY,
+    MAX_DATETIME,
+    MIN_DATETIME,
+    format_timestamp,
+    get_start_of_day,
+    get_utc_candidates,
+    resolve_wall_time,
+)
 from warrener.scheduling.timetables.cron import CronExpression, DaySet, SearchDirection
 
 T = TypeVar("T", float, datetime)

@@ -23,9 +23,8 @@ from pydantic import AfterValidator, BeforeValidator, Field
 
 from warrener.core.caches import cache_by_text
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.timezones import DAY, SUPPORTED_YEARS, get_timezone, parse_datetime
+from warrener.core.timezones import DAY, MAX_DATETIME, MIN_DATETIME, SUPPORTED_YEARS, get_timezone, parse_datetime
 from warrener.core.validation_messages import (
     JsonPath,
     ValidationProblem,

@@ -32,8 +32,8 @@ from pydantic import (
 )
 from pydantic.json_schema import SkipJsonSchema
 
+from warrener.core.field_types import SecretReference
 from warrener.core.json_utils import Json
-from warrener.core.redaction import SecretReference
 from warrener.core.shell_and_paths import CACHED_ENV_VAR, build_script_command, normalize_path
 from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.task_kinds import TaskKind

@@ -18,9 +18,9 @@ from pydantic import (
 )
 
 from warrener.core.errors import InvalidWorkflowError
+from warrener.core.field_types import SecretReference
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.redaction import SecretReference
 from warrener.core.validation_messages import (
     JsonPath,
     ValidationProblem,

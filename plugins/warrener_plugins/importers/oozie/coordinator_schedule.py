@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 from datetime import datetime, timedelta
 
+from warrener.core.durations import MAX_DURATION
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.timezones import SUPPORTED_YEARS, get_timezone
 from warrener.core.validation_messages import format_name
-from warrener.scheduling.retries import MAX_DURATION
 from warrener.scheduling.timetables.cron import parse_cron
 from warrener.scheduling.timetables.schedule import MAX_WAITING_OCCURRENCES
 from warrener.workflows.spec.schedule import MAX_OVERLAPPING_RUNS

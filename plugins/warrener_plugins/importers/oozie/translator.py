@@ -15,10 +15,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from warrener.core.durations import MAX_DURATION
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import format_name
-from warrener.scheduling.retries import MAX_DURATION
 from warrener_plugins.importers.base import (
     NOOP_JOB,
     ImportReport,

@@ -1,1 +1,1 @@
-"""The commands of the core. The `warrener.commands` entry points in pyproject.toml say where each one appears."""
+"""The commands of the core. `warrener_services.cli.core_commands` says where each one appears."""

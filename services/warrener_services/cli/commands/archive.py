@@ -49,7 +49,7 @@ ArchiveDirOption = Annotated[
 
 def _parse_datetime(text: str) -> datetime:
     """Parse a date or timestamp, in UTC unless it has an offset. Raise `ValueError` if it is invalid."""
-    from warrener.core.field_types import to_utc
+    from warrener.core.timezones import to_utc
 
     try:
         moment = datetime.fromisoformat(text)

@@ -151,8 +151,8 @@ def _open_cleaner(settings: Settings, remote: TargetProvider | None) -> Iterator
 
 def parse_retention(older_than: str | None, keep_free: str | None, max_size: str | None) -> SiteCleanupPolicy:
     """Build a retention policy from the command-line options. Raise `InvalidRequestError` if one is invalid."""
+    from warrener.core.durations import parse_duration
     from warrener.fs.cleanup_policy import SiteCleanupPolicy
-    from warrener.scheduling.retries import parse_duration
 
     if not (older_than or keep_free or max_size):
         older_than = _DEFAULT_AGE

@@ -29,6 +29,7 @@ from warrener_services.cli.options import (
     TaskArgument,
     WatchOption,
     open_client,
+    open_run_reader,
     parse_past_time,
     split_run_and_task,
     validate_states,
@@ -121,11 +122,14 @@ def list_runs(
     if begin and end and begin >= end:
         raise InvalidRequestError(f"--since {since} is not earlier than --until {until}")
     only_failed = {*states} == {RunState.FAILED}
-    with open_client() as client:
+    with open_run_reader() as client:
         if before is not None and not is_run_id(before) and "-" not in before:
-            before = client.get_run(before).id  # Like every other command, this one accepts a prefix of an id.
+            before = client.get_status(
+                before, max_tasks=0
+            ).id  # Like every other command, this one accepts a prefix of an id.
         page = client.list_runs(
-            state=states, owner=owner, workflow=workflow, parent=parent and client.get_run(parent).id, tags=tag or (),
+            state=states, owner=owner, workflow=workflow, tags=tag or (),
+            parent=parent and client.get_status(parent, max_tasks=0).id,
             params=_parse_filter_pairs("--param", param), outputs=_parse_filter_pairs("--output", output),
             since=begin, until=end, before=before, limit=limit, progress=not only_failed,
         )  # fmt: skip
@@ -297,11 +301,12 @@ def status(
     as_json: JsonOption = False,
 ) -> None:
     """Show a run and its tasks, or the details of one task."""
-    from warrener_services.cli.formatting.live_view import watch_run
     from warrener_services.cli.formatting.runs import MAX_LISTED_TASKS, print_graph, print_run, print_task
 
     name, task = split_run_and_task(run, task)
-    with open_client() as client:
+    if watch and task is None and not graph:
+        raise typer.Exit(_watch(name, as_json=as_json))
+    with open_run_reader() as client:
         if task is not None:
             detail = client.get_task(name, task, attempt=attempt)
             if as_json:
@@ -314,13 +319,17 @@ def status(
                 print_json(needs)
             else:
                 print_graph(client.get_status(name, progress=True), needs)
-        elif watch:
-            run_id = client.get_status(name, max_tasks=0).id
-            raise typer.Exit(watch_run(client, run_id, as_json=as_json, output_since=now()))
         elif as_json:
             print_json(client.get_status(name))
         else:
             print_run(client.get_status(name, max_tasks=MAX_LISTED_TASKS, progress=True))
+
+
+def _watch(run: str, *, as_json: bool) -> int:
+    from warrener_services.cli.formatting.live_view import watch_run
+
+    with open_client() as client:
+        return watch_run(client, client.get_status(run, max_tasks=0).id, as_json=as_json, output_since=now())
 
 
 @command(_CANCEL_EPILOG)
@@ -384,16 +393,15 @@ def _fetch_run_views(client: Client, runs: Sequence[str]) -> list[RunView]:
 @command(_WHY_EPILOG)
 def why(run: RunOrTaskArgument, task: TaskArgument = None, *, as_json: JsonOption = False) -> None:
     """Explain why a run or task is waiting."""
-    from warrener.api.tasks import TaskExplanationView
-
     name, task = split_run_and_task(run, task)
-    with open_client() as client:
-        found = client.explain_run(name) if task is None else client.explain_task(name, task)
+    with open_run_reader() as client:
+        if task is not None:
+            explained = client.explain_task(name, task)
+            print_result(explained, explained.explanation, as_json=as_json)
+            return
+        found = client.explain_run(name)
     if as_json:
         print_json(found)
-        return
-    if isinstance(found, TaskExplanationView):
-        print_line(found.explanation)
         return
     print_line(f"{found.run}: {found.explanation}")
     for item in found.tasks:

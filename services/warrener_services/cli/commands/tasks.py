@@ -29,6 +29,7 @@ from warrener_services.cli.options import (
     RunReasonOption,
     TaskArgument,
     open_client,
+    open_run_reader,
     parse_json_argument,
     parse_past_time,
     require_run_and_task,
@@ -360,7 +361,7 @@ def logs(
     run, task = require_run_and_task(run, task)
 
     streams: list[Stream] = ["stdout", "stderr"] if stdout == stderr else ["stdout" if stdout else "stderr"]
-    with open_client() as client:
+    with open_run_reader() as client:
         try:
             if full:
                 print_full_log(client, run, task, streams=streams, attempt=attempt, as_json=as_json)

@@ -307,8 +307,7 @@ def _parse_schedule_options(fields: Mapping[str, Any]) -> Schedule:
 
 
 def _list_preview_times(schedule: Schedule, start: str | None, end: str | None, maximum: int) -> list[datetime]:
-    from warrener.core.field_types import MAX_DATETIME
-    from warrener.core.timezones import parse_datetime
+    from warrener.core.timezones import MAX_DATETIME, parse_datetime
     from warrener.scheduling.timetables.schedule import EPSILON
 
     try:

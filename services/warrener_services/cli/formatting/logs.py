@@ -7,14 +7,16 @@ import time
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
-from warrener.api.tasks import FullLogChunkView, LogChunkView, TaskDetailView
-from warrener.client.sync_client import Client
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.ids import LAST_RUN_NAME
 from warrener.core.task_kinds import TaskKind
 from warrener_services.cli.formatting.terminal import format_json, format_one_line, print_stderr
+from warrener_services.cli.run_reader import RunReader
+
+if TYPE_CHECKING:
+    from warrener.api.tasks import FullLogChunkView, LogChunkView, TaskDetailView
 
 Stream = Literal["stdout", "stderr"]
 
@@ -35,7 +37,7 @@ class _AttemptLogReader:
     cached_from: str | None = None
     chunks: deque[LogChunkView] = field(default_factory=deque)
 
-    def read(self, client: Client, run: str, task: str, attempt: int | None) -> int:
+    def read(self, client: RunReader, run: str, task: str, attempt: int | None) -> int:
         """Fetch all available chunks, and return the number of the attempt that they belong to."""
         while True:
             page = client.get_log_page(run, task, stream=self.name, attempt=attempt, start=self.next)
@@ -59,13 +61,13 @@ def _write_chunk(stream: str, chunk: LogChunkView | FullLogChunkView, *, as_json
     """Write a chunk to its original stream, or as a JSON line to stdout."""
     out = sys.stdout if stream == "stdout" or as_json else sys.stderr
     if as_json:
-        out.write(format_json({"stream": stream} | chunk.model_dump(mode="json", exclude={"stream"})) + "\n")
+        out.write(format_json({"stream": stream} | chunk.model_dump(mode="json")) + "\n")
     else:
         out.write(strip_control_characters(chunk.text))
     out.flush()  # The next chunk may go to the other stream, and both may share a terminal.
 
 
-def _pin_run(client: Client, run: str) -> str:
+def _pin_run(client: RunReader, run: str) -> str:
     """Return the run's ID if `run` is the alias `last`, and otherwise return `run` unchanged.
 
     All pages of a log then come from the same run, even if another is submitted meanwhile.
@@ -74,7 +76,14 @@ def _pin_run(client: Client, run: str) -> str:
 
 
 def print_logs(
-    client: Client, run: str, task: str, *, streams: Sequence[Stream], attempt: int | None, follow: bool, as_json: bool
+    client: RunReader,
+    run: str,
+    task: str,
+    *,
+    streams: Sequence[Stream],
+    attempt: int | None,
+    follow: bool,
+    as_json: bool,
 ) -> None:
     """Print an attempt's stdout, stderr or both. With `follow`, continue until it can produce no more output."""
     run, chosen = _pin_run(client, run), attempt
@@ -123,7 +132,7 @@ def _print_interleaved(readers: Sequence[_AttemptLogReader], end: int, *, wait: 
 
 
 def print_full_log(
-    client: Client, run: str, task: str, *, streams: Sequence[Stream], attempt: int | None, as_json: bool
+    client: RunReader, run: str, task: str, *, streams: Sequence[Stream], attempt: int | None, as_json: bool
 ) -> None:
     """Fetch a job's complete log from its site and print it."""
     run = _pin_run(client, run)

@@ -6,21 +6,18 @@ import json
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from shlex import quote
+from typing import TYPE_CHECKING
 
 from rich.text import Text
 
-from warrener.api.run_graphs import RunGraphView, TaskGroupView
-from warrener.api.runs import AuditEntryView, RunDetailView
-from warrener.api.tasks import DependencyView, TaskDetailView, TaskView
 from warrener.client.audit_log import format_audit_action
-from warrener.client.run_progress import format_map_progress
+from warrener.client.map_progress import format_map_progress
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.durations import format_duration, format_elapsed
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.sizes import format_binary_size, format_size
 from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, NO_RESULT_REASON, TaskState
-from warrener.messages.usage_and_progress import ProgressSnapshot, ResourceUsage
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_NOT_FAILED, ON_SUCCEEDED
 from warrener.sdk.encoding import VALUES_DIR, get_tag, iter_references, to_readable
 from warrener_services.cli.formatting.graph import TOO_WIDE, GraphDrawingLine, draw_graph
@@ -37,6 +34,12 @@ from warrener_services.cli.formatting.terminal import (
     print_table,
     render_state,
 )
+
+if TYPE_CHECKING:
+    from warrener.api.run_graphs import RunGraphView, TaskGroupView
+    from warrener.api.runs import AuditEntryView, RunDetailView
+    from warrener.api.tasks import DependencyView, TaskDetailView, TaskView
+    from warrener.messages.usage_and_progress import ProgressSnapshot, ResourceUsage
 
 
 def format_attempt_progress(progress: ProgressSnapshot, *, running: bool = True) -> str:
@@ -157,7 +160,7 @@ def _render_graph_label(
     row: GraphDrawingLine, tasks: Mapping[str, TaskView], conditions: Mapping[str, Sequence[str]]
 ) -> Iterator[str | Text]:
     if len(row.tasks) > 1:
-        states = Counter(tasks[name].state.value.replace("_", " ") for name in row.tasks)
+        states = Counter(tasks[name].state.replace("_", " ") for name in row.tasks)
         yield f"{format_one_line(row.tasks[0])} … {format_one_line(row.tasks[-1])}  "
         yield ", ".join(f"{number} {state}" for state, number in states.items())
     for name in row.tasks if len(row.tasks) == 1 else ():
@@ -211,7 +214,7 @@ def format_task_note(task: TaskView) -> str:
     if task.progress is not None and task.state in LEASED_STATES:
         return format_attempt_progress(task.progress)
     note = task.message or ("" if task.state in IN_FLIGHT_STATES else task.cause) or ""
-    is_plain = task.state is TaskState.SUCCEEDED and not (task.cache_hit or task.has_note)
+    is_plain = task.state == TaskState.SUCCEEDED and not (task.cache_hit or task.has_note)
     # In a first run, every task would report a miss, which looks like a problem and explains nothing.
     if task.cache_miss not in (None, NO_RESULT_REASON) and (is_plain or not note):
         note, is_plain = f"cache miss: {task.cache_miss}", False
@@ -220,7 +223,7 @@ def format_task_note(task: TaskView) -> str:
 
 def suggest_next_commands(run: RunDetailView) -> list[str]:
     """Return lines that suggest which commands to run next, if a task has failed or the run has made no progress."""
-    failed = [task for task in run.tasks if task.state is TaskState.FAILED]
+    failed = [task for task in run.tasks if task.state == TaskState.FAILED]
     if failed:
         partial_outputs = [(task.name, task.partial_output_dir) for task in failed if task.partial_output_dir]
         files = [
@@ -241,7 +244,7 @@ def _suggest_retry(run: RunDetailView, failed: TaskView) -> list[str]:
     can_retry = run.state in (RunState.FAILED, RunState.CANCELLED)  # Other states need an option.
     command = f"rerun {run.id}" if can_retry else f"rerun {run.id} --from {quote(failed.name)}"
     lines = [f"Run it again: warrener {command}", "If you have edited the workflow, add --with FILE."]
-    if any(task.kind == "stage" and task.state is TaskState.SUCCEEDED for task in run.tasks):
+    if any(task.kind == "stage" and task.state == TaskState.SUCCEEDED for task in run.tasks):
         lines.append("This does not stage files again. If you have changed an input file, submit a new run.")
     return lines
 

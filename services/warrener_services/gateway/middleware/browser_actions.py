@@ -13,7 +13,7 @@ from typing import Any, cast
 
 from starlette.responses import JSONResponse, Response
 
-from warrener.api.base import API_PREFIX
+from warrener.api.links import API_PREFIX
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import ConflictError
 from warrener.core.json_utils import parse_json_object

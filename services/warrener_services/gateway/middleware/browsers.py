@@ -16,7 +16,7 @@ from functools import cached_property
 from typing import Any
 from urllib.parse import quote, urlsplit
 
-from warrener.api.base import API_PREFIX
+from warrener.api.links import API_PREFIX
 from warrener.runtime.sockets import find_local_peer_user
 from warrener_services.gateway.middleware.auth import get_header
 from warrener_services.gateway.middleware.sessions import (

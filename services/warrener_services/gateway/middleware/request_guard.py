@@ -21,7 +21,7 @@ from urllib.parse import quote
 
 from starlette.routing import BaseRoute, Match
 
-from warrener.api.base import API_PREFIX
+from warrener.api.links import API_PREFIX
 from warrener.core.errors import OverloadedError, UnavailableError
 from warrener.workflows.spec.triggers import MAX_EVENT_BYTES
 from warrener_services.gateway.middleware.auth import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Awaitable
 
-from warrener.api.base import API_PREFIX
+from warrener.api.links import API_PREFIX
 from warrener.runtime.metrics import OTHER_LABEL
 from warrener_services.gateway.metrics import GatewayMetrics
 from warrener_services.gateway.middleware.browsers import get_route_path

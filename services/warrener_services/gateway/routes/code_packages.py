@@ -11,8 +11,9 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Query, Response
 from pydantic import Field
 
-from warrener.api.base import API_PREFIX, RequestModel
+from warrener.api.base import RequestModel
 from warrener.api.code_packages import MissingChunksResponse, PackageChunkListRequest, UploadPackageChunkRequest
+from warrener.api.links import API_PREFIX
 from warrener.api.run_files import JsonTextPage
 from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.core.field_types import MAX_INT32, SanitizeForStorage

@@ -13,7 +13,7 @@ from typing import Annotated
 
 from fastapi import APIRouter, Depends, Header, Query, Request
 
-from warrener.api.base import API_PREFIX, MAX_PAGE_SIZE
+from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.datasets_and_events import (
     AffectedCountResponse,
     ApplyEventSourcesRequest,
@@ -29,6 +29,7 @@ from warrener.api.datasets_and_events import (
     TaskCallbackRequest,
     TaskCallbackResponse,
 )
+from warrener.api.links import API_PREFIX
 from warrener.broker.topology import get_ingest_queue
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, UnavailableError
 from warrener.core.field_types import SanitizeForStorage, SequenceNumber

@@ -25,7 +25,8 @@ from warrener.api.schedules import (
     TriggerRunRequest,
 )
 from warrener.core.errors import NotFoundError
-from warrener.core.field_types import MAX_DATETIME, SanitizeForStorage, UtcDatetime
+from warrener.core.field_types import SanitizeForStorage, UtcDatetime
+from warrener.core.timezones import MAX_DATETIME
 from warrener.core.validation_messages import format_name
 from warrener.db.base import Transaction
 from warrener.db.rows.schedules import ScheduleRow, build_schedule_name

@@ -18,7 +18,8 @@ from warrener.api.run_graphs import TaskGroupView
 from warrener.api.runs import AuditEntryView, RunDetailView, RunView
 from warrener.api.tasks import ReferenceView, TaskView
 from warrener.api.workflows import RecentRunView
-from warrener.client.run_progress import format_map_progress, get_display_state
+from warrener.client.map_progress import format_map_progress
+from warrener.client.run_progress import get_display_state
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.redaction import redact_param, redact_urls
 from warrener.core.run_states import RunState

@@ -26,8 +26,7 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup, escape
 
 from warrener.api.admin import count_used_slots
-from warrener.api.base import API_PREFIX
-from warrener.api.links import build_run_path, build_task_path, quote_segment
+from warrener.api.links import API_PREFIX, build_run_path, build_task_path, quote_segment
 from warrener.api.tasks import ReferenceView
 from warrener.client.audit_log import format_audit_action
 from warrener.core.durations import format_duration

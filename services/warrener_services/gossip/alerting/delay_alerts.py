@@ -13,8 +13,9 @@ from graphlib import TopologicalSorter
 from shlex import quote
 from typing import NamedTuple
 
-from warrener.core.field_types import MAX_DATETIME, MAX_INT32, MIN_DATETIME
+from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import RunId
+from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME
 from warrener.core.validation_messages import format_name
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.alerts import AlertRow, OverdueTask, UnfinishedRun, UnfinishedTask

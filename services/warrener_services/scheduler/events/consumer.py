@@ -13,10 +13,9 @@ from datetime import datetime, timedelta
 from heapq import heappop, heappush
 
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
-from warrener.core.field_types import MAX_DATETIME, MIN_DATETIME
 from warrener.core.ids import RunId
 from warrener.core.json_utils import dump_json
-from warrener.core.timezones import SECOND
+from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME, SECOND
 from warrener.db.rows.events import (
     EventConsumerRow,
     EventDeliveryOutcome,

@@ -32,10 +32,10 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from warrener.core.clock import Clock
+from warrener.core.durations import MAX_DURATION
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.limits import TokenBucketRow, compute_limit_usage, subtract_holds
 from warrener.scheduling.limits import SchedulerLimitShare, compute_limit_share, find_limit_entry, get_limit_maximum
-from warrener.scheduling.retries import MAX_DURATION
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.state.limits import TOKEN_TTL, DrawnRateTokens, SchedulerLimitShares, get_shard_leaders
 

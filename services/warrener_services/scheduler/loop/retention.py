@@ -23,6 +23,7 @@ from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.config.dynamic import apply_overrides
 from warrener.config.settings import SchedulerSettings
 from warrener.core.clock import Clock
+from warrener.core.durations import MAX_DURATION
 from warrener.core.errors import StoreUnavailableError
 from warrener.core.ids import new_token
 from warrener.db.base import Store, Transaction
@@ -35,7 +36,6 @@ from warrener.messages.base import encode
 from warrener.messages.control import RunCompletionRequest, RunCompletionResponse
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.runtime.messaging import consume_forever, decode_deliveries
-from warrener.scheduling.retries import MAX_DURATION
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.runs import DIGEST_CACHE_TTL
 

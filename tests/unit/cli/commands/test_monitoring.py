@@ -12,6 +12,7 @@ import pytest
 from rich.cells import cell_len
 from typer.testing import CliRunner
 
+from warrener.api.runs import RunPage
 from warrener.client.connection import BlockingGatewayConnection
 from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.__main__ import app
@@ -81,6 +82,8 @@ def test_invalid_past_time_shows_the_valid_forms(text: str) -> None:
 def test_output_fits_80_columns_and_has_no_control_characters(
     monkeypatch: pytest.MonkeyPatch, args: list[str], response: dict[str, Any], expected: str
 ) -> None:
+    if args[0] == "runs":  # A gateway sends all fields.
+        response = RunPage(**response).model_dump(mode="json")
     monkeypatch.setattr(BlockingGatewayConnection, "send", AsyncMock(return_value=response))
     monkeypatch.setenv("COLUMNS", "80")
     output = CliRunner().invoke(app, args, catch_exceptions=False).output

@@ -9,7 +9,7 @@ import pytest
 
 from warrener.api.runs import AuditEntryView, RunDetailView, RunProgressView
 from warrener.api.tasks import DependencyView, MapItemsView, TaskDetailView, TaskView
-from warrener.client.run_progress import format_map_progress
+from warrener.client.map_progress import format_map_progress
 from warrener.core.task_states import TaskState
 from warrener.sdk.serialization import Encoder
 from warrener.sdk.storage import ConstantStore

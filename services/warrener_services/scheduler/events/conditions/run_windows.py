@@ -19,10 +19,9 @@ from functools import partial
 from itertools import islice, product
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.field_types import MIN_DATETIME
 from warrener.core.ids import RunId, get_creation_key
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.timezones import SECOND, format_timestamp
+from warrener.core.timezones import MIN_DATETIME, SECOND, format_timestamp
 from warrener.db.rows.events import ANY_KEY, INHERITANCE_TOPIC, RunWithLogicalTime, TaskWaitRow, TaskWakeReason
 from warrener.db.rows.schedules import (
     BackfillRow,

@@ -1,0 +1,202 @@
+"""The client methods that `warrener status`, `runs`, `logs` and `why` need.
+
+They refer to their models by name, so that these commands can share the methods without importing the models.
+"""
+
+# mypy: disable-error-code="no-any-return"
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Literal
+
+from warrener.client.endpoints.base import ClientApiBase
+from warrener.client.requests import TIMEOUT_S, HttpRequest, as_list, build_path
+from warrener.client.responses import parse_view
+from warrener.core.errors import InvalidRequestError
+from warrener.core.json_utils import Json, dump_json
+
+if TYPE_CHECKING:
+    from warrener.api.runs import RunDetailView, RunPage, RunView
+    from warrener.api.tasks import (
+        DependencyView,
+        FullLogPageView,
+        LogPage,
+        RunExplanationView,
+        TaskDetailView,
+        TaskExplanationView,
+    )
+
+
+class RunQueryApi(ClientApiBase):
+    """The most common client methods that read runs, tasks and logs."""
+
+    async def list_runs(
+        self,
+        *,
+        state: Sequence[str] = (),
+        owner: str | None = None,
+        workflow: str | None = None,
+        parent: str | None = None,
+        tags: Sequence[str] = (),
+        params: Mapping[str, Json] | None = None,
+        outputs: Mapping[str, Json] | None = None,
+        since: datetime | timedelta | None = None,
+        until: datetime | timedelta | None = None,
+        before: str | None = None,
+        limit: int = 50,
+        progress: bool = False,
+        wait_reason: bool = False,
+    ) -> RunPage:
+        """Return a page of runs, newest first.
+
+        With `since` or `until`, or with states that exclude `succeeded`, runs are sorted by their end, with unfinished
+        runs first. Each failed run has its first failed task and that task's error in `failure`.
+
+        The gateway examines only a few thousand runs per request. This method repeats the request until it has found
+        `limit` runs or examined all of them, so a search for a rare parameter or output can take a while.
+
+        Args:
+            state: The run states to list. The default is all states.
+            owner: List only the runs of this owner.
+            workflow: List only the runs of the workflow with this name.
+            parent: List only the child runs of the run with this full ID.
+            tags: List only runs that have all of these tags.
+            params: List only runs that were given all of these parameter values.
+            outputs: List only runs whose tasks' outputs contain all of these values.
+            since: List only unfinished runs and those that ended at or after this time, or at most this long ago.
+            until: List only runs that ended before this time, or more than this long ago.
+            before: The `next` value of the previous page.
+            limit: The maximum number of runs.
+            progress: Whether to set each run's `progress`.
+            wait_reason: Whether to set the `wait_reason` of the unfinished runs.
+        """
+        fetch = partial(
+            self._query,
+            "runs.RunPage",
+            "/runs",
+            state=as_list(state),
+            owner=owner,
+            workflow=workflow,
+            parent=parent,
+            tag=as_list(tags),
+            param=_format_pairs(params),
+            output=_format_pairs(outputs),
+            since=format_past_time("since", since),
+            until=format_past_time("until", until),
+            progress=progress or None,
+            wait_reason=wait_reason or None,
+        )
+        found: list[RunView] = []
+        while True:
+            page = await fetch(before=before, limit=limit - len(found))
+            found, before = [*found, *page.runs], page.next
+            if before is None or len(found) >= limit:
+                return self._parse("runs.RunPage", {"runs": found, "next": before, "searched_until": None})
+
+    async def get_status(
+        self,
+        run: str,
+        *,
+        wait_s: float = 0,
+        etag: str = "",
+        max_tasks: int | None = None,
+        progress: bool = False,
+        tasks: bool = True,
+    ) -> RunDetailView:
+        """Return the current state of a run and its tasks.
+
+        Args:
+            run: The ID of the run.
+            wait_s: How many seconds to wait for the run to differ from the version identified by `etag`.
+            etag: The `etag` value of an earlier response.
+            max_tasks: The maximum number of tasks to return. Failed and running tasks are returned first.
+            progress: Whether to count the run's tasks as its summary does, including those of child runs.
+            tasks: Whether to set `tasks`, `counts`, `cached` and `omitted`. Without them, a large run is read quickly.
+        """
+        query = {"wait_s": wait_s or None, "etag": etag or None, "max_tasks": max_tasks, "progress": progress or None}
+        query["tasks"] = None if tasks else False
+        request = HttpRequest("GET", build_path("runs", run), query, timeout_s=TIMEOUT_S + wait_s)
+        return self._parse("runs.RunDetailView", await self._connection.send(request))
+
+    async def list_dependencies(self, run: str) -> list[DependencyView]:
+        """Return the dependencies between the tasks of a run."""
+        page = await self._query("tasks.DependencyPage", build_path("runs", run, "dependencies"))
+        return page.needs
+
+    async def explain_run(self, run: str, *, max_tasks: int | None = None) -> RunExplanationView:
+        """Explain what a run and its first `max_tasks` unfinished tasks (up to 100) are waiting for."""
+        return await self._query(
+            "tasks.RunExplanationView", build_path("runs", run, "explanation"), max_tasks=max_tasks
+        )
+
+    async def get_task(self, run: str, task: str, *, attempt: int | None = None) -> TaskDetailView:
+        """Return a task with its output and earlier attempts. With `attempt`, include the spec sent to that attempt."""
+        return await self._query("tasks.TaskDetailView", build_path("runs", run, "tasks", task), attempt=attempt)
+
+    async def explain_task(self, run: str, task: str) -> TaskExplanationView:
+        """Return an explanation of what a task is waiting for."""
+        return await self._query("tasks.TaskExplanationView", build_path("runs", run, "tasks", task, "explanation"))
+
+    async def get_log_page(
+        self,
+        run: str,
+        task: str,
+        *,
+        stream: Literal["stdout", "stderr"] = "stdout",
+        attempt: int | None = None,
+        start: int = 0,
+    ) -> LogPage:
+        """Return a page of a task's log.
+
+        Args:
+            run: The ID of the run.
+            task: The name of the task.
+            stream: The output stream to read.
+            attempt: The number of the attempt. The default is the latest attempt.
+            start: The offset in characters at which to start.
+
+        Returns:
+            The page. While its `open` field is true, more output may follow at the offset `next`.
+        """
+        path = build_path("runs", run, "tasks", task, "logs")
+        return await self._query("tasks.LogPage", path, stream=stream, attempt=attempt, start=start)
+
+    async def get_full_log_page(
+        self, run: str, task: str, *, attempt: int | None = None, start: int = 0
+    ) -> FullLogPageView:
+        """Return a page of a job's full log, which is read from the job's site.
+
+        Pass the page's `next` as `start` to get the next page, until `next` is `None`.
+
+        Raises:
+            NotFoundError: If the site has no more of the log than the database has.
+            ConflictError: If no worker at the site responds.
+        """
+        path = build_path("runs", run, "tasks", task, "logs", "full")
+        return await self._query("tasks.FullLogPageView", path, attempt=attempt, start=start)
+
+    async def _query(self, model: str, path: str, /, **query: Any) -> Any:
+        return self._parse(model, await self._connection.send(HttpRequest("GET", path, query)))
+
+    def _parse(self, model: str, body: Json) -> Any:
+        """Validate a response. `model` is a name within `warrener.api`, such as `runs.RunPage`."""
+        module, _, name = model.partition(".")
+        return parse_view(getattr(import_module(f"warrener.api.{module}"), name), body)
+
+
+def format_past_time(name: str, value: object) -> str | None:
+    """Return a time, or the time that lies a duration in the past, in ISO 8601 format."""
+    if value is None:
+        return None
+    moment = datetime.now(UTC) - value if isinstance(value, timedelta) else value
+    if not isinstance(moment, datetime) or moment.tzinfo is None:
+        raise InvalidRequestError(f"{name} must be a timedelta or a datetime with a time zone, got {value!r:.60}")
+    return moment.isoformat()
+
+
+def _format_pairs(values: Mapping[str, Json] | None) -> list[str]:
+    return [f"{name}={value if isinstance(value, str) else dump_json(value)}" for name, value in (values or {}).items()]
