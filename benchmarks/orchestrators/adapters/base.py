@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -45,6 +46,11 @@ class Adapter:
     def create_status_command(self) -> list[str]:
         """Run one task, and return the command that shows the state of that run."""
         raise NotImplementedError
+
+
+def run_true() -> int:
+    """Run the command of a job, for systems that have only function tasks."""
+    return subprocess.run(["true"], check=False, capture_output=True).returncode
 
 
 @contextmanager
