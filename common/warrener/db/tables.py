@@ -76,7 +76,7 @@ _MICROSECOND = timedelta(microseconds=1)
 _EARLIEST, _LATEST = ((moment - _EPOCH) // _MICROSECOND for moment in (MIN_DATETIME, MAX_DATETIME))
 
 
-@lru_cache(maxsize=8192)  # The rows written by one tick share their timestamps.
+@lru_cache(maxsize=256)  # The rows written by one tick share their timestamps.
 def to_microseconds(moment: datetime) -> int:
     """Convert a datetime to microseconds since 1970.
 

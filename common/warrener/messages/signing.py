@@ -22,7 +22,6 @@ import os
 import secrets
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from functools import lru_cache
 from pathlib import Path
 from typing import TypeVar
 
@@ -39,8 +38,6 @@ MAX_KEY_FILE_BYTES = 4096
 """The read limit for a key file. A valid file contains only 64 hexadecimal digits."""
 
 SIGNATURE_HEADER = "signature"
-_TOKEN_CACHE_SIZE = 10_000
-"""The number of cached tokens. An attempt's token is needed at dispatch, at every heartbeat, and at its end."""
 
 
 class SubmissionSigningKey:
@@ -69,17 +66,17 @@ class ClaimTokenKey:
     def __init__(self, secret: bytes, restore_number: int = 0) -> None:
         self._secret = secret
         self._base = hmac.new(secret, f"{restore_number}\0".encode() if restore_number else None, hashlib.sha256)
-        self.token = lru_cache(_TOKEN_CACHE_SIZE)(self._derive_claim_token)
-        self.direct_token = lru_cache(_TOKEN_CACHE_SIZE)(self._derive_direct_token)
 
     def for_restore(self, restore_number: int) -> ClaimTokenKey:
         """Return the key to use after a database restore. It derives different tokens for each `restore_number`."""
         return ClaimTokenKey(self._secret, restore_number)
 
-    def _derive_claim_token(self, ref: AttemptRef, worker: WorkerName, instance_id: InstanceId) -> str:
+    def token(self, ref: AttemptRef, worker: WorkerName, instance_id: InstanceId) -> str:
+        """Return the token of an attempt that a worker instance has claimed."""
         return self._derive(f"{ref}\0{worker}\0{instance_id}")
 
-    def _derive_direct_token(self, ref: AttemptRef, app: str) -> str:
+    def direct_token(self, ref: AttemptRef, app: str) -> str:
+        """Return the token of a direct call, which any worker of the app may run."""
         return self._derive(f"{ref}\0{app}")
 
     def _derive(self, text: str) -> str:

@@ -45,26 +45,35 @@ from warrener.worker.slots import SlotPool, is_direct
 MAX_RECENT_ATTEMPTS = 50_000
 RECENT_ATTEMPT_TTL_S = 600.0
 """How long an attempt is remembered. Redelivery happens soon after a connection failure, or not at all."""
+_RECENT_ATTEMPT_BUCKETS = 512
 
 
 class RecentAttemptSet:
     """A bounded set of recently started attempts.
 
-    It has two generations. The older one is dropped when the newer one is full or ten minutes old.
+    It has two generations. The older one is dropped when the newer one is full or ten minutes old. Each is a hash table
+    whose buckets are concatenated references. An attempt takes about 25 bytes in it, instead of 200 bytes in a `set`.
     """
 
     def __init__(self) -> None:
-        self._new: set[AttemptRef] = set()
-        self._old: set[AttemptRef] = set()
-        self._since_s = 0.0
+        self._new = self._create_buckets()
+        self._old = self._create_buckets()
+        self._new_count, self._since_s = 0, 0.0
 
     def add(self, ref: AttemptRef, now_s: float) -> None:
-        if len(self._new) >= MAX_RECENT_ATTEMPTS or now_s - self._since_s >= RECENT_ATTEMPT_TTL_S:
-            self._old, self._new, self._since_s = self._new, set(), now_s
-        self._new.add(ref)
+        if self._new_count >= MAX_RECENT_ATTEMPTS or now_s - self._since_s >= RECENT_ATTEMPT_TTL_S:
+            self._old, self._new = self._new, self._create_buckets()
+            self._new_count, self._since_s = 0, now_s
+        self._new[hash(ref) % _RECENT_ATTEMPT_BUCKETS] += f"<{ref}>".encode()
+        self._new_count += 1
 
     def __contains__(self, ref: AttemptRef) -> bool:
-        return ref in self._new or ref in self._old
+        bucket, entry = hash(ref) % _RECENT_ATTEMPT_BUCKETS, f"<{ref}>".encode()
+        return entry in self._new[bucket] or entry in self._old[bucket]
+
+    @staticmethod
+    def _create_buckets() -> list[bytearray]:
+        return [bytearray() for _ in range(_RECENT_ATTEMPT_BUCKETS)]
 
 
 class LingeringThreadTracker:

@@ -22,3 +22,10 @@ def test_attempts_are_kept_for_ttl_and_then_expire() -> None:
         recent.add(AttemptRef(RUN, n, 1), n * RECENT_ATTEMPT_TTL_S / 2)
         assert AttemptRef(RUN, max(0, n - 1), 1) in recent
     assert AttemptRef(RUN, 0, 1) not in recent
+
+
+def test_attempt_is_not_confused_with_one_whose_reference_has_the_same_prefix() -> None:
+    recent, run = RecentAttemptSet(), RunId("0" * 16)
+    for attempt in range(1_000, 20_000):
+        recent.add(AttemptRef(run, 0, attempt), 0.0)
+    assert [n for n in range(21_000) if AttemptRef(run, 0, n) in recent] == [*range(1_000, 20_000)]
