@@ -11,9 +11,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from benchmarks.compare_commits import EXIT_GOAL_MISSED
 from benchmarks.installation import start_installation
 from benchmarks.makespan import APP, measure_makespans, read_replays
+from benchmarks.metrics import EXIT_GOAL_MISSED
 from benchmarks.orchestrators import driver
 from benchmarks.orchestrators.workloads import WORKLOADS
 from benchmarks.slurm_site import site

@@ -18,6 +18,7 @@ from pathlib import Path
 from statistics import median
 
 from benchmarks.checkout import export_commit, get_python, resolve_commit
+from benchmarks.metrics import EXIT_GOAL_MISSED
 from benchmarks.orchestrators import driver
 from benchmarks.orchestrators.workloads import WORKLOADS
 
@@ -27,9 +28,6 @@ _EXIT_TIMEOUT_S = 60
 
 ResultLines = Sequence[Mapping[str, object]]
 """The output of one run of a benchmark, with one object per line."""
-
-EXIT_GOAL_MISSED = 3
-"""The exit code of a benchmark whose results are valid but miss its goal."""
 
 
 def main(args: Sequence[str]) -> int:

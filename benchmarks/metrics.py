@@ -10,6 +10,9 @@ from statistics import quantiles
 
 from tests.support.servers.process import list_descendants
 
+EXIT_GOAL_MISSED = 3
+"""The exit code of a benchmark whose results are valid but miss its goal."""
+
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _SERVERS = {"beam.smp": "broker", "postgres": "database"}
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")

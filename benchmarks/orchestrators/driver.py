@@ -14,6 +14,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import chdir, contextmanager
 from pathlib import Path
 
+from benchmarks.metrics import EXIT_GOAL_MISSED
 from benchmarks.orchestrators.adapters.base import Adapter
 from benchmarks.orchestrators.systems import SYSTEMS, System
 from benchmarks.orchestrators.workloads import WORKLOADS
@@ -28,13 +29,15 @@ def main(args: Sequence[str]) -> int:
     install_cleanup_signal_handlers()
     signal.signal(signal.SIGALRM, lambda *_: sys.exit(f"bench: not finished within {options.timeout} s (--timeout)"))
     signal.alarm(options.timeout)
+    is_goal_missed = False
     with start_system(SYSTEMS[options.on]) as adapter:
         for name in options.workloads:
             size = options.tasks or WORKLOADS[name].size
             metrics = WORKLOADS[name].measure(adapter, size)
             line = {"bench": name, "on": options.on, "version": adapter.version, "size": size, **metrics}
             print(json.dumps(line), flush=True)
-    return 0
+            is_goal_missed |= not metrics.get("met", True)
+    return EXIT_GOAL_MISSED if is_goal_missed else 0
 
 
 @contextmanager
@@ -60,7 +63,7 @@ def _parse_options(args: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--on", choices=SYSTEMS, metavar="SYSTEM",
         help="embedded: `warrener up` (default); fleet: separate services with RabbitMQ and PostgreSQL;"
-        " run: `warrener run` without a server (default for cold-run)",
+        " decorators: `@task` functions on `warrener up`; run: `warrener run` without a server (default for cold-run)",
     )  # fmt: skip
     parser.add_argument("--tasks", type=int, default=0, help="the number of tasks; latency, status: of samples")
     parser.add_argument("--timeout", type=int, default=600, help="abort after this many seconds (default 600)")

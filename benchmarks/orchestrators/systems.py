@@ -29,11 +29,12 @@ class System:
 
 
 SYSTEMS = {
-    "embedded": System("warrener up", "warrener", "start_embedded", _WITH_SERVER),
+    "embedded": System("warrener up", "warrener", "start_embedded", (*_WITH_SERVER, "memory")),
     "fleet": System("Warrener fleet", "warrener", "start_fleet", _WITH_SERVER),
+    "decorators": System("warrener up, @task", "warrener", "start_decorators", ("latency", "chain")),
     "run": System("warrener run", "warrener", "start_command", _WITHOUT_SERVER),
     "dbos": System("DBOS, in process", "dbos", "start_direct", _WITH_SERVER),
-    "dbos-queue": System("DBOS, queue", "dbos", "start_queue", _WITH_SERVER),
+    "dbos-queue": System("DBOS, queue", "dbos", "start_queue", ("tasks", "latency")),
     "temporal": System("Temporal", "temporal", "start", _WITH_SERVER),
     "snakemake": System("Snakemake", "snakemake", "start", (*_WITHOUT_SERVER, "status")),
     "prefect": System("Prefect", "prefect", "start", _WITH_SERVER),

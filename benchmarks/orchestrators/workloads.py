@@ -9,18 +9,19 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from statistics import median
+from statistics import linear_regression, median
 
-from benchmarks.metrics import get_tree_cpu_s
+from benchmarks.metrics import get_rss_mib, get_tree_cpu_s
 from benchmarks.orchestrators.adapters.base import Adapter, Shape
 
 Metrics = dict[str, float]
 
 _WARM_UP_SIZE = 2
 _MAX_REPEATS = 5
-_REPEAT_BUDGET_S = 4.0
+_REPEAT_BUDGET_S = 3.0
 """A workload is not repeated once its repeats have taken this long."""
 _SETTLE_S = 0.2
+_MAX_GROWTH_MIB_PER_10000_RUNS = 2
 
 
 class WrongResultError(Exception):
@@ -29,12 +30,12 @@ class WrongResultError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """One column of the comparison.
+    """A kind of work, and its measurement.
 
     Attributes:
         title: A heading, in which `{size}` stands for the size.
         size: The default number of tasks, or of samples.
-        measure: Returns the metrics for a size. The main one is `median_ms`.
+        measure: Returns the metrics for a size. Systems are compared by `median_ms`.
     """
 
     title: str
@@ -93,6 +94,26 @@ def _measure_command_cpu_s(command: list[str]) -> float:
     return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
+def _measure_memory(adapter: Adapter, runs: int) -> Metrics:
+    """Fit a line to the server's memory in the second half of the runs. The first half fills SQLite's page caches."""
+    counts, sizes_mib = range(20, max(runs, 80) + 1, 20), []
+    for count in counts:
+        _run_tasks(adapter, 16)
+        for value in (count, count + 1):
+            _check([adapter.call(value)], [value + 1])
+            _run_workflow("jobs", adapter, 1)
+        sizes_mib.append(get_rss_mib(adapter.get_server_pid()))
+    half = len(counts) // 2
+    growth_mib = linear_regression(counts[half:], sizes_mib[half:]).slope * 10_000
+    return {
+        "start_mib": round(sizes_mib[0], 1),
+        "halfway_mib": round(sizes_mib[half], 1),
+        "end_mib": round(sizes_mib[-1], 1),
+        "mib_per_10000_runs": round(growth_mib, 2),
+        "met": growth_mib < _MAX_GROWTH_MIB_PER_10000_RUNS,
+    }
+
+
 def _summarize(samples_s: list[float]) -> Metrics:
     return {
         "median_ms": round(median(samples_s) * 1000, 1),
@@ -106,7 +127,7 @@ def _measure_workflow(shape: Shape) -> Callable[[Adapter, int], Metrics]:
     return partial(_measure_duration, partial(_run_workflow, shape))
 
 
-WORKLOADS = {
+COMPARED_WORKLOADS = {
     "tasks": Workload("{size} functions, submitted one by one", 300, partial(_measure_duration, _run_tasks)),
     "latency": Workload("One function, submission to result", 30, _measure_latency),
     "chain": Workload("Chain of {size} functions", 50, _measure_workflow("chain")),
@@ -115,4 +136,9 @@ WORKLOADS = {
     "job-chain": Workload("Chain of {size} shell jobs", 50, _measure_workflow("job-chain")),
     "cold-run": Workload("{size} shell job, with no server running", 1, _measure_workflow("jobs")),
     "status": Workload("CPU time of the status command", 3, _measure_status),
+}
+WORKLOADS = COMPARED_WORKLOADS | {
+    "memory": Workload(
+        "Memory growth of `warrener up` over {size:,} runs, a tenth of them jobs", 20_000, _measure_memory
+    )
 }

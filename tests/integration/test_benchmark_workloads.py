@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.metrics import EXIT_GOAL_MISSED
 from benchmarks.orchestrators.systems import SYSTEMS
 
 pytestmark = pytest.mark.slow
@@ -19,12 +20,12 @@ ROOT = Path(__file__).parents[2]
 def run_bench(*args: str) -> list[dict]:
     command = [sys.executable, "-m", "benchmarks", *args]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=200)
-    assert done.returncode == 0, done.stderr
+    assert done.returncode in (0, EXIT_GOAL_MISSED), done.stderr
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
 @pytest.mark.parametrize(
-    "on", ["embedded", pytest.param("fleet", marks=[pytest.mark.rabbitmq, pytest.mark.postgresql])]
+    "on", ["embedded", "decorators", pytest.param("fleet", marks=[pytest.mark.rabbitmq, pytest.mark.postgresql])]
 )
 def test_every_workload_prints_result(on: str) -> None:
     lines = run_bench(*SYSTEMS[on].workloads, "--on", on, "--tasks", "2")

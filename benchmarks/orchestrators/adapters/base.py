@@ -47,6 +47,10 @@ class Adapter:
         """Run one task, and return the command that shows the state of that run."""
         raise NotImplementedError
 
+    def get_server_pid(self) -> int:
+        """Return the ID of the process that serves the client."""
+        raise NotImplementedError
+
 
 def run_true() -> int:
     """Run the command of a job, for systems that have only function tasks."""

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import importlib
 import json
 import os
+import shutil
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
@@ -60,8 +62,11 @@ class ClientAdapter(Adapter):
 
     version = version("warrener")
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
+    def __init__(self, client: Client, server_pid: int) -> None:
+        self._client, self._server_pid = client, server_pid
+
+    def get_server_pid(self) -> int:
+        return self._server_pid
 
     def call(self, value: int) -> int:
         return int(self._client.call(_FUNCTION, value=value).result())
@@ -84,6 +89,25 @@ class ClientAdapter(Adapter):
         return ["warrener", "status", run.id]
 
 
+class DecoratorAdapter(ClientAdapter):
+    """Submits `@workflow` functions. Each `@task` is a job that starts Python."""
+
+    def __init__(self, client: Client, server_pid: int) -> None:
+        super().__init__(client, server_pid)
+        # The module gets a project of its own, because a submission uploads the code around it.
+        project = tempfile.mkdtemp(dir=Path.cwd())
+        shutil.copy(Path(__file__).with_name("warrener_tasks.py"), project)
+        sys.path.append(project)
+        self._workflows = importlib.import_module("warrener_tasks")
+
+    def call(self, value: int) -> int:
+        return int(self._client.submit(self._workflows.single, params={"value": value}).result())
+
+    def run_workflow(self, shape: Shape, size: int) -> list[int]:
+        assert shape == "chain"
+        return list(self._client.submit(self._workflows.make_chain(size)).result())
+
+
 class CommandAdapter(Adapter):
     """Runs each workflow with `warrener run` in a new directory, which starts and stops a server."""
 
@@ -99,10 +123,14 @@ class CommandAdapter(Adapter):
 
 
 @contextmanager
-def start_embedded() -> Iterator[Adapter]:
+def start_embedded(adapter_class: type[ClientAdapter] = ClientAdapter) -> Iterator[Adapter]:
     os.environ.update(_SETTINGS, WARRENER_STATE=str(Path("state").absolute()))
-    with run_process("up", "warrener", "up", "--app", _APP) as server, _connect(server) as adapter:
+    with run_process("up", "warrener", "up", "--app", _APP) as server, _connect(server, adapter_class) as adapter:
         yield adapter
+
+
+def start_decorators() -> AbstractContextManager[Adapter]:
+    return start_embedded(DecoratorAdapter)
 
 
 @contextmanager
@@ -112,7 +140,10 @@ def start_fleet() -> Iterator[Adapter]:
         for service in ("scheduler", "job_submission"):
             stack.enter_context(run_process(service, "warrener", "serve", service))
         stack.enter_context(run_process("worker", sys.executable, "-m", _APP))
-        with run_process("gateway", "warrener", "serve", "gateway") as gateway, _connect(gateway) as adapter:
+        with (
+            run_process("gateway", "warrener", "serve", "gateway") as gateway,
+            _connect(gateway, ClientAdapter) as adapter,
+        ):
             yield adapter
 
 
@@ -123,11 +154,11 @@ def start_command() -> Iterator[Adapter]:
 
 
 @contextmanager
-def _connect(gateway: ManagedProcess) -> Iterator[Adapter]:
+def _connect(gateway: ManagedProcess, adapter_class: type[ClientAdapter]) -> Iterator[Adapter]:
     # A client that is created too early would start an embedded server of its own.
     socket = Path("state/gateway.sock").absolute()
     gateway.wait_until(socket.exists)
     with Client(f"unix:{socket}") as client:
         wait_until_sync(lambda: client.get_health().store, ignore=GatewayUnavailableError)
     with Client() as client:
-        yield ClientAdapter(client)
+        yield adapter_class(client, gateway.pid)

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from benchmarks.__main__ import main
-from benchmarks.compare_commits import EXIT_GOAL_MISSED, can_import_benchmarks, compare_results, find_benchmark_package
+from benchmarks.compare_commits import can_import_benchmarks, compare_results, find_benchmark_package
+from benchmarks.metrics import EXIT_GOAL_MISSED
 
 
 def lines(*tasks_per_s: float) -> list[list[dict[str, object]]]:
