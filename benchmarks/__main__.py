@@ -34,7 +34,6 @@ DEFAULT_SECONDS = {
     "dailies": 600.0,
     "announcements": 1_200.0,
     "facebook": 60.0,
-    "ramp": 30.0,
     "steady": 60.0,
 }
 
@@ -58,10 +57,14 @@ def main() -> int:
         from benchmarks.compare_commits import main as against_commit
 
         return against_commit(sys.argv[1:])
-    if "--against-queues" in sys.argv:
-        from benchmarks.queues.command import main as against
+    if "--against" in sys.argv:
+        from benchmarks.orchestrators.command import main as against_orchestrators
 
-        return against(sys.argv[1:])
+        return against_orchestrators(sys.argv[1:])
+    if "--against-queues" in sys.argv:
+        from benchmarks.queues.command import main as against_queues
+
+        return against_queues(sys.argv[1:])
     if WORKLOADS.keys() & sys.argv[1:2]:
         return driver.main(sys.argv[1:])
     options = _parse_options()
@@ -115,20 +118,6 @@ async def _run_makespan(options: argparse.Namespace, directory: Path) -> None:
         await measure_makespans(installation, replays, lambda metrics: _print_metrics(options, metrics))
 
 
-async def _run_placement(options: argparse.Namespace, _: Path) -> None:
-    """Time greedy and min-cost flow placement of 50,000 tasks of 500 classes on 10,000 workers (median of 5 seeds)."""
-    from benchmarks.placement import measure_placement
-
-    _print_metrics(options, measure_placement(options.tasks or 50_000))
-
-
-async def _run_dispatch_cost(options: argparse.Namespace, directory: Path) -> None:
-    """Measure the CPU microseconds to dispatch a task, with and without requirements (2,000 tasks, 200 workers)."""
-    from benchmarks.dispatch_cost import measure_dispatch_cost
-
-    _print_metrics(options, await measure_dispatch_cost(directory))
-
-
 async def _run_locality(options: argparse.Namespace, _: Path) -> None:
     """Simulate each FILE with its data at 4 sites, and compare the makespan with HEFT and greedy placement."""
     from benchmarks.locality import locality
@@ -158,8 +147,6 @@ async def _run_ui(options: argparse.Namespace, directory: Path) -> None:
 
 
 _STANDALONE_BENCHMARKS: Mapping[str, Any] = {
-    "place": _run_placement,
-    "decide": _run_dispatch_cost,
     "locality": _run_locality,
     "cache": _run_cache,
     "ui": _run_ui,
@@ -204,8 +191,8 @@ def _parse_options() -> argparse.Namespace:
         prog="bench",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         description="Run one benchmark, and print its results as a line of JSON. Exits with 3 if a goal is missed.\n"
-        "To compare with other systems, see `--against-queues --help`."
-        " To compare with another commit, add `--against-commit REV`.\n\n" + "\n".join(lines),
+        "To compare with other systems, see `--against --help` and `--against-queues --help`.\n"
+        "To compare with another commit, add `--against-commit REV`.\n\n" + "\n".join(lines),
     )
     names = [*documented, MAKESPAN, SOAK]
     parser.add_argument("name", choices=names, metavar="NAME", help=", ".join(names))
@@ -233,7 +220,7 @@ def _parse_options() -> argparse.Namespace:
     )
     parser.add_argument(
         "--seconds", "--step-seconds", type=float, default=0,
-        help="the duration of facebook (default 60; 600 is the full test), or of one step of ramp or ui (default 30)",
+        help="the duration of facebook (default 60; 600 is the full test), or of one step of ui (default 30)",
     )  # fmt: skip
     parser.add_argument("--slots", type=int, default=32, help="makespan: the number of concurrent tasks (default 32)")
     parser.add_argument(

@@ -18,7 +18,6 @@ from benchmarks.installation import BenchmarkInstallation, make_call_workflow
 from benchmarks.jobs import steady
 from benchmarks.large_runs import large
 from benchmarks.multiple_schedulers import schedulers
-from benchmarks.ramp import ramp
 from benchmarks.schedules import dailies, schedules
 from benchmarks.urgent import urgent
 from benchmarks.waiting_tasks import waiting
@@ -92,32 +91,14 @@ async def items(installation: BenchmarkInstallation, tasks: int) -> dict[str, fl
     }
 
 
-async def branches(installation: BenchmarkInstallation, tasks: int) -> dict[str, float]:
-    """Time a sequence of 200 switches, each with two branches that are joined again."""
-    number = min(tasks // 4, 200)
-    spec = {"function": "bench.noop", "args": {}}
-    task_specs: dict[str, Any] = {}
-    for n in range(number):
-        task_specs[f"s{n}"] = {
-            "needs": [f"j{n - 1}"] if n else [],
-            "switch": {"on": f"{n} % 2", "cases": {"0": "even", "1": "odd"}},
-        }
-        task_specs |= {
-            f"{case}{n}": {"needs": [{"task": f"s{n}", "case": case}], "call": spec} for case in ("even", "odd")
-        }
-        task_specs[f"j{n}"] = {"needs": [f"even{n}", f"odd{n}"], "join": "none_failed", "call": spec}
-    workflow: dict[str, Any] = {"workflow": "branches", "tasks": task_specs}
-    return {"tasks": len(task_specs), "seconds": await _time_s(installation.run(workflow, "branches"))}
-
-
 Benchmark = Callable[[BenchmarkInstallation, int], Awaitable[Mapping[str, object]]]
 BENCHMARKS: dict[str, Benchmark] = {measure.__name__: measure for measure in (throughput, schedulers)}
-BENCHMARKS |= {"map": items, "branches": branches, "urgent": urgent, "waiting": waiting, "flood": flood, "large": large}
+BENCHMARKS |= {"map": items, "urgent": urgent, "waiting": waiting, "flood": flood, "large": large}
 BENCHMARKS |= {"owners": owners, "limited": limited, "blocked": blocked, "schedules": schedules}
 BENCHMARKS |= {measure.__name__: measure for measure in (dailies, ingest, announcements, fanout, watched)}
 
 TimedBenchmark = Callable[[BenchmarkInstallation, int, float], Awaitable[Mapping[str, object]]]
-TIMED_BENCHMARKS: dict[str, TimedBenchmark] = {"facebook": facebook, "ramp": ramp, "steady": steady}
+TIMED_BENCHMARKS: dict[str, TimedBenchmark] = {"facebook": facebook, "steady": steady}
 """The benchmarks whose duration is set with `--seconds`."""
 
 

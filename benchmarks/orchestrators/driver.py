@@ -18,9 +18,9 @@ from benchmarks.metrics import EXIT_GOAL_MISSED
 from benchmarks.orchestrators.adapters.base import Adapter
 from benchmarks.orchestrators.systems import SYSTEMS, System
 from benchmarks.orchestrators.workloads import WORKLOADS
+from benchmarks.publishing import CHECKOUT
 from tests.support.servers.process import install_cleanup_signal_handlers
 
-CHECKOUT = Path(__file__).resolve().parents[2]
 _PR_SET_CHILD_SUBREAPER = 36
 
 

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from benchmarks.installation import SLOTS
+from benchmarks.publishing import QUEUE_RESULTS, publish, read_json_lines
 from benchmarks.queues.compared_systems import SYSTEMS, ComparedSystem
-from benchmarks.queues.plot import render_svg
 from benchmarks.queues.results import SystemResult, format_table, from_json, to_json
 from benchmarks.queues.rounds import RunLimits, measure_systems
 from tests.support.servers.installation import LocalInstallation
@@ -37,14 +37,14 @@ def main(args: Sequence[str]) -> int:
     for row in rows:
         print(to_json(row, rows))
     print("\n" + format_table(rows))
-    if options.plot:
-        options.plot.write_text(render_svg(rows))
+    if options.publish:
+        publish(QUEUE_RESULTS, [to_json(row, rows) for row in rows])
     return 1 if any(row.problem for row in rows) else 0
 
 
 def _read_results(path: Path) -> tuple[SystemResult, ...]:
     """Read the results from the JSON lines in earlier output of this command."""
-    return tuple(from_json(line) for line in path.read_text().splitlines() if line.startswith("{"))
+    return tuple(from_json(line) for line in read_json_lines(path))
 
 
 def _measure(options: argparse.Namespace) -> tuple[SystemResult, ...]:
@@ -94,7 +94,7 @@ def _parse_options(args: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--timeout", type=float, default=300, help="start no round that would end after this many seconds (default 300)"
     )
-    parser.add_argument("--plot", type=Path, metavar="FILE.svg", help="plot the medians")
+    parser.add_argument("--publish", action="store_true", help="replace the table in docs/")
     parser.add_argument(
         "--read", type=Path, metavar="FILE", help="show the JSON lines of an earlier run without measuring"
     )

@@ -10,7 +10,6 @@ class ComparedSystem:
     """One system, which is one row of the table.
 
     Attributes:
-        persists_label: A short version of `persists` for the plot.
         command: The command that starts the workers, or nothing for Warrener. Its first item is an executable in the
             compared systems' virtual environment.
         share: Scales the number of tasks in a round, so that a slow system takes about as long as a fast one.
@@ -20,7 +19,6 @@ class ComparedSystem:
     title: str
     persists: str
     settings: str
-    persists_label: str = "keeps nothing"
     command: tuple[str, ...] = ()
     app: str = ""
     results: bool = False
@@ -35,8 +33,7 @@ _CELERY = (
 WARRENER = ComparedSystem(
     "warrener",
     "Warrener",
-    persists="every task, its moves and its result, in PostgreSQL",
-    persists_label="keeps all, in PostgreSQL",
+    persists="every task, its state changes and its result, in PostgreSQL",
     settings="one scheduler, one worker with 100 slots; 100 tasks per submission, 20 concurrent submissions",
 )
 WARRENER_UNBATCHED = replace(
@@ -94,7 +91,6 @@ SYSTEMS = (
         "celery-postgresql",
         "Celery",
         persists="results, in PostgreSQL",
-        persists_label="keeps results, in PostgreSQL",
         settings="the same, but the pool `prefork` with 2: with `threads`, its backend connects for each result",
         app="celery_app",
         command=(*_CELERY, "--pool", "prefork", "--concurrency", "2", "--prefetch-multiplier", "64"),

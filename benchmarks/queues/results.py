@@ -36,6 +36,7 @@ class SystemResult:
     tasks: int
     rounds: tuple[RoundMetrics, ...] = ()
     problem: str = ""
+    conditions: str = ""
 
     @property
     def medians(self) -> RoundMetrics | None:
@@ -66,7 +67,8 @@ def format_table(rows: Sequence[SystemResult]) -> str:
     ]
     number = max((len(row.rounds) for row in rows), default=0)
     note = f"{_NOTE} Medians of {number} rounds." if number > 1 else f"{_NOTE} One round."
-    return "\n".join([*lines, "", note])
+    conditions = {f"Measured {row.conditions}.": None for row in rows if row.conditions}
+    return "\n".join([*lines, "", note, *conditions])
 
 
 def to_json(row: SystemResult, rows: Sequence[SystemResult]) -> str:
@@ -75,10 +77,11 @@ def to_json(row: SystemResult, rows: Sequence[SystemResult]) -> str:
     ratios = {name: compute_ratio(row, reference, name) for name in METRIC_NAMES} if reference else {}
     return json.dumps(
         {
-            "bench": "against",
+            "bench": "against-queues",
             "system": row.system.name,
             "keeps": row.system.persists,
             "tasks": row.tasks,
+            "conditions": row.conditions,
             **({name: round(getattr(medians, name), _DIGITS[name]) for name in METRIC_NAMES} if medians else {}),
             "to_warrener": {name: round(value, 3) for name, value in ratios.items() if value is not None},
             "rounds": [
@@ -101,6 +104,7 @@ def from_json(line: str) -> SystemResult:
         int(str(data["tasks"])),
         tuple(RoundMetrics(**round_metrics) for round_metrics in rounds),
         str(data.get("problem", "")),
+        str(data["conditions"]),
     )
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from benchmarks.installation import BenchmarkInstallation, make_call_workflow, start_services
 from benchmarks.metrics import percentile
+from benchmarks.publishing import CHECKOUT, describe_conditions
 from benchmarks.queues.compared_systems import WARRENER_UNBATCHED, ComparedSystem
 from benchmarks.queues.results import METRIC_NAMES, RoundMetrics, SystemResult
 from benchmarks.submission import SubmitMode, submit
@@ -21,7 +22,6 @@ from benchmarks.suite import throughput
 from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.process import ManagedProcess, ServerError, list_descendants
 
-CHECKOUT = Path(__file__).resolve().parents[2]
 ENVIRONMENT = CHECKOUT / ".warrener" / "peers" / "queues"
 _ROUND_TIMEOUT_S = 120.0
 """The time limit for one system in one round. A system that takes longer is hanging."""
@@ -45,7 +45,10 @@ async def measure_systems(
     fleet: LocalInstallation, systems: Sequence[ComparedSystem], limits: RunLimits, report: Callable[[str], None]
 ) -> tuple[SystemResult, ...]:
     """Measure all systems in turns. A system that fails is dropped from later rounds, and the others continue."""
-    rows = {system.name: SystemResult(system, limits.get_task_count(system)) for system in systems}
+    conditions = describe_conditions()
+    rows = {
+        system.name: SystemResult(system, limits.get_task_count(system), conditions=conditions) for system in systems
+    }
     begun, longest_s = time.monotonic(), 0.0
     for number in range(limits.rounds):
         since = time.monotonic()

@@ -14,6 +14,8 @@ GENERATORS = {
     "language": "the list of workflow fields that are not implemented yet",
     "man_page": "the manual page, from the help texts of the CLI",
     "metrics": "the Prometheus metrics and alert rules, from their definitions",
+    "performance": "the comparisons with other systems, from benchmarks/results",
+    "performance_chart": "the chart of the comparison with other orchestrators, from benchmarks/results",
     "settings": "the settings reference, from the settings classes",
     "states": "the state diagrams and join tables, from the transition tables",
 }
@@ -44,7 +46,7 @@ def _parse_options() -> argparse.Namespace:
         prog="generate",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         description="Regenerate the parts of docs/ that are derived from the code.",
-        epilog="names:\n" + "\n".join(f"  {name:<14}{description}" for name, description in GENERATORS.items()),
+        epilog="names:\n" + "\n".join(f"  {name:<19}{description}" for name, description in GENERATORS.items()),
     )
     parser.add_argument("names", nargs="*", metavar="NAME", help="what to generate (default: everything)")
     parser.add_argument("--check", action="store_true", help="write nothing, and exit with 1 if a file is out of date")

@@ -62,7 +62,7 @@ def sequential(shape: Shape, size: int) -> list[int]:
 @DBOS.workflow(name="parallel")
 async def parallel(shape: Shape, size: int) -> list[int]:
     if shape == "jobs":
-        return await asyncio.gather(*(run_job_async() for _ in range(size)))
+        return list(await asyncio.gather(*(run_job_async() for _ in range(size))))
     first = await increment_async(0)
     middle = await asyncio.gather(*(increment_async(first) for _ in range(size)))
     return [first, *middle, await increment_async(middle[0])]

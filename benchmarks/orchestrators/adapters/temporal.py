@@ -65,7 +65,7 @@ class ManyTasks:
                 middle = await asyncio.gather(*(_execute(increment, first) for _ in range(size)))
                 return [first, *middle, await _execute(increment, middle[0])]
             case "jobs":
-                return await asyncio.gather(*(_execute(run_job) for _ in range(size)))
+                return list(await asyncio.gather(*(_execute(run_job) for _ in range(size))))
             case "job-chain":
                 return [await _execute(run_job) for _ in range(size)]
 

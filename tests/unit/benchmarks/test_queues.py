@@ -1,4 +1,4 @@
-"""Tests for the benchmark against other systems: medians, ratios, the table, the plot and the workers' counters."""
+"""Tests for the benchmark against task queues: medians, ratios, the table and the workers' counters."""
 
 from __future__ import annotations
 
@@ -8,14 +8,12 @@ import re
 import warnings
 from dataclasses import replace
 from pathlib import Path
-from xml.etree import ElementTree as ET
 
 import pytest
 
 from benchmarks.queues.command import main
 from benchmarks.queues.compared_systems import SYSTEMS, WARRENER
 from benchmarks.queues.counters import CounterReader, CounterWriter
-from benchmarks.queues.plot import render_svg
 from benchmarks.queues.results import RoundMetrics, SystemResult, compute_ratio, format_table, from_json, to_json
 from benchmarks.queues.rounds import RunLimits
 
@@ -55,7 +53,10 @@ def test_ratio_is_none_if_baseline_is_zero() -> None:
 
 def test_table_shows_what_each_system_persists_and_ratio_to_warrener() -> None:
     lines = format_table([OURS, THEIRS]).splitlines()
-    assert lines[2] == "| Warrener | every task, its moves and its result, in PostgreSQL | 3,000 | 0.50 | 9.0 | 18.0 |"
+    assert (
+        lines[2]
+        == "| Warrener | every task, its state changes and its result, in PostgreSQL | 3,000 | 0.50 | 9.0 | 18.0 |"
+    )
     assert lines[3] == "| Celery | nothing | 1,000 (0.25×) | 0.50 (1.00×) | 2.0 (0.22×) | 4.0 (0.22×) |"
     assert lines[-1].endswith("Medians of 3 rounds.")
 
@@ -83,14 +84,13 @@ def test_result_round_trips_through_json(row: SystemResult) -> None:
     assert from_json(to_json(row, [OURS, THEIRS, FAILED])) == row
 
 
-def test_saved_results_can_be_printed_again_and_plotted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_saved_results_can_be_printed_again(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     printed = "\n".join(to_json(row, [OURS, THEIRS]) for row in (OURS, THEIRS))
     # `--read` accepts the complete output, including the table.
     (tmp_path / "lines").write_text(f"{printed}\n\n{format_table([OURS, THEIRS])}\n")
-    args = ["--against-queues", "--read", str(tmp_path / "lines"), "--plot", str(tmp_path / "plot.svg")]
+    args = ["--against-queues", "--read", str(tmp_path / "lines")]
     assert main(args) == 0
     assert capsys.readouterr().out == f"{printed}\n\n{format_table([OURS, THEIRS])}\n"
-    assert (tmp_path / "plot.svg").read_text() == render_svg([OURS, THEIRS])
 
 
 @pytest.mark.parametrize(
@@ -102,37 +102,6 @@ def test_arguments_that_cannot_produce_results_are_rejected(
     with pytest.raises(SystemExit, match="2"):
         main(["--against-queues", *args])
     assert "error:" in capsys.readouterr().err
-
-
-def get_svg_texts(svg: str) -> list[str]:
-    return [element.text or "" for element in ET.fromstring(svg).iter("{http://www.w3.org/2000/svg}text")]
-
-
-def test_plot_shows_each_value_and_system_name() -> None:
-    texts = get_svg_texts(render_svg([THEIRS, OURS, FAILED]))
-    assert texts[0] == "Warrener"
-    assert {"Celery", "3,000", "1,000", "9.0 / 18.0", "2.0 / 4.0"} <= set(texts)
-    assert "Taskiq" not in texts
-
-
-def test_bars_are_proportional_to_values_and_fit_in_plot() -> None:
-    drawing = ET.fromstring(render_svg([OURS, THEIRS]))
-    bars = [bar for bar in drawing.iter("{http://www.w3.org/2000/svg}rect") if bar.get("class") in {"ours", "other"}]
-    ours, theirs = (float(bar.get("width", "")) for bar in bars[:2])
-    assert ours / theirs == pytest.approx(3, rel=0.01)
-    assert all(float(bar.get("x", "")) + float(bar.get("width", "")) < float(drawing.get("width", "")) for bar in bars)
-
-
-def test_plot_styles_every_class_in_light_and_dark_mode() -> None:
-    svg = render_svg([OURS, THEIRS])
-    light, dark = svg[svg.index("<style>") : svg.index("</style>")].split("@media (prefers-color-scheme: dark)")
-    used = set(re.findall(r'class="([\w-]+)"', svg))
-    for style in (light, dark):
-        assert used <= set(re.findall(r"\.([\w-]+) \{", style))
-
-
-def test_plot_without_results_is_valid_svg() -> None:
-    assert ET.fromstring(render_svg([FAILED])).tag.endswith("svg")
 
 
 def test_slow_system_gets_fewer_tasks_rounded_to_whole_runs() -> None:
