@@ -12,7 +12,8 @@ from warrener.targets.base import JobActive, JobFinished, JobHandle, JobLost, Jo
 _POLL_TIMEOUT_S: Final = 10.0
 _ERROR_DELAY_S: Final = 0.2
 COALESCE_WINDOW_S: Final = 0.01
-"""Jobs that start or finish within this window share one poll, because a poll's cost grows with the number of jobs."""
+MAX_UNCOALESCED_JOBS: Final = 64
+"""With more jobs, those that start or finish within the window share one poll, whose cost grows with their number."""
 
 
 class JobStatusPoller:
@@ -62,7 +63,7 @@ class JobStatusPoller:
     async def _run_poll_loop(self) -> None:
         while self._jobs:
             self._is_polling = False
-            await asyncio.sleep(COALESCE_WINDOW_S)
+            await asyncio.sleep(COALESCE_WINDOW_S if len(self._jobs) > MAX_UNCOALESCED_JOBS else 0)
             self._is_polling = True
             states = await self._poll_all()
             before = self._waiting
@@ -78,6 +79,8 @@ class JobStatusPoller:
                     self._pop_exit_future(ref).set_exception(state)
                 elif isinstance(state, JobFinished | JobLost):
                     self._pop_exit_future(ref).set_result(state)
+            if states.keys() <= self._jobs.keys():  # No job has ended. Do not spin if the target returns early.
+                await asyncio.sleep(COALESCE_WINDOW_S)
 
     async def _poll_all(self) -> Mapping[AttemptRef, JobStatus | Exception]:
         """Poll all jobs. If that fails, poll each one separately, so that one faulty job does not affect the others."""
