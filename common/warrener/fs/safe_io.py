@@ -99,6 +99,11 @@ def open_for_append(name: Path | str, *, dir_fd: int | None = None) -> int:
     return descriptor
 
 
+def create_new_file(name: str, *, dir_fd: int, mode: int = 0o600) -> int:
+    """Create a file and open it for writing. Raises `OSError` if anything already has its name."""
+    return os.open(name, _WRITE_FLAGS, mode, dir_fd=dir_fd)
+
+
 def write_atomically(dir_fd: int, name: str, data: bytes, *, mode: int = 0o600, sync: bool = False) -> None:
     """Atomically create or replace a file. Raises `OSError` on failure."""
     with open_atomic_writer(dir_fd, name, mode=mode) as file:
@@ -112,7 +117,7 @@ def write_atomically(dir_fd: int, name: str, data: bytes, *, mode: int = 0o600, 
 def open_atomic_writer(dir_fd: int, name: str, *, mode: int = 0o600) -> Iterator[BinaryIO]:
     """Yield a temporary file, and atomically rename it to `name` if the block exits without an error."""
     temp_name = f".{secrets.token_hex(8)}.warrener-new"  # Not derived from `name`, which may already be very long.
-    descriptor = os.open(temp_name, _WRITE_FLAGS, mode, dir_fd=dir_fd)
+    descriptor = create_new_file(temp_name, dir_fd=dir_fd, mode=mode)
     try:
         with os.fdopen(descriptor, "wb") as file:
             yield file

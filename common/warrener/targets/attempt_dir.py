@@ -30,9 +30,9 @@ from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
 from warrener.fs.job_files import open_parent
 from warrener.fs.safe_io import (
+    create_new_file,
     get_filesystem_time_s,
     open_directory,
-    open_for_append,
     open_regular_file,
     read_regular_file,
     sync_filesystem,
@@ -51,6 +51,7 @@ from warrener.targets.processes import (
     kill_leftovers,
     send_signal,
 )
+from warrener.targets.runner import write_all
 
 CHECKPOINT_ENV_VAR = "WARRENER_CHECKPOINT"
 _OUTPUT_FILE = "output.json"
@@ -160,7 +161,7 @@ def create_attempt_dir(
     lease_dir: FailoverLeaseDirectory | None = None,
     sync: bool = True,
 ) -> bool:
-    """Write the job's inline files, then create the attempt directory atomically and durably.
+    """Write the job's inline files, then create the attempt directory atomically.
 
     If the directory already exists and no runner has claimed it, only its spec is rewritten.
 
@@ -174,7 +175,7 @@ def create_attempt_dir(
             instead.
         event_file: A file that the runner creates when the job has finished.
         lease_dir: The failover lease, if the worker has standbys.
-        sync: Whether to flush the files to disk. If false, the caller must call `sync_attempt_dirs`.
+        sync: Whether to flush the files to disk. `sync_attempt_dirs` can do that later.
 
     Returns:
         Whether the directory was created by this call.
@@ -199,16 +200,14 @@ def create_attempt_dir(
     create_directories(Path(job.directory), job.subdirectories)
     new = directory.with_name(f".new-{secrets.token_hex(8)}")
     for new_dir in (output.parent, new):
-        if not new_dir.parent.exists():
-            new_dir.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        new_dir.mkdir(mode=0o700, exist_ok=True)
+        _create_private_dir(new_dir)
     try:
         with open_directory(new) as dir_fd:
             # Not synced, because a reboot invalidates the lease anyway.
-            write_atomically(dir_fd, "lease", _encode_lease(job.lease_until_s))
-            os.close(open_for_append(_UNSTARTED_FILE, dir_fd=dir_fd))
+            _create_file(dir_fd, "lease", _encode_lease(job.lease_until_s))
+            _create_file(dir_fd, _UNSTARTED_FILE, b"")
             # Everything is in one file, because each sync is slow.
-            write_atomically(dir_fd, "spec", spec_bytes, sync=sync)
+            _create_file(dir_fd, "spec", spec_bytes, sync=sync)
             if sync:
                 os.fsync(dir_fd)
         if lease_dir is not None:
@@ -365,13 +364,13 @@ def _encode_lease(until_s: float) -> bytes:
 
 
 def get_runner_or_block_start(directory: Path) -> ProcessIdentity:
-    """Return the process that supervises an attempt (its runner).
+    """Return the process that supervises an attempt (see `pin_runner`), or `NO_PROCESS` if none does.
 
-    If the attempt never had one, a placeholder is recorded and returned, which prevents any runner from starting later.
+    If the attempt never had a runner, a placeholder is recorded, which prevents any runner from starting later.
     """
-    record = _read_runner_record(directory)
-    if record is not None:
-        return record
+    record = pin_runner(directory)
+    if record is not None or read_exit_status(directory) is not None:
+        return record or NO_PROCESS
     with contextlib.suppress(FileExistsError, FileNotFoundError), open_directory(directory) as dir_fd:
         placeholder = f"placeholder.{os.getpid()}"
         write_atomically(dir_fd, placeholder, f"{NO_PROCESS.pid} - -\n".encode())
@@ -379,7 +378,21 @@ def get_runner_or_block_start(directory: Path) -> ProcessIdentity:
             os.link(placeholder, "runner", src_dir_fd=dir_fd, dst_dir_fd=dir_fd)
         finally:
             os.unlink(placeholder, dir_fd=dir_fd)
-    return _read_runner_record(directory) or NO_PROCESS
+    return pin_runner(directory) or NO_PROCESS
+
+
+def pin_runner(directory: Path) -> ProcessIdentity | None:
+    """Make an attempt's runner exit after this attempt, and return it, or `None` if no runner has the attempt.
+
+    The caller can then signal the process and wait for its exit without affecting another job. A runner first leaves
+    the attempt directory, and then checks whether it has received SIGHUP. If it is still in the directory after the
+    signal was sent, it is therefore certain to see it. The signal never affects a running job.
+    """
+    record = _read_runner_record(directory)
+    if record is None:
+        return None
+    send_signal(record, signal.SIGHUP)
+    return record if has_working_dir(record, directory) or not is_alive(record) else None
 
 
 def parse_runner_record(text: bytes) -> ProcessIdentity | None:
@@ -394,7 +407,8 @@ def parse_runner_record(text: bytes) -> ProcessIdentity | None:
 def _read_runner_record(directory: Path) -> ProcessIdentity | None:
     """Return the process that an attempt's `runner` file names, or `None` if the file is missing or invalid.
 
-    A file that names a live process with another working directory counts as invalid.
+    A file that names a live process with another working directory counts as invalid. Either the file is forged, or
+    the runner has finished the attempt.
     """
     record = parse_runner_record(_read_file(directory, "runner") or b"")
     return None if record is None or (is_alive(record) and not has_working_dir(record, directory)) else record
@@ -435,8 +449,13 @@ def _may_have_started(directory: Path) -> bool:
 
 def read_exit_status(directory: Path) -> JobFinished | None:
     """Return how an attempt ended, or `None` if the runner has not written a valid `exit.json`."""
+    return parse_exit_report(_read_file(directory, "exit.json") or b"")
+
+
+def parse_exit_report(text: bytes) -> JobFinished | None:
+    """Parse the content of `exit.json`. Returns `None` if it is damaged."""
     try:
-        end = json.loads(_read_file(directory, "exit.json") or b"")
+        end = json.loads(text)
         code, seconds, stopped, error = (end[name] for name in ("exit_code", "duration_s", "stop_reason", "error"))
     except (ValueError, KeyError, TypeError, RecursionError):
         return None
@@ -514,7 +533,7 @@ def _is_disk_full(directory: Path) -> bool:
 def request_stop(directory: Path, reason: str, process: ProcessIdentity | None) -> None:
     """Record the reason for stopping a job, and signal its runner. On a full disk the job stops without a reason."""
     write_stop_reason(directory, reason)
-    record = process or _read_runner_record(directory)
+    record = process or pin_runner(directory)
     if record is None:
         return  # A runner checks for the `stop` file before it starts the command.
     send_signal(record, signal.SIGTERM)
@@ -583,6 +602,25 @@ def _read_file(directory: Path, name: str, max_bytes: int = _SMALL_BYTES) -> byt
             return read_regular_file(name, max_bytes, dir_fd=dir_fd)
     except OSError:
         return None
+
+
+def _create_private_dir(directory: Path) -> None:
+    try:
+        directory.mkdir(mode=0o700, exist_ok=True)
+    except FileNotFoundError:
+        directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        directory.mkdir(mode=0o700, exist_ok=True)
+
+
+def _create_file(dir_fd: int, name: str, data: bytes, *, sync: bool = False) -> None:
+    """Create a file in a directory that has no readers yet, and therefore needs no atomic writes."""
+    descriptor = create_new_file(name, dir_fd=dir_fd)
+    try:
+        write_all(descriptor, data)
+        if sync:
+            os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def _write_file(directory: Path, name: str, data: bytes, *, sync: bool = False) -> None:

@@ -2,7 +2,7 @@
 
 Every implementation guarantees the following:
 
-* `start` returns once the attempt's spec is on disk at the target, and a process or a batch system there has taken over
+* `start` returns once the attempt's spec is stored at the target, and a process or a batch system there has taken over
   the attempt. Starting an attempt again returns the existing job, so an attempt never runs twice.
 * Started jobs outlive the worker. After a restart, `list_jobs` returns them, and `poll` reports them as before.
 * `poll` queries all jobs together, and keeps reporting a finished job until it is cleaned up. A job is never reported

@@ -1,4 +1,4 @@
-"""The local target, which runs each job on this host under its own runner process. Runners outlive the worker.
+"""The local target, which runs each job on this host under a runner process. Runners outlive the worker.
 
 Each attempt has a directory, whose files are listed in `warrener.targets.runner`. The directory is created atomically,
 by a rename, before anything runs, and the runner's record is created in it at most once. Together they determine the
@@ -6,13 +6,13 @@ attempt's state:
 
     no directory                       the attempt is unknown
     directory, no record               it has only been prepared, so it is safe to start
-    record, process alive              it is running
+    record, process in the directory   it is running
     record and exit.json               it has finished
     record, no process, no exit.json   its runner was killed; kill any leftover processes and never restart it
 
 If both the record and the file `unstarted` are missing, the record counts as damaged.
 
-Runners are forked by a helper process, which is described in `warrener.targets.fork_server`.
+Runners are forked by a helper process and reused for later jobs, as described in `warrener.targets.fork_server`.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import math
 import os
 import signal
 import socket
@@ -58,23 +59,51 @@ from warrener.targets.processes import NO_PROCESS, ProcessIdentity, is_alive, se
 FORK_SERVER_SCRIPT = Path(__file__).with_name("fork_server.py")
 
 
-class ForkServerClient:
-    """Sends requests to the fork server. The server is started on first use, and restarted if it has exited."""
+class RunnerPool:
+    """Gives attempts to idle runners, or to new ones from the fork server.
+
+    The server is started on first use, and restarted if it has exited.
+    """
 
     def __init__(self, attempts: Path) -> None:
         self._attempts = attempts
         self._socket: socket.socket | None = None
         self._pids: set[int] = set()
+        self._idle: list[socket.socket] = []
+        weakref.finalize(self, _close_all, self._idle)
 
-    def fork(self, directory: Path, secrets_fd: int, reply_fd: int) -> None:
-        """Request a runner for an attempt. The runner reads `secrets_fd` and writes its record to `reply_fd`.
+    def submit(self, directory: Path, secrets_fd: int, *, reuse: bool) -> socket.socket:
+        """Send an attempt to a runner, and return the socket on which the runner replies.
 
-        If the server exits first, both descriptors are closed and nothing is written.
+        If the runner or the server exits first, the other end is closed without a reply.
 
         Raises:
             OSError: If the server cannot be started or the request cannot be sent.
         """
-        message = [os.fsencode(directory)], [secrets_fd, reply_fd]
+        message = [os.fsencode(directory)], [secrets_fd]
+        while reuse and self._idle:
+            connection = self._idle.pop()
+            with contextlib.suppress(OSError):  # The runner has exited.
+                socket.send_fds(connection, *message)
+                return connection
+            connection.close()
+        connection, runner_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with runner_end:
+            try:
+                connection.setblocking(False)
+                socket.send_fds(connection, *message)
+                self._fork(runner_end)
+            except OSError:
+                connection.close()
+                raise
+        return connection
+
+    def release(self, connection: socket.socket) -> None:
+        """Keep a runner that has finished its attempt, so that it can take another."""
+        self._idle.append(connection)
+
+    def _fork(self, runner_end: socket.socket) -> None:
+        message = [b"fork"], [runner_end.fileno()]
         if self._socket is not None:
             # These errors mean that the server has exited.
             with contextlib.suppress(BrokenPipeError, ConnectionResetError):
@@ -85,14 +114,15 @@ class ForkServerClient:
         socket.send_fds(self._socket, *message)
 
     def kill(self) -> None:
-        """Kill a hung server. Callers that are waiting for a runner see their reply pipe close."""
+        """Kill the server and end the idle runners. Callers that are waiting for a new runner see its socket close."""
+        _close_all(self._idle)
         self._close_socket()
         self._reap()
         for pid in self._pids:
             os.kill(pid, signal.SIGKILL)  # The process has not been reaped, so its PID cannot have been reused.
 
     def close(self) -> None:
-        """Stop the server and wait for its exit. Runners that have started continue."""
+        """Stop the server and wait for its exit. Runners that have a job continue."""
         self.kill()
         while self._pids:
             with contextlib.suppress(ChildProcessError):
@@ -134,10 +164,24 @@ class ForkServerClient:
                 self._pids.discard(pid)
 
 
+def _close_all(connections: list[socket.socket]) -> None:
+    while connections:
+        connections.pop().close()
+
+
+async def _receive(connection: socket.socket) -> bytes:
+    """Return a runner's next message, which is empty if the runner has exited."""
+    while True:
+        await wait_readable(connection.fileno())
+        with contextlib.suppress(ConnectionResetError):  # The request was never read, but an error message may follow.
+            return connection.recv(_MAX_MESSAGE_BYTES)
+
+
+_MAX_MESSAGE_BYTES = 16 * 1024
 MAX_CONCURRENT_STARTS = 50
 """The socket to the fork server can buffer only a few hundred messages."""
 MAX_CONCURRENT_WRITES = 24
-"""Creating an attempt waits for an fsync, and concurrent fsyncs share one write of the file system's journal."""
+"""Creating an attempt may wait for an fsync, and concurrent fsyncs share one write of the file system's journal."""
 START_TIMEOUT_S = 30.0
 """A runner that takes longer to start is considered hung, for example on a dead file system. The attempt never starts.
 """
@@ -169,7 +213,7 @@ class LocalTarget:
         self._exit_tasks: dict[AttemptRef, _ExitTask] = {}
         self._kill_timers: dict[AttemptRef, asyncio.TimerHandle] = {}
         """The timers that kill runners that fail to stop their jobs in time."""
-        self._fork_server = ForkServerClient(self._attempts)
+        self._runner_pool = RunnerPool(self._attempts)
         self._start_semaphore = asyncio.Semaphore(MAX_CONCURRENT_STARTS)
         self._write_pool = ThreadPoolExecutor(MAX_CONCURRENT_WRITES, "attempt-writer")
 
@@ -249,7 +293,9 @@ class LocalTarget:
 
     def close(self) -> None:
         """End the target's helper process and threads, for a process that outlives its worker. Jobs continue."""
-        self._fork_server.close()
+        for exit_task in self._exit_tasks.values():
+            exit_task.cancel()
+        self._runner_pool.close()
         self._write_pool.shutdown()
 
     def get_attempt_dir(self, ref: AttemptRef) -> Path:
@@ -291,6 +337,27 @@ class LocalTarget:
             return _build_unknown_state(error)
         return _get_state(exit_task)
 
+    def _follow_runner(self, ref: AttemptRef, runner: ProcessIdentity, connection: socket.socket) -> None:
+        """Start the asyncio task that waits for a job which this process has started. The task owns the socket."""
+        if ref in self._exit_tasks:  # A concurrent poll has already found the runner through its record.
+            connection.close()
+            return
+        is_released = False
+
+        async def wait_for_report() -> JobFinished | JobLost | JobStatusUnknown:
+            nonlocal is_released
+            ended = disk.parse_exit_report(await _receive(connection))
+            if ended is None or ref in self._kill_timers:  # A signal for this job may still be on its way.
+                connection.close()
+                return await self._wait_for_exit(ref, runner)
+            self._runners[ref], is_released = NO_PROCESS, True
+            self._runner_pool.release(connection)
+            return ended
+
+        self._runners[ref] = runner
+        exit_task = self._exit_tasks[ref] = asyncio.create_task(wait_for_report())
+        exit_task.add_done_callback(lambda _: None if is_released else connection.close())
+
     async def _wait_for_exit(
         self, ref: AttemptRef, runner: ProcessIdentity
     ) -> JobFinished | JobLost | JobStatusUnknown:
@@ -309,38 +376,34 @@ class LocalTarget:
             send_signal(runner, signal.SIGKILL)
 
     async def _launch(self, ref: AttemptRef, directory: Path, job: Job) -> None:
-        """Start a runner process for an attempt, and wait until it or a competing runner has taken the job."""
+        """Give an attempt to a runner, and wait until it or a competing runner has taken the job."""
         reply = b""
-        for _ in range(2):  # Try twice, because the fork server may die while handling the request.
-            reply = await self._fork_runner(directory, job)
-            record = disk.parse_runner_record(reply)
-            if record is not None:
-                self._runners[ref] = record
-                return
+        for reuse in (True, False, False):  # An idle runner or the fork server may exit while handling the request.
+            with disk.open_secrets_file(job) as secrets:
+                connection = self._runner_pool.submit(directory, secrets, reuse=reuse)
+            with contextlib.ExitStack() as cleanup:
+                cleanup.enter_context(connection)
+                reply = await self._wait_for_claim(directory, connection)
+                if (record := disk.parse_runner_record(reply)) is not None:
+                    cleanup.pop_all()
+                    self._follow_runner(ref, record, connection)
+                    return
             if await asyncio.to_thread(disk.has_runner, directory):
                 return
         reason = reply.decode(errors="replace") or await asyncio.to_thread(disk.read_runner_log_tail, directory)
         raise OSError(f"the runner exited immediately: {reason or 'see the worker log'}")
 
-    async def _fork_runner(self, directory: Path, job: Job) -> bytes:
-        """Request a runner from the fork server and return its reply, which is empty if it exited without one."""
-        read_fd, write_fd = os.pipe()
+    async def _wait_for_claim(self, directory: Path, connection: socket.socket) -> bytes:
+        """Return a runner's first reply, which is empty if it exited without one."""
         try:
-            try:
-                with disk.open_secrets_file(job) as secrets:
-                    self._fork_server.fork(directory, secrets, write_fd)
-            finally:
-                os.close(write_fd)
             async with asyncio.timeout(START_TIMEOUT_S):
-                await wait_readable(read_fd)
-            return os.read(read_fd, 200)
+                return await _receive(connection)
         except TimeoutError:
-            self._fork_server.kill()
-            if (await asyncio.to_thread(disk.get_runner_or_block_start, directory)).pid == 0:
+            self._runner_pool.kill()
+            runner = await asyncio.to_thread(disk.get_runner_or_block_start, directory)
+            if runner.pid == 0 and await asyncio.to_thread(disk.read_exit_status, directory) is None:
                 raise OSError(f"the runner did not start within {START_TIMEOUT_S:g} s and was abandoned") from None
             return b""
-        finally:
-            os.close(read_fd)
 
 
 async def stop_all_jobs(attempts: Path) -> None:
@@ -375,7 +438,9 @@ def _prepare_attempt(
     if disk.has_runner(directory):
         return True
     cgroup_dirs = cgroups.create(directory.name, job.resources) if cgroups else ()
-    if disk.create_attempt_dir(directory, job, metadata, cgroup_dirs, lease_dir=lease_dir):
+    # A power failure ends a job's lease, so its task is retried whether or not the directory survives.
+    sync = math.isinf(job.lease_until_s)
+    if disk.create_attempt_dir(directory, job, metadata, cgroup_dirs, lease_dir=lease_dir, sync=sync):
         return False
     taken = disk.has_runner(directory)
     if not taken:

@@ -1,16 +1,16 @@
-"""The runner: one small process per attempt, which supervises the command's process tree until it exits.
+"""The runner: a small process that supervises the process tree of one attempt's command until it exits.
 
     python -I -S runner.py <attempt directory>
 
-On the worker's host the runner is forked by `fork_server.py`, which has this module loaded. On compute nodes it is
-started as shown above. It outlives its worker and there is one for every running job, so it must stay small: it imports
-nothing from warrener, and as little as possible from the standard library.
+On compute nodes it is started as shown above. On the worker's host it is forked by `fork_server.py`, which lets it run
+one attempt after another. It outlives its worker and there is one for every running job, so it must stay small: it
+imports nothing from warrener, and as little as possible from the standard library.
 
 **Files.** The worker and the runner communicate through files in the attempt directory, each of which is replaced by an
 atomic rename. The command runs as the same user and could tamper with them, so they are opened without following
 symlinks, without blocking, and only if they are regular files.
 
-    spec        what to run, as NUL-terminated `key=value` records; it is on disk before the runner starts, and
+    spec        what to run, as NUL-terminated `key=value` records; it is written before the runner starts, and
                 its last record, `metadata`, is for the worker
     lease       when the lease expires on the boot-time clock, and the boot ID that this time refers to
     stop        the reason for a stop request; SIGTERM makes the runner check this file
@@ -20,6 +20,10 @@ symlinks, without blocking, and only if they are regular files.
     exit.json   the exit report; once it exists, none of the command's processes is left
 
 Secrets arrive on standard input as `NAME=value` records, and are never written to disk.
+
+**Power failures.** A job without a lease must never run twice, so its claim is synced before the command starts, and
+its exit report is synced too. A job with a lease is retried if it is lost, so its files are synced only to save the
+result of a long run. The job's result file is always synced before the exit report is written.
 
 **Cleanup.** The runner is a child subreaper. Every process that the command starts remains its descendant, however
 often it forks or creates sessions, so nothing is left once the runner has no children. If the runner itself is killed,
@@ -57,10 +61,12 @@ else:
     import _signal as signal  # `signal` creates enums for all signal numbers, which takes a third of the startup time.
 
 # pathlib and contextlib would take longer to import than all the rest.
-# ruff: noqa: PTH104, PTH106, PTH108, PTH118, PTH208, SIM105
+# ruff: noqa: PTH104, PTH106, PTH108, PTH113, PTH114, PTH118, PTH120, PTH208, SIM105
 
-IGNORED_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGXFSZ)
-HANDLED_SIGNALS = (signal.SIGTERM, signal.SIGCHLD)
+IGNORED_SIGNALS = (signal.SIGPIPE, signal.SIGXFSZ)
+HANDLED_SIGNALS = (signal.SIGTERM, signal.SIGCHLD, signal.SIGHUP, signal.SIGINT)
+RECEIVED_SIGNALS: set[int] = set()
+MIN_SYNCED_DURATION_S = 1.0
 MAX_POLL_S = 5.0
 HEARTBEAT_INTERVAL_S = 60.0
 POLLS_PER_HEARTBEAT = 12  # A runner that polls the `stop` file writes a heartbeat once per this many polls.
@@ -78,6 +84,7 @@ END_BYTES = 4096  # Reserved for `exit.json`, so that a full disk cannot prevent
 SPEC_BYTES = 16 * 1024 * 1024  # More than the kernel accepts for arguments and environment.
 PARTS = (("before", "before"), ("main", "argv"), ("after", "after"))  # Each step, with the spec key of its command.
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36
+COMMAND_OOM_SCORE = b"500"  # The OOM killer should choose the command rather than its runner.
 RLIMIT_LOCKS = 10  # The `resource` module does not define this constant.
 LIMITS = {"max_memory_bytes": resource.RLIMIT_DATA, "max_file_bytes": resource.RLIMIT_FSIZE}
 ERRNO_MESSAGES = {
@@ -126,7 +133,7 @@ class JobOutputRecorder:
                 piece = chunk[: self._max_file_bytes - self._text_bytes]
                 self._write(b"oe"[stream : stream + 1] + len(piece).to_bytes(4, "big") + piece)
             except OSError:
-                self._close_file()  # The header line of the next file shows how much was dropped.
+                self.close()  # The header line of the next file shows how much was dropped.
                 self._stream_offsets[stream] += len(chunk)
                 return
             self._text_bytes += len(piece)
@@ -135,25 +142,26 @@ class JobOutputRecorder:
 
     def free_space(self) -> None:
         """Delete the newer half of the files, to make space for the exit report on a full disk."""
-        self._close_file()
+        self.close()
         while len(self._file_numbers) > self._max_files // 2:
             remove_file(f"log.{self._file_numbers.pop()}")
 
     def _open_next_file(self) -> None:
-        self._close_file()
+        self.close()
         number, self._next = self._next, self._next + 1
         self._file = create_file(f"log.{number}")
         self._file_numbers.append(number)
         try:
             self._write(b"%d %d\n" % tuple(self._stream_offsets))
         except OSError:
-            self._close_file()
+            self.close()
             remove_file(f"log.{self._file_numbers.pop()}")
             raise
         if len(self._file_numbers) > self._max_files:
             remove_file(f"log.{self._file_numbers.pop(self._max_files // 2)}")
 
-    def _close_file(self) -> None:
+    def close(self) -> None:
+        """Close the current file."""
         if self._file >= 0:
             os.close(self._file)
         self._file, self._size, self._text_bytes = -1, 0, 0
@@ -178,7 +186,15 @@ class ResourceUsageMonitor:
     def __init__(self, groups: list[bytes]) -> None:
         self._groups = [os.fsdecode(group) for group in groups]
         self._started = self._next = time.monotonic()
-        self._peak_bytes = 0
+        self._peak_bytes = self._read_bytes = self._written_bytes = 0
+        self._cpu_s = 0.0
+
+    def add_process(self, used: resource.struct_rusage) -> None:
+        """Count the usage of a process that has exited, which includes that of the children that it waited for."""
+        self._peak_bytes = max(self._peak_bytes, used.ru_maxrss * 1024)
+        self._cpu_s += used.ru_utime + used.ru_stime
+        self._read_bytes += used.ru_inblock * 512
+        self._written_bytes += used.ru_oublock * 512
 
     def enter_cgroups(self) -> None:
         """Move this process into the cgroups. Raises `OSError` on failure."""
@@ -208,12 +224,10 @@ class ResourceUsageMonitor:
                 os.rmdir(group)
             except OSError:
                 pass  # The worker tries again when it cleans up the attempt.
-        used = resource.getrusage(resource.RUSAGE_CHILDREN)
         return (
             f'"out_of_memory": {"true" if killed else "false"}, '
-            f'"memory_bytes": {max(self._peak_bytes, used.ru_maxrss * 1024)}, '
-            f'"cpu_s": {used.ru_utime + used.ru_stime:.3f}, '
-            f'"read_bytes": {used.ru_inblock * 512}, "written_bytes": {used.ru_oublock * 512}'
+            f'"memory_bytes": {self._peak_bytes}, "cpu_s": {self._cpu_s:.3f}, '
+            f'"read_bytes": {self._read_bytes}, "written_bytes": {self._written_bytes}'
         )
 
     def _sum_counters(self, name: str, keys: tuple[bytes, ...]) -> int:
@@ -298,9 +312,12 @@ class JobRunner:
         self._error: str | None = None
         self._reserved_fd = reserve_space()
 
-    def run(self) -> None:
-        """Run the attempt's steps in order, and write the exit report."""
+    def run(self) -> str:
+        """Run the attempt's steps in order, and write and return the exit report."""
+        has_lease, started = self._lease != float("inf"), time.monotonic()
         try:
+            if not has_lease:
+                sync_paths(b".")
             before = self._run_part("before") if "before" in self._parts else 0
             if before == 0:
                 self._run_part("main")
@@ -310,8 +327,11 @@ class JobRunner:
             self._error = f"the runner failed: {type(error).__name__}: {error}; see runner.log in the attempt directory"
             raise
         finally:
-            self._finish()
+            report = self._finish(sync=not has_lease)
             self._write_end_event()
+        if has_lease and time.monotonic() - started >= MIN_SYNCED_DURATION_S:
+            sync_paths(b"spec", b"exit.json", b".", b"..")
+        return report
 
     def _run_part(self, part: str) -> int:
         """Run the job's `before`, `main` or `after` command until all of its processes exit, and return its exit code.
@@ -357,7 +377,6 @@ class JobRunner:
             self._status, self._started, self._ended, self._stop_reason, self._error = end
 
     def _start(self) -> None:
-        error_read_fd, error_write_fd = os.pipe()
         out, out_end = os.pipe()
         err, err_end = os.pipe()
         if self._recorder is None:
@@ -366,16 +385,22 @@ class JobRunner:
         for pipe in self._pipes:
             os.set_blocking(pipe, False)
             self._poll.register(pipe, select.POLLIN)
-        runner = os.getpid()
         self._no_children = False
+        self._create_process(out_end, err_end)
+        os.close(out_end)
+        os.close(err_end)
+
+    def _create_process(self, out: int, err: int) -> None:
+        """Start the current step's command, with the given descriptors as its stdout and stderr."""
+        error_read_fd, error_write_fd = os.pipe()
+        runner = os.getpid()
         # Block signals until the child has reset the runner's handlers.
         signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED_SIGNALS)
         self._command = os.fork()
         if self._command == 0:
-            self._exec_command(runner, out_end, err_end, error_write_fd)
+            self._exec_command(runner, out, err, error_write_fd)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, HANDLED_SIGNALS)
-        for end in (out_end, err_end, error_write_fd):
-            os.close(end)
+        os.close(error_write_fd)
         self._exec_error_pipe = error_read_fd
 
     def _exec_command(self, runner: int, out: int, err: int, error_write_fd: int) -> None:
@@ -388,7 +413,7 @@ class JobRunner:
             for number in IGNORED_SIGNALS + HANDLED_SIGNALS:
                 signal.signal(number, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_SETMASK, ())
-            _raise_oom_score()
+            set_oom_score(COMMAND_OOM_SCORE)
             set_process_marker(0, self._marker)
             os.dup2(out, 1)
             os.dup2(err, 2)
@@ -519,9 +544,10 @@ class JobRunner:
     def _reap(self) -> None:
         try:
             while True:
-                pid, status = os.waitpid(-1, os.WNOHANG)
+                pid, status, used = os.wait4(-1, os.WNOHANG)
                 if pid == 0:
                     return
+                self._usage.add_process(used)
                 if pid == self._command:
                     self._status, self._ended = status, time.monotonic()
         except ChildProcessError:
@@ -585,8 +611,21 @@ class JobRunner:
     def _get_exit_code(self) -> int:
         return os.waitstatus_to_exitcode(self._status) if self._status is not None else -signal.SIGKILL
 
-    def _finish(self) -> None:
+    def _sync_result(self) -> None:
+        """Sync the job's result file, so that a power failure cannot leave a successful job without its output."""
+        path = self._env.get(b"WARRENER_OUTPUT", b"")
+        if os.path.isfile(path) and not os.path.islink(path):
+            directory = os.path.dirname(path)
+            try:
+                sync_paths(path, directory, directory + b"/..")
+            except OSError as error:
+                self._error = self._error or f"the job's output cannot be written to disk: {error.strerror}"
+
+    def _finish(self, *, sync: bool) -> str:
         self._close()
+        if self._recorder is not None:
+            self._recorder.close()
+        self._sync_result()
         code, parts = (
             self._get_exit_code(),
             f', "parts": [{", ".join(self._part_results)}]' if len(self._parts) > 1 else "",
@@ -597,15 +636,16 @@ class JobRunner:
             f'"stop_reason": {_quote_json(self._stop_reason)}, "error": {_quote_json(self._error)}{parts}, '
             f"{self._usage.close()}}}\n"
         )
-        if write_reserved(self._reserved_fd, "exit.json", end):
-            return
+        if write_reserved(self._reserved_fd, "exit.json", end, sync=sync):
+            return end
         try:
-            write_atomically("exit.json", end, sync=True)
+            write_atomically("exit.json", end, sync=sync)
         except OSError:
             if self._recorder is None:
                 raise
             self._recorder.free_space()
-            write_atomically("exit.json", end, sync=True)
+            write_atomically("exit.json", end, sync=sync)
+        return end
 
     def _write_end_event(self) -> None:
         if self._event_file is not None:
@@ -646,15 +686,21 @@ def set_rlimit(kind: int, maximum: int) -> None:
     resource.setrlimit(kind, (maximum, maximum))
 
 
+def list_command_paths(name: bytes, env: dict[bytes, bytes]) -> list[bytes]:
+    """Return the paths at which to look for a command, in order."""
+    directories = [b""] if b"/" in name else env.get(b"PATH", os.fsencode(os.defpath)).split(b":")
+    return [os.path.join(directory, name) for directory in directories]
+
+
 def execute(argv: list[bytes], env: dict[bytes, bytes]) -> None:
     """Replace this process with a command, searching `PATH`. Raises `OSError` on failure.
 
     `os.execvpe` is not used, because it would import a module for every job.
     """
     missing, refused = None, None
-    for directory in [b""] if b"/" in argv[0] else env.get(b"PATH", os.fsencode(os.defpath)).split(b":"):
+    for path in list_command_paths(argv[0], env):
         try:
-            os.execve(os.path.join(directory, argv[0]), argv, env)  # noqa: S606 - running without a shell is intended
+            os.execve(path, argv, env)  # noqa: S606 - running without a shell is intended
         except (FileNotFoundError, NotADirectoryError) as error:
             missing = error
         except OSError as error:
@@ -732,9 +778,17 @@ def write_atomically(name: str, text: str, *, sync: bool = False) -> None:
     finally:
         os.close(file)
     if sync:
-        directory = os.open(".", os.O_RDONLY)
-        os.fsync(directory)
-        os.close(directory)
+        sync_paths(b".")
+
+
+def sync_paths(*paths: bytes) -> None:
+    """Flush files and directories to disk. Raises `OSError` on failure."""
+    for path in paths:
+        file = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+        try:
+            os.fsync(file)
+        finally:
+            os.close(file)
 
 
 def reserve_space() -> int:
@@ -750,24 +804,29 @@ def reserve_space() -> int:
     return file
 
 
-def write_reserved(file: int, name: str, text: str) -> bool:
-    """Write a text to the unnamed file from `reserve_space`, link it as `name`, and return whether that succeeded."""
+def write_reserved(file: int, name: str, text: str, *, sync: bool) -> bool:
+    """Write a text to the file from `reserve_space`, link it as `name` and close it. Return whether that succeeded."""
     data = text.encode()
-    if file < 0 or len(data) > END_BYTES:
+    if file < 0:
         return False
     dir_fd = os.open(".", os.O_RDONLY)
     try:
+        if len(data) > END_BYTES:
+            return False
         os.pwrite(file, data, 0)
         os.ftruncate(file, len(data))
-        os.fsync(file)
+        if sync:
+            os.fsync(file)
         remove_file(name)
         # Passing a directory descriptor makes the link refer to the file itself, not to its entry in /proc.
         os.link(f"/proc/self/fd/{file}", name, src_dir_fd=dir_fd, follow_symlinks=True)
-        os.fsync(dir_fd)
+        if sync:
+            os.fsync(dir_fd)
     except OSError:
         return False
     finally:
         os.close(dir_fd)
+        os.close(file)
     return True
 
 
@@ -836,8 +895,10 @@ def claim_attempt() -> str:
     return record
 
 
-def install_signal_handlers() -> int:
-    """Make SIGTERM and SIGCHLD wake up the main loop, and return the descriptor to poll for them."""
+def set_up_process() -> int:
+    """Make this process a runner, and return the descriptor that becomes readable when a signal arrives."""
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    LIBC.prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     reading, writing = os.pipe()
     os.set_blocking(reading, False)
     os.set_blocking(writing, False)
@@ -845,16 +906,18 @@ def install_signal_handlers() -> int:
     for number in IGNORED_SIGNALS:
         signal.signal(number, signal.SIG_IGN)
     for number in HANDLED_SIGNALS:
-        signal.signal(number, lambda *_: None)  # The signal is handled through the wakeup descriptor.
+        signal.signal(number, lambda received, _: RECEIVED_SIGNALS.add(received))
     return reading
 
 
-def _raise_oom_score() -> None:
-    """Make the OOM killer choose the command rather than its runner."""
+def set_oom_score(score: bytes) -> None:
+    """Adjust how likely the OOM killer is to choose this process and its future children."""
     try:
         file = os.open("/proc/self/oom_score_adj", os.O_WRONLY)
-        os.write(file, b"500")
-        os.close(file)
+        try:
+            os.write(file, score)
+        finally:
+            os.close(file)
     except OSError:
         pass
 
@@ -894,31 +957,48 @@ def _quote_json(text: str | None) -> str:
     return '"' + "".join(chr(c) if ok else f"\\u{c:04x}" for c, ok in zip(codes, plain, strict=True)) + '"'
 
 
+def read_spec() -> dict[str, list[bytes]]:
+    """Return the values of each key in the `spec` file."""
+    spec: dict[str, list[bytes]] = {}
+    for key, value in map(_split_pair, _split_records(read_bytes("spec", SPEC_BYTES))):
+        spec.setdefault(key.decode(), []).append(value)
+    return spec
+
+
+def read_secrets(file: int) -> list[bytes]:
+    """Read the records of the job's secrets from a descriptor."""
+    secrets = b""
+    while chunk := os.read(file, CHUNK_BYTES):
+        secrets += chunk
+    return _split_records(secrets)
+
+
+def redirect_to_null(*descriptors: int) -> None:
+    """Replace open descriptors with a newly opened `/dev/null`."""
+    null = os.open(os.devnull, os.O_RDWR)
+    for descriptor in descriptors:
+        os.dup2(null, descriptor)
+    os.close(null)
+
+
+def notify_worker(file: int, text: str) -> None:
+    """Send the worker a copy of a record, so that it neither waits for the record's file nor depends on it."""
+    try:
+        os.write(file, text.encode())
+    except OSError:
+        pass  # The worker has already exited. After a restart it reads the file.
+
+
 def main(directory: str) -> None:
     """Run the attempt in a directory, unless another runner has claimed it."""
     os.chdir(directory)
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))
-    secrets = b""
-    while chunk := os.read(0, CHUNK_BYTES):
-        secrets += chunk
-    devnull = os.open(os.devnull, os.O_RDWR)
-    os.dup2(devnull, 0)
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    LIBC.prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-    wakeup = install_signal_handlers()
-    record = claim_attempt()
-    if not record:
-        return
-    try:
-        # Send the record directly, so that the worker can continue and does not depend on the file.
-        os.write(1, record.encode())
-    except OSError:
-        pass  # The worker has already exited. After a restart it finds this runner through the `runner` file.
-    os.dup2(devnull, 1)
-    spec: dict[str, list[bytes]] = {}
-    for key, value in map(_split_pair, _split_records(read_bytes("spec", SPEC_BYTES))):
-        spec.setdefault(key.decode(), []).append(value)
-    JobRunner(spec, _split_records(secrets), wakeup).run()
+    secrets = read_secrets(0)
+    wakeup = set_up_process()
+    if record := claim_attempt():
+        notify_worker(1, record)
+        redirect_to_null(0, 1)
+        JobRunner(read_spec(), secrets, wakeup).run()
 
 
 BOOT_ID = read_text("/proc/sys/kernel/random/boot_id")

@@ -24,6 +24,12 @@ async def open_local(directory: Path) -> AsyncIterator[TargetTestbed]:
     yield TargetTestbed(partial(LocalTarget, directory / "attempts"), without_descriptors)
 
 
+@pytest.fixture(autouse=True)
+def skip_ineffective_outage(request: pytest.FixtureRequest) -> None:
+    if request.node.name == "test_unresponsive_target_reports_status_unknown[local-the same-60]":
+        pytest.skip("the local target needs no further descriptor to wait for a job that it has started")
+
+
 @contextmanager
 def without_descriptors() -> Iterator[None]:
     """Temporarily prevent this process from opening any more file descriptors."""

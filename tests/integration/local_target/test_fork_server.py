@@ -20,9 +20,9 @@ BREAKS = f"""
 import _socket, sys
 sys.path.append({str(local.FORK_SERVER_SCRIPT.parent)!r})
 import fork_server
-def main(directory):
+def claim_attempt():
     raise ValueError("no such luck")
-fork_server.runner.main = main
+fork_server.runner.claim_attempt = claim_attempt
 fork_server.serve(_socket.socket(fileno=0))
 """
 
@@ -81,8 +81,9 @@ class TestRunner:
         assert (read_stat_field(runner, 6), process.joinpath("cwd").resolve()) == (runner, directory)
         assert (process / "environ").read_bytes() == b""
         assert (process / "cmdline").read_bytes().rstrip(b"\0") == b"runner " + os.fsencode(directory)
-        opened = [str(path.readlink()) for path in (process / "fd").iterdir()]
-        assert not [name for name in opened if name.startswith("socket:") or "memfd" in name]
+        opened = {path.name: os.path.realpath(path) for path in (process / "fd").iterdir()}
+        # The only socket is the runner's own connection to the worker.
+        assert [number for number, name in opened.items() if "socket:" in name or "memfd" in name] == ["3"]
 
     async def test_command_gets_default_signals_and_only_standard_streams(self, target, job):
         script = "grep -E 'Sig(Blk|Ign)' /proc/self/status; ls /proc/self/fd"

@@ -50,7 +50,10 @@ class TestPolling:
             return settle(directory, process)
 
         monkeypatch.setattr(local.disk, "resolve_final_state", settled)
-        first, second = await start_job(target, job("true"), ref=slow), await start_job(target, job("true"))
+        first, second = (
+            await start_job(target, job(*shell("kill -9 $PPID")), ref=slow),
+            await start_job(target, job("true")),
+        )
         await wait_until(lambda: not is_alive(get_runner_pid(target, first)))
         seen = await target.poll([first, second], 60)
         cleared.set()
@@ -96,7 +99,7 @@ class TestCleanup:
         await target.kill(started, "cancelled")
 
     async def test_no_zombie_is_left(self, target, job):
-        started = await start_job(target, job("true"))
+        started = await start_job(target, job("true", secrets={"A": "b"}))  # This runner is not reused.
         pid = get_runner_pid(target, started)
         await wait_for_end(target, started)
         await wait_until(lambda: not Path(f"/proc/{pid}").exists())

@@ -6,6 +6,8 @@ import os
 import signal
 from pathlib import Path
 
+import pytest
+
 from tests.support.attempts import (
     find_pids_with_env,
     get_command_pid,
@@ -166,12 +168,15 @@ class TestProcessCleanup:
         assert isinstance(await wait_for_end(target, started), JobLost)
         assert find_pids_with_env(str(output_file(target, started))) == []
 
-    async def test_command_dies_with_runner_without_being_polled(self, target, job, tmp_path):
-        started = await start_job(target, job("sleep", "300"))
-        command = await wait_until(lambda: get_command_pid(target.get_attempt_dir(started.ref)))
+    @pytest.mark.parametrize("timeout_s", [None, 300], ids=["spawned", "forked"])
+    async def test_command_dies_with_runner_without_worker(self, target, job, tmp_path, timeout_s):
+        started = await start_job(target, job(*shell("echo up; exec sleep 300"), timeout_s=timeout_s))
+        await wait_until(lambda: target.open_output(started).read(100))
+        command = get_command_pid(target.get_attempt_dir(started.ref))
+        target.close()
         os.kill(get_runner_pid(target, started), signal.SIGKILL)
         await wait_until(lambda: not is_alive(command))
-        assert "the runner died" in (await wait_for_end(target, started)).reason
+        assert "the runner died" in (await wait_for_end(LocalTarget(tmp_path / "attempts"), started)).reason
 
     async def test_sigterm_to_runner_from_other_process_is_reported_as_error(self, target, job):
         started = await start_job(target, job("sleep", "300"))

@@ -45,13 +45,14 @@ ALLOWED = {
         "write_atomically",
         "reserve_space",
         "write_reserved",
-        "_raise_oom_score",
-        "main",
+        "set_oom_score",
+        "sync_paths",
+        "redirect_to_null",
         "_write_end_event",  # This writes next to the attempt directories, in a directory whose name jobs do not know.
         "enter_cgroups",
     },
     # These have the same reason as the runner, or open /proc.
-    "fork_server.py": {"become_runner", "set_process_title"},
+    "fork_server.py": {"", "run_attempt", "_try_spawn", "read_inherited_settings"},
 }
 PACKAGES = (
     warrener.environments,

@@ -1,0 +1,72 @@
+"""What a runner syncs, and in which order, decides what a power failure can do to its job."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+
+from warrener.targets import local
+from warrener_plugins.testing.targets import REF, shell, start_job, wait_for_end
+
+TRACING_SERVER = """
+import _socket, os, sys
+sys.path.append({source!r})
+import fork_server
+def fsync(descriptor):
+    path = os.path.relpath(os.readlink(f"/proc/self/fd/{{descriptor}}"), {root!r})
+    state = "unclaimed" if os.path.exists("unstarted") else "reported" if os.path.exists("exit.json") else "claimed"
+    with open({root!r} + "/trace", "a") as trace:
+        print(state, path, file=trace)
+    if os.path.exists({root!r} + "/failing-" + os.path.basename(path)):
+        raise OSError(5, "Input/output error")
+os.fsync = fsync
+fork_server.runner.MIN_SYNCED_DURATION_S = {long_s}
+fork_server.serve(_socket.socket(fileno=0))
+"""
+ATTEMPT, OUT = f"attempts/{REF.file_name}", f"out/{REF.file_name}"
+
+
+@pytest.fixture
+def trace(target, job, tmp_path, monkeypatch):
+    """Provide a function that runs a script, and returns its status and the runner's syncs with the job's state."""
+
+    async def run(script="", lease_s=600.0, long_s=600.0):
+        source = TRACING_SERVER.format(source=str(local.FORK_SERVER_SCRIPT.parent), root=str(tmp_path), long_s=long_s)
+        (tmp_path / "server.py").write_text(source)
+        monkeypatch.setattr(local, "FORK_SERVER_SCRIPT", tmp_path / "server.py")
+        started = await start_job(target, job(*shell(f"echo command >> trace; {script}")), lease_s=lease_s)
+        return await wait_for_end(target, started), (tmp_path / "trace").read_text().splitlines()
+
+    return run
+
+
+async def test_short_job_with_lease_needs_no_sync(trace):
+    assert (await trace())[1] == ["command"]
+
+
+async def test_long_job_with_lease_is_synced_at_its_end(trace):
+    paths = [f"{ATTEMPT}/spec", f"{ATTEMPT}/exit.json", ATTEMPT, "attempts"]
+    assert (await trace(long_s=0))[1] == ["command", *(f"reported {path}" for path in paths)]
+
+
+async def test_claim_of_job_without_lease_is_synced_before_command(trace):
+    _, events = await trace(lease_s=math.inf)
+    assert events[:2] == [f"claimed {ATTEMPT}", "command"]
+    assert events[-1] == f"reported {ATTEMPT}"
+
+
+async def test_command_does_not_run_if_claim_cannot_be_synced(trace, tmp_path):
+    (tmp_path / f"failing-{REF.file_name}").touch()
+    assert "command" not in (await trace(lease_s=math.inf))[1]
+
+
+@pytest.mark.parametrize("lease_s", [600, math.inf])
+async def test_output_is_synced_before_exit_report_exists(trace, lease_s):
+    _, events = await trace("echo 1 > $WARRENER_OUTPUT", lease_s)
+    assert {f"claimed {OUT}/output.json", f"claimed {OUT}", "claimed out"} <= set(events)
+
+
+async def test_job_fails_if_output_cannot_be_synced(trace):
+    ended, _ = await trace("echo 1 > $WARRENER_OUTPUT; touch failing-output.json")
+    assert "output cannot be written to disk" in ended.error
