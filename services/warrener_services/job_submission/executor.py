@@ -262,7 +262,8 @@ class JobExecutor:
             await _shield_from_stop(assignment, self._stager.check_inputs(assignment.ref))
             raise
         assignment.timeout_start_s = float("inf")
-        await _shield_from_stop(assignment, self._stager.check_inputs(assignment.ref))
+        if spec.has_private_dir or spec.directory is not None:  # Other jobs have no inputs.
+            await _shield_from_stop(assignment, self._stager.check_inputs(assignment.ref))
         dispatch = assignment.dispatch
         is_reproducible = not spec.has_private_dir or await _shield_from_stop(
             assignment, self._check_undeclared(assignment, spec, undeclared)
@@ -378,6 +379,8 @@ class JobExecutor:
             command = spec if spec.function is None else self._functions.build_command(dispatch, spec)
             return build_job(dispatch, command, directory, self._base_env, self._secrets_dir)
 
+        if spec.function is None and not spec.secrets:  # No file has to be read.
+            return build()
         async with self._build_semaphore:
             return await asyncio.to_thread(build)
 

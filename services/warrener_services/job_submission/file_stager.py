@@ -287,10 +287,12 @@ class JobFileStager:
 
     async def clean_up(self, ref: AttemptRef) -> None:
         """Remove the attempt's private directory at this site. A remote target removes its own copy."""
-        with suppress(TaskFailedError):  # A job that was stopped or lost may also have damaged an input.
-            await self.check_inputs(ref)
-        with suppress(OSError):  # The periodic site cleanup removes anything that is left.
-            await asyncio.get_running_loop().run_in_executor(self._removal_pool, self._get_local_work_dir(ref).remove)
+        work_dir = self._get_local_work_dir(ref)
+        if await asyncio.to_thread(os.path.lexists, work_dir.directory):
+            with suppress(TaskFailedError):  # A job that was stopped or lost may also have damaged an input.
+                await self.check_inputs(ref)
+            with suppress(OSError):  # The periodic site cleanup removes anything that is left.
+                await asyncio.get_running_loop().run_in_executor(self._removal_pool, work_dir.remove)
         if self._cross_site is not None:
             await self._cross_site.clean_up(ref)
 
