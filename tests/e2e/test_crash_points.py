@@ -23,6 +23,7 @@ from tests.support.history.log import SHELL_PREAMBLE, HistoryLog, now_s
 from tests.support.load import workflows
 from tests.support.load.generator import LoadGenerator
 from tests.support.sampling import SEED, sample
+from tests.support.spool import tear_journal
 from tests.support.waiting import wait_until
 from warrener.broker.base import Message
 from warrener.broker.factory import open_broker
@@ -186,6 +187,7 @@ async def test_crash_under_load_loses_and_duplicates_nothing(
                     sent += 1
                 await asyncio.sleep(0.05)
             assert fleet.returncode(name) == 137, context
+            tear_journal(fleet.state / "site" / "spool" / name.replace("_", "-"), rng)  # Only workers have one.
             await asyncio.to_thread(fleet.restart, name)
         verdict = await seen.wait_for_report(within_s=END_WITHIN_S)
         assert not verdict.messages, f"{context}\n" + "\n".join(verdict.messages)

@@ -10,11 +10,12 @@ import sys
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 from pathlib import Path
+from random import Random
 
 import pytest
 
 from tests.support.servers.rabbitmq import RabbitMQNode
-from tests.support.spool import list_spooled
+from tests.support.spool import list_spooled, tear_journal
 from tests.support.worker_harness import FakeScheduler
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.core.task_kinds import TaskKind
@@ -128,12 +129,13 @@ async def test_restarted_worker_reports_spooled_result(amqp_url: str, tmp_path: 
             if point == "worker.receipt-received":
                 await scheduler.send_receipts(await scheduler.next_report())
             assert await process.wait() == 137
+        spool = tmp_path / "site" / "spool" / "w1"
+        assert tear_journal(spool, Random(point))
         async with run_worker(amqp_url, tmp_path, scheduler):
             while (reports := await scheduler.next_reports()).instance_id != old:
                 pass
             assert reports.reports[0].outcome is AttemptOutcome.SUCCEEDED
             await scheduler.send_receipts(reports.reports[0], instance_id=old)
-            spool = tmp_path / "site" / "spool" / "w1"
             async with asyncio.timeout(20):
                 while list_spooled(spool):
                     await scheduler.request_heartbeats()

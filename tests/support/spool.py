@@ -1,9 +1,10 @@
-"""Worker storage in memory, and a reader for the storage on disk."""
+"""Worker storage in memory, and helpers for the storage on disk."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
+from random import Random
 
 from warrener.core.ids import AttemptRef, InstanceId
 from warrener.messages.dispatches import WorkerSlotLimit
@@ -17,6 +18,18 @@ def list_spooled(directory: Path) -> list[AttemptRef]:
     """Return the attempts whose reports are on disk in a spool directory, which a worker may be using."""
     entries = read_journal(directory / JOURNAL_FILE)
     return [SpooledReport.model_validate_json(entries[key]).ref for key in entries if key.startswith("report/")]
+
+
+def tear_journal(directory: Path, rng: Random) -> bool:
+    """Make it look as if a dead worker had been killed during an append. Return whether it has a record to imitate."""
+    path = directory / JOURNAL_FILE
+    records = path.read_bytes().splitlines() if path.exists() else []
+    if not any(records):
+        return False
+    record = rng.choice([record for record in records if record])
+    with path.open("ab") as file:
+        file.write(record[: rng.randint(1, len(record))])
+    return True
 
 
 class MemorySpool:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 
 from tests.chaos.campaign import Campaign
 from tests.support.history.log import HistoryEntry, now_s
+from tests.support.spool import tear_journal
 from warrener.core.ids import get_run_shard
 
 MAX_RECOVERY_S = 5.0
@@ -43,6 +45,7 @@ async def kill_and_restart(
     is_recovered = await _make_recovery_check(campaign, name)
     trial = campaign.begin_trial("kill", name)
     await asyncio.to_thread(installation.kill, name)
+    _tear_journal(campaign, name)
     await asyncio.sleep(downtime_s)
     restarted_s = now_s()
     await asyncio.to_thread(installation.restart, name)
@@ -51,6 +54,13 @@ async def kill_and_restart(
     took_s = await _time_recovery(campaign, name, is_recovered, restarted_s, 120 if limit_s is None else 30)
     campaign.record_metric("restart to new work, s", took_s, target=name, limit=limit_s)
     campaign.end_trial("kill", name, trial)
+
+
+def _tear_journal(campaign: Campaign, name: str) -> None:
+    """Leave a torn last record if the killed service is a worker. A real kill hardly ever interrupts an append."""
+    for directory in campaign.installation.directory.glob(f"hosts/*/site/spool/{name}"):
+        with suppress(OSError):  # Another fault may have filled the disk.
+            tear_journal(directory, campaign.rng)
 
 
 async def _time_recovery(
