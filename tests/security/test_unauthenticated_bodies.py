@@ -9,11 +9,11 @@ import pytest
 
 from tests.support.gateway import TOKEN
 from warrener.core.errors import InvalidRequestError
+from warrener_services.gateway.app import is_public_request
 from warrener_services.gateway.events.deferred_task_callbacks import validate_output_json
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.request_guard import AsgiMessage, RequestGuardMiddleware
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
-from warrener_services.gateway.routes.events import public_router
 
 HEADERS = [(b"content-type", b"application/json"), (b"transfer-encoding", b"chunked")]
 HOOK = {"type": "http", "method": "POST", "path": "/api/v1/hooks/s", "headers": HEADERS}
@@ -23,7 +23,7 @@ PART = {**LAST, "more_body": True}
 
 def make_middleware(app: AsyncMock) -> RequestGuardMiddleware:
     return RequestGuardMiddleware(
-        app, tokens=TokenAuthenticator(TOKEN), rejections=RejectedRequestLogger(), open_routes=public_router.routes
+        app, tokens=TokenAuthenticator(TOKEN), rejections=RejectedRequestLogger(), is_public_request=is_public_request
     )
 
 

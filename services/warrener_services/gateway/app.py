@@ -9,6 +9,7 @@ overhead per request is too high.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from http import HTTPStatus
 from importlib.metadata import version
 from typing import Any, cast
@@ -22,7 +23,6 @@ from starlette.exceptions import HTTPException
 from starlette.middleware.gzip import GZipMiddleware
 from starlette.routing import Match
 
-from warrener.api.alerts import AckAlertRequest
 from warrener.api.links import API_PREFIX
 from warrener.api.runs import PollResultsRequest, SubmitRequest
 from warrener.core.errors import WarrenerError
@@ -30,7 +30,7 @@ from warrener.plugins import PluginError, PluginGroup
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.browser_actions import BrowserActionMiddleware
-from warrener_services.gateway.middleware.browsers import BrowserAccess, is_ui_request
+from warrener_services.gateway.middleware.browsers import BrowserAccess, get_route_path, is_ui_request
 from warrener_services.gateway.middleware.request_guard import (
     AsgiApp,
     Receive,
@@ -49,38 +49,9 @@ from warrener_services.gateway.request_errors import (
     describe_error,
     parse_body,
 )
-from warrener_services.gateway.routes import (
-    admin_files,
-    alerts,
-    cache,
-    circuits,
-    cluster_status,
-    code_packages,
-    config,
-    datasets,
-    dead_letters,
-    email_addresses,
-    events,
-    limits,
-    login_codes,
-    metrics,
-    monitoring,
-    run_commands,
-    run_files,
-    run_graphs,
-    run_revisions,
-    runs,
-    schedules,
-    subscriptions,
-    suspensions,
-    task_logs,
-    tasks,
-    workflows,
-)
-from warrener_services.gateway.routes.alerts import ListAlertsRequest
+from warrener_services.gateway.routes import ROUTE_MODULES, find_route_modules, load_routers
 from warrener_services.gateway.routes.dependencies import GATEWAY_SCOPE_KEY, get_caller
 from warrener_services.gateway.routes.runs import ListRunsRequest, poll_results
-from warrener_services.gateway.routes.tasks import ListTasksRequest
 from warrener_services.gateway.submission_admission import accept_submission
 
 log = structlog.get_logger(__name__)
@@ -124,15 +95,12 @@ _ERROR_DESCRIPTIONS = {
 }
 
 
-_BODY_FIELDS = [*SubmitRequest.model_fields, *AckAlertRequest.model_fields]
-_QUERY_FIELDS = [*ListRunsRequest.model_fields, *ListAlertsRequest.model_fields, *ListTasksRequest.model_fields]
-
-
 class _GatewayApp(FastAPI):
     """A FastAPI application whose OpenAPI document also describes the authentication that the middleware enforces."""
 
     def openapi(self) -> dict[str, Any]:
         if self.openapi_schema is None:
+            self.version = version("warrener")
             described = super().openapi()
             token = {
                 "type": "http",
@@ -145,12 +113,13 @@ class _GatewayApp(FastAPI):
         return cast("dict[str, Any]", self.openapi_schema)
 
 
-_apps: dict[tuple[int, ...], tuple[FastAPI, Sequence[APIRouter]]] = {}
-"""The applications that this process has built, with their plug-ins' routers, by the IDs of those routers.
+_apps: dict[tuple[str | int, ...], tuple[FastAPI, Sequence[APIRouter]]] = {}
+"""The applications that this process has built, with their plug-ins' routers, by module names and router IDs.
 
-Preparing the routes takes most of a gateway's startup time, and the pytest fixture starts a gateway for every run. An
-application has no state, because each request carries its gateway.
+Each has only the routes that some paths need. The pytest fixture starts a gateway for every run, and all share these
+applications. An application has no state, because each request carries its gateway.
 """
+_ALL_MODULES = tuple(ROUTE_MODULES)
 
 
 def create_app(
@@ -162,20 +131,14 @@ def create_app(
     has_public_metrics: bool = False,
 ) -> AsgiApp:
     """Create the ASGI application, wrapped in the request guard middleware."""
-    plugin_routers = [*_load_plugin_routers()]
-    if (key := tuple(map(id, plugin_routers))) not in _apps:
-        _apps[key] = _build_app(plugin_routers), plugin_routers
-    open_routes = [*events.public_router.routes, *code_packages.public_router.routes]
-    if has_public_metrics:
-        open_routes += metrics.router.routes
-    app: AsgiApp = _FastPathMiddleware(cast("AsgiApp", _apps[key][0]), gateway)
+    app: AsgiApp = _FastPathMiddleware(partial(_route_request, [*_load_plugin_routers()]), gateway)
     if gateway.local_server is not None:
         app = BrowserActionMiddleware(app, gateway, gateway.local_server)
     return RequestGuardMiddleware(
         app,
         tokens=tokens,
         rejections=rejections,
-        open_routes=open_routes,
+        is_public_request=partial(is_public_request, has_public_metrics=has_public_metrics),
         browsers=browsers,
         is_login_request=_is_login_request,
     )
@@ -186,54 +149,41 @@ def build_openapi_document() -> dict[str, Any]:
     return _build_app([*_load_plugin_routers()]).openapi()
 
 
-def _build_app(plugin_routers: Sequence[APIRouter]) -> FastAPI:
+def is_public_request(scope: Scope, *, has_public_metrics: bool = False) -> bool:
+    """Return whether a request is for a route that needs neither a token nor a session."""
+    routers = load_routers(find_route_modules(get_route_path(scope)), only_public=True)
+    if has_public_metrics:
+        routers += load_routers(("metrics",))
+    return any(route.matches(scope)[0] is Match.FULL for router in routers for route in router.routes)
+
+
+async def _route_request(plugin_routers: Sequence[APIRouter], scope: Scope, receive: Receive, send: Send) -> None:
+    path = get_route_path(scope)
+    modules = _ALL_MODULES if path.startswith(OPENAPI_PATH) else find_route_modules(path)
+    if (key := (*modules, *map(id, plugin_routers))) not in _apps:
+        _apps[key] = _build_app(plugin_routers, modules), plugin_routers
+    await cast("AsgiApp", _apps[key][0])(scope, receive, send)
+
+
+def _build_app(plugin_routers: Sequence[APIRouter], modules: tuple[str, ...] = _ALL_MODULES) -> FastAPI:
+    errors: dict[int | str, dict[str, Any]] = {
+        status: {"model": ErrorResponse, "description": text} for status, text in _ERROR_DESCRIPTIONS.items()
+    }
     app = _GatewayApp(
         title="Warrener",
-        version=version("warrener"),
         description=_DESCRIPTION,
         openapi_url=OPENAPI_PATH,
         docs_url=None,  # These pages would load scripts from third-party servers.
         redoc_url=None,
         redirect_slashes=False,
-        responses={
-            status: {"model": ErrorResponse, "description": text} for status, text in _ERROR_DESCRIPTIONS.items()
-        },
+        responses=errors if modules == _ALL_MODULES else None,
         generate_unique_id_function=lambda route: route.name,
     )
-    modules = (
-        runs,
-        run_commands,
-        run_files,
-        run_graphs,
-        run_revisions,
-        tasks,
-        task_logs,
-        monitoring,
-        dead_letters,
-        alerts,
-        cluster_status,
-        suspensions,
-        limits,
-        config,
-        admin_files,
-        workflows,
-        schedules,
-        code_packages,
-        email_addresses,
-        datasets,
-        events,
-        cache,
-        circuits,
-        subscriptions,
-        login_codes,
-    )
-    for module in modules:
-        app.include_router(module.router, prefix=API_PREFIX, dependencies=[Depends(get_caller)])
-    app.include_router(cluster_status.health_router)
-    app.include_router(metrics.router)
-    # The public routers include the prefix, because the request guard matches their routes against the full path.
-    app.include_router(events.public_router)
-    app.include_router(code_packages.public_router)
+    for router in load_routers(modules):
+        if modules == _ALL_MODULES:  # This prepares each route again, with the additions for the OpenAPI document.
+            app.include_router(router)
+        else:
+            app.router.routes.extend(router.routes)
     # These must come last. Otherwise they could receive the requests for a public route, which have no token.
     for router in plugin_routers:
         app.include_router(router, prefix=API_PREFIX, dependencies=[Depends(get_caller)])
@@ -314,13 +264,20 @@ async def _handle_error(request: Request, error: Exception) -> JSONResponse:
 
 
 async def _handle_validation_error(request: Request, error: Exception) -> JSONResponse:
+    from warrener.api.alerts import AckAlertRequest
+    from warrener_services.gateway.routes.alerts import ListAlertsRequest
+    from warrener_services.gateway.routes.tasks import ListTasksRequest
+
     assert isinstance(error, RequestValidationError)
     source = error.errors()[0]["loc"][0]
     found = [
         {**problem, "loc": () if problem["type"] == "json_invalid" else problem["loc"][1:]}
         for problem in error.errors()
     ]
-    known = _BODY_FIELDS if source == "body" else _QUERY_FIELDS
+    models: list[type[BaseModel]] = (
+        [SubmitRequest, AckAlertRequest] if source == "body" else [ListRunsRequest, ListAlertsRequest, ListTasksRequest]
+    )
+    known = [name for model in models for name in model.model_fields]
     return build_error_response(build_request_error(found, str(source), known), request.url.path)
 
 

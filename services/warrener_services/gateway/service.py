@@ -33,8 +33,6 @@ from warrener.runtime.metrics import export_metrics
 from warrener.workflows.spec.triggers import MAX_SOURCES
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.events.ingestion import consume_source
-from warrener_services.gateway.events.subscriptions import push_forever
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.browsers import BrowserAccess
 from warrener_services.gateway.middleware.connection_limits import HttpConnectionTracker
@@ -108,6 +106,16 @@ class _UvicornServer(uvicorn.Server):
             ticking = tasks.create_task(super().main_loop())  # It keeps the Date header up to date.
             await self.stop_requested.wait()
             ticking.cancel()
+
+    async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
+        if self.server_state.connections or self.server_state.tasks:
+            await super().shutdown(sockets)
+            return
+        # uvicorn would pause for 0.1 s even without connections, while a command waits for its embedded server.
+        for server in self.servers:
+            server.close()
+        for sock in sockets or ():
+            sock.close()
 
     @contextmanager
     def capture_signals(self) -> Iterator[None]:
@@ -189,6 +197,18 @@ def _list_stream_tasks(gateway: GatewayContext, tx: Transaction) -> dict[str, Ca
     subscriptions = tx.events.subscriptions.find(MAX_SUBSCRIPTIONS)
     pushed = (row for row in subscriptions if parse_json_object(row.rule).keys() & {"webhook", "amqp"})
     return {
-        **{row.name: partial(consume_source, gateway, get_display_name(row.name)) for row in sources},
-        **{row.name: partial(push_forever, gateway, row.name) for row in pushed},
+        **{row.name: partial(_consume_source, gateway, get_display_name(row.name)) for row in sources},
+        **{row.name: partial(_push_forever, gateway, row.name) for row in pushed},
     }
+
+
+async def _consume_source(gateway: GatewayContext, name: str) -> None:
+    from warrener_services.gateway.events.ingestion import consume_source  # Most gateways have no sources.
+
+    await consume_source(gateway, name)
+
+
+async def _push_forever(gateway: GatewayContext, name: str) -> None:
+    from warrener_services.gateway.events.subscriptions import push_forever
+
+    await push_forever(gateway, name)

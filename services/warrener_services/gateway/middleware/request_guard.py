@@ -13,13 +13,11 @@ from __future__ import annotations
 import asyncio
 import json
 import math
-from collections.abc import Awaitable, Callable, MutableMapping, Sequence
+from collections.abc import Awaitable, Callable, MutableMapping
 from contextlib import ExitStack
 from datetime import timedelta
 from typing import Any
 from urllib.parse import quote
-
-from starlette.routing import BaseRoute, Match
 
 from warrener.api.links import API_PREFIX
 from warrener.core.errors import OverloadedError, UnavailableError
@@ -112,7 +110,7 @@ class RequestGuardMiddleware:
         *,
         tokens: TokenAuthenticator,
         rejections: RejectedRequestLogger,
-        open_routes: Sequence[BaseRoute] = (),
+        is_public_request: Callable[[Scope], bool] = lambda _scope: False,
         browsers: BrowserAccess | None = None,
         is_login_request: Callable[[Scope], bool] = lambda _scope: False,
     ) -> None:
@@ -122,12 +120,12 @@ class RequestGuardMiddleware:
             app: The application.
             tokens: Checks bearer tokens.
             rejections: Logs rejected requests.
-            open_routes: The routes of the REST API that need neither a token nor a session.
+            is_public_request: Returns whether a request for the REST API needs neither a token nor a session.
             browsers: The addresses and sessions of browsers. By default, browsers cannot log in.
             is_login_request: Returns whether a request for the UI is one that a browser needs in order to log in.
         """
         self._app, self._tokens, self._rejections = app, tokens, rejections
-        self._open_routes, self._is_login_request = open_routes, is_login_request
+        self._is_public_request, self._is_login_request = is_public_request, is_login_request
         self._browsers = browsers or BrowserAccess(UiAddress(), sessions=None)
         self._admission, self._streams = ConcurrentRequestLimiter(), EventStreamLimiter()
         self._anonymous_admission = ConcurrentRequestLimiter(
@@ -175,7 +173,7 @@ class RequestGuardMiddleware:
     def _is_open_route(self, scope: Scope) -> bool:
         if get_route_path(scope) == "/health" and scope["method"] == "GET":
             return True
-        return any(route.matches(scope)[0] is Match.FULL for route in self._open_routes)
+        return self._is_public_request(scope)
 
     async def _authenticate_browser(self, scope: Scope, sessions: SessionManager) -> bool:
         """Authenticate a request without a token like `_authenticate`, and put its session into the scope."""

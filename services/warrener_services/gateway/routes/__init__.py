@@ -1,4 +1,64 @@
-"""The routes of the REST API, with one router per resource.
+"""The routes of the REST API, with one module per resource.
 
 The docstring of each route is published as its description in the OpenAPI document.
+
+FastAPI takes longer to prepare all routes than the rest of the gateway takes to start, so a module is imported at the
+first request for one of its paths. Only the routes of a router with the name `public_router` require no token.
 """
+
+from __future__ import annotations
+
+import re
+from importlib import import_module
+
+from fastapi import APIRouter
+
+from warrener.api.links import API_PREFIX
+
+ROUTE_MODULES = {
+    "runs": r"archived-runs|runs(/[^/]+(/(params|outputs|dependencies|explanation|cancel))?)?$",
+    "run_commands": r"runs/[^/]+/(rerun|skip|pause|resume|throttle|approve)",
+    "run_files": r"runs/[^/]+/(files|file-pages)",
+    "run_graphs": r"runs/[^/]+/(graph|timeline|resources)",
+    "run_revisions": r"runs/[^/]+/(change|add|rescue)",
+    "tasks": r"runs/[^/]+/tasks",
+    "task_logs": r"runs/[^/]+/tasks",
+    "monitoring": r"tasks|stats|overview|queues|host-failures",
+    "dead_letters": r"dead-letters",
+    "alerts": r"alerts",
+    "cluster_status": r"workers|members|pools|schema|/health",
+    "suspensions": r"suspensions",
+    "limits": r"limits",
+    "config": r"config",
+    "admin_files": r"targets|scheduling-policy|plans|dry-runs",
+    "workflows": r"workflows",
+    "schedules": r"schedules|schedule-labels|backfills",
+    "code_packages": r"code-packages",
+    "email_addresses": r"email-addresses",
+    "datasets": r"announcements|retractions|checks|dataset",
+    "events": r"sources|signals|consumers|hooks|callbacks",
+    "cache": r"cache",
+    "circuits": r"circuits",
+    "subscriptions": r"subscriptions",
+    "login_codes": r"login-codes",
+    "metrics": r"/metrics",
+}
+"""The modules in routing order, each with a pattern for the start of all its paths, without the API prefix."""
+
+_PATTERNS = {name: re.compile(pattern) for name, pattern in ROUTE_MODULES.items()}
+
+
+def find_route_modules(path: str) -> tuple[str, ...]:
+    """Return the names of the modules that may have a route for a path."""
+    relative = path.removeprefix(f"{API_PREFIX}/")
+    return tuple(name for name, pattern in _PATTERNS.items() if pattern.match(relative))
+
+
+def load_routers(modules: tuple[str, ...], *, only_public: bool = False) -> list[APIRouter]:
+    """Import some route modules, and return their routers."""
+    return [
+        value
+        for module in modules
+        for name, value in vars(import_module(f"{__name__}.{module}")).items()
+        if isinstance(value, APIRouter) and (name == "public_router" or not only_public)
+    ]

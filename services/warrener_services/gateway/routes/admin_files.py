@@ -9,8 +9,6 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
-from fastapi import APIRouter
-
 from warrener.api.admin import (
     ApplyConfigFileRequest,
     ConfigFileVersionView,
@@ -42,11 +40,11 @@ from warrener_services.gateway.dry_run import predict_tasks
 from warrener_services.gateway.explain.placement import list_fair_share_views
 from warrener_services.gateway.explain.run_prediction import build_plan_view
 from warrener_services.gateway.queries.runs import build_views
-from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
+from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, create_router
 from warrener_services.gateway.submission_admission import enforce_policies, find_unplaceable_tasks, validate_submission
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
-router = APIRouter()
+router = create_router()
 
 _MAX_PLAN_CHARS = 2 * 1024 * 1024
 

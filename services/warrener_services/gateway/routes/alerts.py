@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Annotated
 
-from fastapi import APIRouter, Path, Query
+from fastapi import Path, Query
 from pydantic import Field
 
 from warrener.api.alerts import AckAlertRequest, AlertDetailView, AlertView, NotificationView
@@ -19,9 +19,9 @@ from warrener.db.changes import ChangeSet
 from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
 from warrener.scheduling.alerts import Alert, AlertKind, Severity
 from warrener_services.gateway.queries.runs import build_views
-from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
-router = APIRouter(prefix="/alerts", tags=["alerts"])
+router = create_router(prefix="/alerts", tags=["alerts"])
 
 _TASK_ALERT_KINDS = (AlertKind.TASK_FAILED, AlertKind.START_TIMEOUT, AlertKind.DEADLINE_MISSED, AlertKind.TASK_POISON)
 

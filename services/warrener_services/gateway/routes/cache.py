@@ -6,8 +6,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Annotated
 
-from fastapi import APIRouter
-
 from warrener.api.datasets_and_events import (
     AffectedCountResponse,
     InvalidateCacheRequest,
@@ -21,9 +19,9 @@ from warrener.db.rows.events import ResultCacheEntryRow, ResultCacheStatsRow
 from warrener.events import result_cache
 from warrener.events.journal import EventJournal
 from warrener_services.gateway.queries.datasets import get_version
-from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 
-router = APIRouter(tags=["cache"])
+router = create_router(tags=["cache"])
 
 _BATCH_SIZE = 200
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import re
 
-from fastapi import APIRouter
-
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.datasets_and_events import AffectedCountResponse, CircuitBreakerActionRequest, CircuitBreakerView
 from warrener.core.errors import InvalidRequestError
@@ -14,9 +12,9 @@ from warrener.core.validation_messages import format_name
 from warrener.events import target_circuits
 from warrener.scheduling.circuits import CIRCUIT_NAME_PATTERN
 from warrener_services.gateway.context import PROPAGATION_DELAY_S
-from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
-router = APIRouter(tags=["circuits"])
+router = create_router(tags=["circuits"])
 
 
 @router.get("/circuits", summary="List circuit breakers")

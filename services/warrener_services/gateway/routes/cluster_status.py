@@ -18,9 +18,9 @@ from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.workflows.spec.json_schema import build_json_schema
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.workers import add_worker_tasks, build_worker_views
-from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
-router = APIRouter(tags=["installation"])
+router = create_router(tags=["installation"])
 health_router = APIRouter(tags=["installation"])
 
 _PROBE_TIMEOUT_S = 3.0

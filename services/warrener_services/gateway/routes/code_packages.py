@@ -27,9 +27,9 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_run, find_task
 from warrener_services.gateway.queries.tasks import build_output_page
-from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
-router = APIRouter(prefix="/code-packages", tags=["code packages"])
+router = create_router(prefix="/code-packages", tags=["code packages"])
 public_router = APIRouter(prefix=f"{API_PREFIX}/code-packages", tags=["code packages"])
 
 PackageDigestParam = Annotated[DigestText, Path(description="The SHA-256 digest of the code package.")]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Annotated
 
-from fastapi import APIRouter, Path
+from fastapi import Path
 from pydantic import ValidationError
 
 from warrener.api.admin import ConfigValueView, SetConfigRequest
@@ -14,9 +14,9 @@ from warrener.config.settings import PLUGIN_SETTINGS, Settings
 from warrener.core.errors import InvalidRequestError
 from warrener.core.validation_messages import format_error_detail, suggest_name
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
-router = APIRouter(prefix="/config", tags=["config"])
+router = create_router(prefix="/config", tags=["config"])
 
 SettingNameParam = Annotated[str, Path(description="The name of a setting, such as `log`.", max_length=100)]
 

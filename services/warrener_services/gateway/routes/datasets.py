@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Annotated
 
-from fastapi import APIRouter, Query
+from fastapi import Query
 
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.datasets_and_events import (
@@ -35,9 +35,9 @@ from warrener_services.gateway.queries.datasets import (
     list_dataset_views,
     list_waiting_tasks,
 )
-from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 
-router = APIRouter(tags=["datasets"])
+router = create_router(tags=["datasets"])
 
 
 @router.post("/announcements", summary="Announce data set versions")

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import Annotated
 
-from fastapi import APIRouter, Path, Query
+from fastapi import Path, Query
 
 from warrener.api.alerts import DeadLetterDetailView, DeadLetterReasonView, DeadLetterView
 from warrener.api.base import MAX_PAGE_SIZE
@@ -25,7 +25,7 @@ from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import build_views
-from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
 _MAX_BODY_PREVIEW_BYTES = 64 * 1024
 _SECRET_HEADERS = frozenset({"signature"})
@@ -80,7 +80,7 @@ def build_dead_letter_detail(message: DeadLetterRow) -> DeadLetterDetailView:
     return DeadLetterDetailView(**build_dead_letter_view(message).model_dump(), headers=headers, body=body)
 
 
-router = APIRouter(prefix="/dead-letters", tags=["dead letters"])
+router = create_router(prefix="/dead-letters", tags=["dead letters"])
 
 DeadLetterIdParam = Annotated[int, Path(ge=1, le=2**62, description="The dead letter's ID.")]
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Annotated
 
-from fastapi import Depends, Path, Request
+from fastapi import APIRouter, Depends, Path, Request
 
+from warrener.api.links import API_PREFIX
 from warrener.messages.base import ProjectText
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import TOKEN_HOLDER, ApiCaller
@@ -24,6 +26,11 @@ async def get_caller(request: Request) -> ApiCaller:
     """Return the caller of a request that the middleware has authenticated."""
     del request
     return TOKEN_HOLDER
+
+
+def create_router(prefix: str = "", tags: Sequence[str] = ()) -> APIRouter:
+    """Create a router for authenticated routes under the API prefix."""
+    return APIRouter(prefix=API_PREFIX + prefix, tags=[*tags], dependencies=[Depends(get_caller)])
 
 
 CallerDep = Annotated[ApiCaller, Depends(get_caller)]

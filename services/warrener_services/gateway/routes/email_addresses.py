@@ -12,8 +12,6 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Annotated
 
-from fastapi import APIRouter
-
 from warrener.api.alerts import ConfirmEmailAddressRequest, EmailAddressView, SetEmailAddressRequest
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.core.errors import InvalidRequestError, NotFoundError
@@ -24,9 +22,9 @@ from warrener.db.base import Transaction
 from warrener.db.rows.alerts import CONFIRMATION_GROUP_PREFIX, EmailAddressRow, NotificationRow
 from warrener.messages.base import NameText
 from warrener_services.gateway.middleware.auth import CallerRole
-from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
+from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, create_router
 
-router = APIRouter(prefix="/email-addresses", tags=["alerts"])
+router = create_router(prefix="/email-addresses", tags=["alerts"])
 
 _CODE_TTL = timedelta(days=1)
 _ADMIN_ONLY_MESSAGE = (

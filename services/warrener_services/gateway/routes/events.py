@@ -4,8 +4,6 @@ The routes of `public_router` do not require the bearer token, because each requ
 token.
 """
 
-# ruff: noqa: FAST003 - `ConsumerNameDep` takes the type and the name in the path
-
 from __future__ import annotations
 
 import asyncio
@@ -42,9 +40,9 @@ from warrener.workflows.spec.triggers import MAX_SOURCES, parse_sources
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events import consumers, deferred_task_callbacks, ingestion
 from warrener_services.gateway.events.webhook_signatures import load_webhook_signer
-from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 
-router = APIRouter(tags=["events"])
+router = create_router(tags=["events"])
 public_router = APIRouter(prefix=API_PREFIX, tags=["events"])
 
 _DECLARE_TIMEOUT_S = 5.0

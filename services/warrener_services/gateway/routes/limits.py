@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Annotated
 
-from fastapi import APIRouter, Path
+from fastapi import Path
 
 from warrener.api.admin import LimitDetailView, LimitHoldRequest, LimitHoldView, LimitView, SetLimitRequest
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
@@ -24,9 +24,9 @@ from warrener.scheduling.limits import (
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.queries.limits import build_limit_detail, list_hold_views, list_limit_views
-from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
-router = APIRouter(prefix="/limits", tags=["limits"])
+router = create_router(prefix="/limits", tags=["limits"])
 
 LimitNameParam = Annotated[
     str,

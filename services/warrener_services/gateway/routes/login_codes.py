@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from http import HTTPStatus
 
-from fastapi import APIRouter, HTTPException, Request
+from fastapi import HTTPException, Request
 
 from warrener.api.login import LoginCodeRequest, LoginUrlView
 from warrener.core.errors import ConflictError
 from warrener_services.gateway.middleware.auth import TOKEN_SCOPE_KEY
 from warrener_services.gateway.middleware.browsers import BROWSER_ACCESS_SCOPE_KEY, BrowserAccess, build_login_path
+from warrener_services.gateway.routes.dependencies import create_router
 
-router = APIRouter(tags=["installation"])
+router = create_router(tags=["installation"])
 
 
 @router.post("/login-codes", summary="Create a link that logs a browser in", status_code=HTTPStatus.CREATED)

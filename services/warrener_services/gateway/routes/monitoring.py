@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Annotated
 
-from fastapi import APIRouter, Query
+from fastapi import Query
 from pydantic import Field
 
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel
@@ -17,9 +17,9 @@ from warrener_services.gateway.explain.queues import list_queue_views
 from warrener_services.gateway.queries.monitoring import build_stats, build_timed_task_list
 from warrener_services.gateway.queries.overview import build_host_failures, build_overview
 from warrener_services.gateway.routes.cluster_status import get_broker_error
-from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
-router = APIRouter()
+router = create_router()
 
 
 _DEFAULT_PERIOD = timedelta(hours=24)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter
-
 from warrener.api.runs import (
     ApprovalRequest,
     RerunRequest,
@@ -23,11 +21,11 @@ from warrener.workflows.spec.params import parse_params, resolve_params
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import check_task_names, find_run, get_task
 from warrener_services.gateway.rescue_files import get_output_size_error
-from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
+from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 from warrener_services.gateway.routes.run_revisions import rerun_with_definition
 from warrener_services.gateway.run_commands import check_run_state, submit_run_command
 
-router = APIRouter(prefix="/runs/{run}", tags=["run commands"])
+router = create_router(prefix="/runs/{run}", tags=["run commands"])
 
 
 @router.post("/rerun", status_code=202, summary="Rerun tasks of a run")

@@ -9,7 +9,7 @@ from pathlib import PurePosixPath
 from typing import Annotated
 from urllib.parse import quote
 
-from fastapi import APIRouter, Path, Query
+from fastapi import Path, Query
 from fastapi.responses import StreamingResponse
 
 from warrener.api.run_files import RunFilePageView
@@ -30,9 +30,9 @@ from warrener.runtime.messaging import request_reply
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.full_logs import find_job_worker
 from warrener_services.gateway.queries.runs import find_run
-from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
+from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 
-router = APIRouter(prefix="/runs/{run}", tags=["runs"])
+router = create_router(prefix="/runs/{run}", tags=["runs"])
 
 _REPLY_TIMEOUT_S, _MAX_REQUESTS = 5.0, 3
 _PATH_DESCRIPTION = "The path in the run directory."

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from fastapi import APIRouter, Query
+from fastapi import Query
 from pydantic import Field
 
 from warrener.api.base import RequestModel
 from warrener.api.run_graphs import RunGraphView, RunResourcesView, RunTimelineView
 from warrener.core.field_types import MAX_DURATION_S, SanitizeForStorage
 from warrener_services.gateway.queries.runs import find_run
-from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
+from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 
-router = APIRouter(prefix="/runs/{run}", tags=["runs"])
+router = create_router(prefix="/runs/{run}", tags=["runs"])
 
 
 class TimelineRequest(RequestModel):

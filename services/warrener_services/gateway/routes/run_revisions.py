@@ -8,8 +8,6 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from fastapi import APIRouter
-
 from warrener.api.runs import AddTasksRequest, ChangeRunRequest, RerunRequest, RunCommandRequest, RunCommandResponse
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
 from warrener.core.json_utils import Json, dump_json
@@ -27,14 +25,14 @@ from warrener.workflows.spec.job_forms import get_job_section
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import check_output_size, find_run, get_task_output, list_item_outputs
 from warrener_services.gateway.rescue_files import compute_task_digests, list_completed_tasks
-from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
+from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 from warrener_services.gateway.run_commands import submit_run_command
 from warrener_services.gateway.submission_admission import check_code_package, enforce_policies, validate_submission
 
 _MAX_DEFINITION_CHARS = 1_000_000
 """The maximum length of a definition that can be revised. The scheduler does nothing else while it parses it."""
 
-router = APIRouter(prefix="/runs/{run}", tags=["run commands"])
+router = create_router(prefix="/runs/{run}", tags=["run commands"])
 
 
 @router.post("/change", status_code=202, summary="Change a run's parameters, priority or unstarted tasks")

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Annotated, Any, TypeVar
 
-from fastapi import APIRouter, Path, Query, Response
+from fastapi import Path, Query, Response
 from pydantic import AfterValidator, Field, PlainValidator
 
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel
@@ -59,13 +59,13 @@ from warrener_services.gateway.queries.runs import (
     list_run_results,
     load_outputs,
 )
-from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, RunIdParam
+from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, RunIdParam, create_router
 from warrener_services.gateway.run_commands import check_run_state, format_actor
 from warrener_services.gateway.submission_admission import accept_submission
 
 V = TypeVar("V", bound=RunView)
 
-router = APIRouter(tags=["runs"])
+router = create_router(tags=["runs"])
 
 _MAX_INLINE_TASKS = 1_000
 _DEBOUNCE_S = 0.05

@@ -1,7 +1,5 @@
 """Routes for deployed workflows, their schedules and their backfills."""
 
-# ruff: noqa: FAST003 - `ScheduleNameDep` takes the workflow of the path
-
 from __future__ import annotations
 
 import asyncio
@@ -9,7 +7,7 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import Annotated
 
-from fastapi import APIRouter, Depends, Path, Query
+from fastapi import Depends, Path, Query
 
 from warrener.api.base import MAX_PAGE_SIZE, AttributedRequest
 from warrener.api.runs import SubmittedRun
@@ -36,9 +34,9 @@ from warrener_services.gateway import backfills, deployments
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import build_occurrence_page, build_schedule_view, load_schedule_details
 from warrener_services.gateway.queries.runs import build_views
-from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 
-router = APIRouter(tags=["schedules"])
+router = create_router(tags=["schedules"])
 
 
 _NameParam = Annotated[str, Path(max_length=200), SanitizeForStorage]

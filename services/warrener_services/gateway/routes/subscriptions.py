@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Annotated
 
-from fastapi import APIRouter, Header, Query
+from fastapi import Header, Query
 from fastapi.responses import StreamingResponse
 from sse_starlette import EventSourceResponse
 
@@ -25,9 +25,9 @@ from warrener.transfers.http import RestrictedHttpClient
 from warrener_services.gateway.context import PROPAGATION_DELAY_S
 from warrener_services.gateway.events import subscriptions
 from warrener_services.gateway.events.webhook_signatures import load_webhook_signer
-from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 
-router = APIRouter(tags=["subscriptions"])
+router = create_router(tags=["subscriptions"])
 
 
 @router.post("/subscriptions/{name}", summary="Create or update a subscription")

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Annotated
 
-from fastapi import APIRouter, Path
+from fastapi import Path
 
 from warrener.api.admin import SuspensionRequest, SuspensionView
 from warrener.core.errors import InvalidWorkflowError, NotFoundError
@@ -18,9 +18,9 @@ from warrener.db.rows.suspensions import WORKER_SCOPES, SuspensionRow, Suspensio
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, get_limit_maximum
 from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext
 from warrener_services.gateway.queries.runs import build_views
-from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
-router = APIRouter(prefix="/suspensions", tags=["suspensions"])
+router = create_router(prefix="/suspensions", tags=["suspensions"])
 
 _LIST_COMMANDS = {"target": "admin targets", "class": "admin policy", "limit": "admin limits"}
 NameParam = Annotated[

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from typing import Annotated, Literal
 
-from fastapi import APIRouter, Query, Request
+from fastapi import Query, Request
 from fastapi.responses import StreamingResponse
 from pydantic import Field
 
@@ -28,10 +28,10 @@ from warrener_services.gateway.queries.logs import (
     get_log_sizes,
 )
 from warrener_services.gateway.queries.runs import LogSource, find_log_source, find_task
-from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, TaskNameParam
+from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, TaskNameParam, create_router
 from warrener_services.gateway.routes.tasks import AttemptParam
 
-router = APIRouter(prefix="/runs/{run}", tags=["tasks"])
+router = create_router(prefix="/runs/{run}", tags=["tasks"])
 
 _DEFAULT_LOG_CHUNKS = 200
 _MAX_TAIL_CHARS = 64 * 1024

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Annotated
 
-from fastapi import APIRouter, Query
+from fastapi import Query
 from pydantic import Field
 from starlette.convertors import PathConvertor, register_url_convertor
 
@@ -35,7 +35,7 @@ from warrener_services.gateway.queries.tasks import (
     build_task_page,
     get_attempt_spec,
 )
-from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, TaskNameParam
+from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, TaskNameParam, create_router
 
 
 class _TaskNameConvertor(PathConvertor):
@@ -45,7 +45,7 @@ class _TaskNameConvertor(PathConvertor):
 
 
 register_url_convertor("task", _TaskNameConvertor())
-router = APIRouter(prefix="/runs/{run}", tags=["tasks"])
+router = create_router(prefix="/runs/{run}", tags=["tasks"])
 
 AttemptParam = Annotated[
     int | None, Query(ge=1, le=MAX_INT32, description="The attempt number. Defaults to the latest attempt.")

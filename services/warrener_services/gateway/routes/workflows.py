@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from fastapi import APIRouter, Path, Query
+from fastapi import Path, Query
 
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import SubmittedRun
 from warrener.api.workflows import StartRunRequest, WorkflowDetailView, WorkflowPage
 from warrener.core.field_types import SanitizeForStorage
 from warrener_services.gateway import workflows
-from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 
-router = APIRouter(prefix="/workflows", tags=["workflows"])
+router = create_router(prefix="/workflows", tags=["workflows"])
 
 _NameParam = Annotated[str, Path(max_length=200, description="The workflow's name."), SanitizeForStorage]
 
