@@ -1,8 +1,8 @@
-"""Create the tables of an empty database without running Alembic again.
+"""Create the tables of an empty database without compiling their SQL again.
 
-Alembic needs more CPU time to produce the SQL of the migrations than most tests need in total. The first migration of
-an empty database in a process runs Alembic and records its statements. Later ones execute the same statements, in the
-same transaction and under the same lock. A database that already has tables always goes through Alembic.
+SQLAlchemy needs more CPU time to produce that SQL than most tests need in total. The first migration of an empty
+database in a process records its statements. Later ones execute the same statements, in the same transaction and under
+the same lock. A database that already has tables always goes through Alembic.
 """
 
 from __future__ import annotations

@@ -94,7 +94,8 @@ class SqlStore(AsyncCloseable):
             raise_if_corrupt(self._database.description, error)
             raise
         if not done:
-            migrations.import_alembic()
+            if await self._run(migrations.get_current_revision, "read") is not None:
+                migrations.import_alembic()
             await self._run(migrations.upgrade, "transact")
         else:
             await self._run(migrations.check_schema, "read")

@@ -9,7 +9,7 @@ import importlib
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from sqlalchemy import Connection, inspect, text
+from sqlalchemy import Column, Connection, MetaData, PrimaryKeyConstraint, String, Table, inspect, text
 from sqlalchemy.exc import DBAPIError
 
 from warrener.core.errors import InvalidRequestError, InvalidSettingsError, StoreUnavailableError
@@ -19,7 +19,12 @@ if TYPE_CHECKING:
     from alembic.config import Config
 
 _MIGRATIONS_DIR = Path(__file__).parent
-_BASELINE = "0001"
+_versions = Table(
+    "alembic_version",
+    MetaData(),
+    Column("version_num", String(32)),
+    PrimaryKeyConstraint("version_num", name="alembic_version_pkc"),
+)
 _ADVISORY_LOCK_ID = 0x57617272656E6572 >> 2
 """The ID of the PostgreSQL advisory lock that keeps two services from migrating at the same time."""
 
@@ -32,10 +37,11 @@ _LOCK_ERROR_CODES = ("55P03", "40P01")
 
 def is_up_to_date(connection: Connection) -> bool:
     """Return whether the schema is at the newest revision. This avoids importing Alembic, which slows startup."""
-    if not inspect(connection).has_table("alembic_version"):
-        return False
-    newest = max(path.name.partition("_")[0] for path in (_MIGRATIONS_DIR / "versions").glob("0*.py"))
-    return bool(connection.scalar(text("SELECT version_num FROM alembic_version")) == newest)
+    return get_current_revision(connection) == _find_newest_revision()
+
+
+def _find_newest_revision() -> str:
+    return max(path.name.partition("_")[0] for path in (_MIGRATIONS_DIR / "versions").glob("0*.py"))
 
 
 def check_schema(connection: Connection) -> None:
@@ -61,7 +67,7 @@ def check_schema(connection: Connection) -> None:
 
 
 def import_alembic() -> None:
-    """Import the modules that `upgrade` needs.
+    """Import the modules that `upgrade` needs for a database that is not empty.
 
     Call this before opening a transaction, because the database may abort a transaction that is idle for too long.
     """
@@ -81,27 +87,61 @@ def upgrade(connection: Connection) -> None:
         InvalidRequestError: If the database has a schema revision that this version does not know.
         StoreUnavailableError: If other processes keep the tables locked.
     """
+    acquire_lock(connection)
+    revision = get_current_revision(connection)
+    if revision is None:
+        _create_schema(connection)
+    elif revision != _find_newest_revision():
+        _run_migrations(connection, revision)
+
+
+def _run_migrations(connection: Connection, revision: str) -> None:
     from alembic import command
 
-    acquire_lock(connection)
     config = _build_config()
     newest, known = _read_known_revisions(config)
-    revision = get_current_revision(connection)
-    if revision is not None and revision not in known:
+    if revision not in known:
         raise InvalidRequestError(
             f"The database has schema revision {revision}, "
             "which this version of Warrener does not know (its newest revision "
             f"is {newest}). The database was not changed. Use the version of Warrener that last migrated it, or set "
             "WARRENER_STORE to a new, empty database."
         )
-    if revision is not None and revision != newest and connection.dialect.name == "postgresql":
+    if connection.dialect.name == "postgresql":
         _lock_tables(connection)
     config.attributes["connection"] = connection
-    if revision is None:
-        command.upgrade(config, _BASELINE)  # This creates the newest schema, so later migrations must not run.
-        command.stamp(config, "head")
-    else:
-        command.upgrade(config, "head")
+    command.upgrade(config, "head")
+
+
+def _create_schema(connection: Connection) -> None:
+    """Create the newest schema, and record its revision as `alembic stamp` would. Alembic is slow to import."""
+    _versions.create(connection, checkfirst=True)
+    connection.execute(_versions.insert().values(version_num=_find_newest_revision()))
+    metadata.create_all(connection, checkfirst=False)
+    if connection.dialect.name == "postgresql":
+        # The column owns the sequence, so that a restore drops the sequence together with the table.
+        connection.exec_driver_sql("CREATE SEQUENCE changes OWNED BY tasks.changed")
+        _tune_autovacuum(connection)
+
+
+def _tune_autovacuum(connection: Connection) -> None:
+    """Make PostgreSQL vacuum by the number of dead rows, not by a fraction of a table that may be large.
+
+    Every task row is rewritten three times, and an outbox row lives for milliseconds. `runs` leaves free space in its
+    pages, so that its counters can be updated without new index entries.
+    """
+    connection.exec_driver_sql(
+        "ALTER TABLE tasks SET (autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 20000,"
+        " autovacuum_analyze_scale_factor = 0.02, autovacuum_analyze_threshold = 20000, fillfactor = 90)"
+    )
+    connection.exec_driver_sql("ALTER TABLE runs SET (autovacuum_vacuum_scale_factor = 0.05, fillfactor = 80)")
+    connection.exec_driver_sql(
+        "ALTER TABLE outbox SET (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000,"
+        " autovacuum_analyze_scale_factor = 0, autovacuum_analyze_threshold = 10000)"
+    )
+    connection.exec_driver_sql(
+        "ALTER TABLE inbox SET (autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 20000)"
+    )
 
 
 def _lock_tables(connection: Connection) -> None:
@@ -128,9 +168,7 @@ def _lock_tables(connection: Connection) -> None:
 
 def get_current_revision(connection: Connection) -> str | None:
     """Return the database's schema revision, or `None` if it has no tables."""
-    from alembic.runtime.migration import MigrationContext
-
-    return MigrationContext.configure(connection).get_current_revision()
+    return connection.scalar(_versions.select()) if inspect(connection).has_table(_versions.name) else None
 
 
 def get_known_revisions() -> tuple[str, frozenset[str]]:
