@@ -12,12 +12,13 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from threading import Barrier
 
+import psutil
 import pytest
 
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 from warrener import Client
-from warrener.client.embedded import connect
+from warrener.client.embedded import connect, start_early
 from warrener.client.state_directory import read_record
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
 
@@ -167,6 +168,27 @@ def test_dry_run_starts_no_scheduler_and_opens_nothing_that_project_file_names(p
     assert "1 to run" in Terminal(project, dict(os.environ)).check_output("run", "--dry-run", "blocking.yaml")
     assert not (tmp_path / "keys").exists()
     assert not (project / ".warrener/site/spool").exists()
+
+
+@pytest.mark.parametrize("event", ["nothing", "killed", "environment changed", "not needed"])
+def test_preloaded_process_becomes_the_server_or_leaves_nothing(
+    project: Path, monkeypatch: pytest.MonkeyPatch, event: str
+) -> None:
+    others = set(psutil.Process().children())
+    with start_early(project):
+        (preloaded,) = set(psutil.Process().children()) - others
+        if event == "killed":
+            preloaded.kill()
+            wait_until_sync(lambda: not is_running(preloaded.pid))
+        if event == "environment changed":
+            monkeypatch.setenv("CHANGED", "1")
+        if event != "not needed":
+            with connect(project) as connection:
+                assert connection.client.list_runs().runs == []
+                assert (get_server_pid(project) == preloaded.pid) == (event == "nothing")
+                assert Path(f"/proc/{get_server_pid(project)}/fd/2").readlink().name == "server.log"
+    assert not is_running(preloaded.pid)
+    assert (project / ".warrener").exists() == (event != "not needed")
 
 
 def test_failed_start_gives_the_reason(project: Path) -> None:

@@ -11,19 +11,10 @@ import pytest
 
 from warrener.runtime.gc_tuning import GC_THRESHOLDS
 
-SERVICES = ("warrener_services.scheduler", "warrener_services.gateway", "warrener_services.job_submission")
-UNNEEDED = ("alembic", "sqlalchemy.orm", "typer")
-
 
 def printed_by(code: str) -> str:
     """Run `code` in a fresh Python interpreter, and return its output."""
     return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.strip()
-
-
-@pytest.mark.parametrize("program", SERVICES)
-def test_service_does_not_import_unneeded_packages(program: str) -> None:
-    script = f"import sys, {program}.__main__; print([name for name in {UNNEEDED} if name in sys.modules])"
-    assert printed_by(script) == "[]"
 
 
 @pytest.mark.parametrize("worker", ["warrener_services.job_submission.__main__", "warrener.worker.startup"])
@@ -39,6 +30,44 @@ def test_modules_that_commands_load_do_not_import_sqlalchemy(package: str) -> No
         f"import importlib, pkgutil, sys; path = importlib.import_module('{package}').__path__\n"
         f"for module in pkgutil.walk_packages(path, '{package}.'): importlib.import_module(module.name)\n"
         "print('sqlalchemy' in sys.modules)"
+    )
+    assert printed_by(script) == "False"
+
+
+SLOW_PACKAGES = {"aiosmtplib", "alembic", "asyncssh", "httpx", "pygments", "rich", "sqlalchemy.orm", "typer"}
+
+
+@pytest.mark.parametrize(
+    ("service", "max_own_modules"),
+    [
+        ("gateway", 325),
+        ("scheduler", 385),
+        ("gossip", 265),
+        ("job_submission", 215),
+        ("env_setup", 160),
+        ("data_staging", 200),
+    ],
+)
+def test_started_service_imports_little_and_collects_garbage(service: str, max_own_modules: int) -> None:
+    report = "print(gc.isenabled(), *sys.modules)"
+    script = (
+        "import asyncio, gc, runpy, sys\n"
+        f"asyncio.Runner.run = lambda self, main: main.close() or {report}\n"
+        f"runpy.run_module('warrener_services.{service}', run_name='__main__')"
+    )
+    is_collecting, *loaded = printed_by(script).split()
+    assert is_collecting == "True"
+    assert not SLOW_PACKAGES & {*loaded}
+    assert {name.rpartition(".")[2] for name in loaded if ".gateway.routes." in name} <= {"dependencies", "runs"}
+    assert sum(name.startswith("warrener") for name in loaded) <= max_own_modules
+
+
+def test_empty_database_is_created_without_alembic(tmp_path: Path) -> None:
+    script = (
+        "import asyncio, sys; from warrener.db.store import open_store\n"
+        "async def main():\n"
+        f"    async with open_store('sqlite:///{tmp_path}/db') as store: await store.migrate(shards=1)\n"
+        "asyncio.run(main()); print('alembic' in sys.modules)"
     )
     assert printed_by(script) == "False"
 

@@ -9,12 +9,12 @@ import os
 import sys
 import warnings
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from warrener.client.local_server import SHARED_SETTINGS, LocalServerSession, is_gateway_configured
+from warrener.client.local_server import SHARED_SETTINGS, LocalServerSession, is_gateway_configured, preload_server
 from warrener.client.state_directory import SERVER_LOG, STATE_DIR_NAME
 from warrener.config.config_file import load_configuration
 from warrener.core.errors import InvalidSettingsError, WarrenerError
@@ -110,21 +110,21 @@ def _is_second_interrupt(error: BaseException | None) -> bool:
 def start_early(directory: Path, *, profile: str | None = None, slots: int | None = None) -> Iterator[None]:
     """Let a project's embedded server start while the caller prepares to `connect` with the same arguments.
 
-    Nothing is started in a directory without state, so that an invalid workflow leaves nothing behind. Problems are
-    left for `connect` to report.
+    In a directory without state, the server only imports its modules, so that an invalid workflow leaves nothing
+    behind. Problems are left for `connect` to report.
     """
-    session = None
-    with suppress(WarrenerError):
-        configuration = load_configuration(directory, profile)
-        state = Path(configuration.get("state") or directory / STATE_DIR_NAME)
-        if not is_gateway_configured(configuration) and os.path.lexists(state / SERVER_LOG):
-            session = LocalServerSession(configuration, directory, creates_state=True, read_only=False, slots=slots)
-            session.connect()
-    try:
+    with ExitStack() as stack:
+        with suppress(WarrenerError, OSError):
+            configuration = load_configuration(directory, profile)
+            state = Path(configuration.get("state") or directory / STATE_DIR_NAME)
+            is_local = not is_gateway_configured(configuration)
+            if is_local and os.path.lexists(state / SERVER_LOG):
+                session = LocalServerSession(configuration, directory, creates_state=True, read_only=False, slots=slots)
+                stack.callback(lambda: session.close(wait=not _is_second_interrupt(sys.exception())))
+                session.connect()
+            elif is_local:
+                stack.enter_context(preload_server(configuration, state))
         yield
-    finally:
-        if session is not None:
-            session.close(wait=not _is_second_interrupt(sys.exception()))
 
 
 def _check_shared_settings(session: LocalServerSession, settings: Settings) -> None:

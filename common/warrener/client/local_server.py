@@ -27,6 +27,7 @@ This module imports only the standard library, so that the server and the client
 
 from __future__ import annotations
 
+import json
 import os
 import select
 import socket
@@ -34,10 +35,10 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, BinaryIO, NoReturn
+from typing import Any, BinaryIO, NamedTuple, NoReturn
 
 from warrener.client import state_directory as states
 from warrener.client.state_directory import ControlConnection, ServerMode, ServerRecord
@@ -46,7 +47,8 @@ from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, 
 
 SHARED_SETTINGS = ("slots", "batch_system", "batch_options", "target_url")
 """The settings that decide where and how jobs run. A server tells its clients their values."""
-_SERVER_MODULE = "warrener_services.cli.launch.embedded"
+_SERVER_OPTIONS = ("-P", "-m", "warrener_services.cli.launch.embedded")
+"""With -P, a file of the project, such as `queue.py`, cannot replace a module that the server imports."""
 _MAX_STARTS, _START_WINDOW_S = 5, 60.0
 _MAX_LOG_BYTES = 10 * 1024 * 1024
 _LOG_TAIL_BYTES = 1500
@@ -71,6 +73,59 @@ def find_state_dir(configuration: Configuration) -> Path | None:
     """Return the configured state directory, or else the nearest project's in or above the current directory."""
     configured = configuration.get("state")
     return Path(configured).absolute() if configured else states.find_project_state()
+
+
+class _PreloadedServer(NamedTuple):
+    process: subprocess.Popen[bytes]
+    channel: socket.socket
+    environment: Mapping[str, str]
+
+
+_preloaded_servers: list[_PreloadedServer] = []
+
+
+@contextmanager
+def preload_server(configuration: Configuration, state: Path) -> Iterator[None]:
+    """Let a process import the server's modules, unless there seems to be a server for the state directory already.
+
+    The process becomes the next server that a session starts within the context. Until then, it touches no state.
+    """
+    candidates = [state] if configuration.get("state") else [state, *_list_shared_states(state)]
+    if any(map(states.read_record, candidates)) or _has_fleet_gateway(configuration):
+        yield
+        return
+    environment = os.environ | configuration.variables
+    channel, other_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    with channel:
+        with other_end:
+            process = subprocess.Popen(  # noqa: S603 - this is our own module
+                [sys.executable, *_SERVER_OPTIONS],
+                env=environment,
+                stdin=other_end.fileno(),
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                start_new_session=True,
+            )
+        _preloaded_servers.append(server := _PreloadedServer(process, channel, environment))
+        try:
+            yield
+        finally:
+            if server in _preloaded_servers:
+                _preloaded_servers.remove(server)
+                process.kill()
+                process.wait()
+
+
+def _take_preloaded_server(
+    environment: Mapping[str, str], arguments: list[str], descriptors: list[int]
+) -> subprocess.Popen[bytes] | None:
+    for server in _preloaded_servers:
+        if server.environment == environment:  # Importing a Python workflow may have changed it.
+            with server.channel, suppress(OSError):
+                socket.send_fds(server.channel, [json.dumps(arguments).encode()], descriptors)
+                _preloaded_servers.remove(server)
+                return server.process
+    return None
 
 
 class LocalServerSession:
@@ -279,17 +334,10 @@ class LocalServerSession:
             with states.explain_os_errors(state), _open_log(self._get_log_path(state)) as log:
                 connection = states.connect_to_control_socket(claim.record)
                 descriptors = (claim.lock_fd, claim.listener.fileno())
-                # With -P, a file of the project, such as `queue.py`, cannot replace a module that the server imports.
-                self._process = subprocess.Popen(  # noqa: S603 - this is our own module
-                    [
-                        sys.executable,
-                        "-P",
-                        "-m",
-                        _SERVER_MODULE,
-                        state,
-                        project,
-                        *map(str, (self._slots or 0, *descriptors)),
-                    ],
+                arguments = [str(state), str(project), str(self._slots or 0)]
+                self._process = _take_preloaded_server(environment, arguments, [*descriptors, log.fileno()])
+                self._process = self._process or subprocess.Popen(  # noqa: S603 - this is our own module
+                    [sys.executable, *_SERVER_OPTIONS, *arguments, *map(str, descriptors)],
                     env=environment,
                     stdin=subprocess.DEVNULL,
                     stdout=log,

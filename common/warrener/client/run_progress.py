@@ -42,7 +42,8 @@ STREAMS: tuple[Literal["stdout"], Literal["stderr"]] = ("stdout", "stderr")
 
 _POLL_S = 1.0
 """The longest time between two updates. New output does not end a long poll, so it is fetched this often."""
-_MIN_PAUSE_S = 0.1
+_FIRST_PAUSE_S, _PAUSE_S = 0.005, 0.1
+"""The pause between polls starts short, so that it does not delay the end of a short run."""
 _EXPLAIN_AFTER_S, _EXPLAIN_EVERY_S = 3.0, 5.0
 _MAX_EXPLAINED = 5
 _COUNTS_EVERY_S = 10.0
@@ -204,10 +205,12 @@ class RunFollower:
                 self._on_progress(RunProgress(detail, notices, lines, waits.reasons, waits.needs, problem, waits.stuck))
             return detail
 
+        pause_s = _FIRST_PAUSE_S
         while not (detail := self.retry(poll)).is_finished:
             etag = detail.etag
             # A large run changes constantly, and counting its tasks takes the server longer.
-            time.sleep(_MIN_PAUSE_S + min(detail.task_count / 25_000, 4))
+            time.sleep(pause_s + min(detail.task_count / 25_000, 4))
+            pause_s = min(2 * pause_s, _PAUSE_S)
         return detail
 
 

@@ -36,7 +36,7 @@ class ShortFormModel(BaseModel):
     An unknown field is an error.
     """
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
 
     short_form: ClassVar[ShortForm]
 

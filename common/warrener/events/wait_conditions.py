@@ -307,7 +307,9 @@ Condition = (
     RunWindowCondition | DatasetCondition | EventCondition | SensorCondition | CacheCondition | CallbackCondition
 )
 ConditionT = TypeVar("ConditionT", bound=BaseWaitCondition)
-_ADAPTER: TypeAdapter[Condition] = TypeAdapter(Annotated[Condition, Field(discriminator="type")])
+_ADAPTER: TypeAdapter[Condition] = TypeAdapter(
+    Annotated[Condition, Field(discriminator="type")], config={"defer_build": True}
+)
 
 
 def parse_condition(fields: Mapping[str, Json]) -> Condition:

@@ -70,7 +70,7 @@ class ExternalJobRequest:
 
 
 class _AdapterResultModel(BaseModel):
-    model_config = ConfigDict(frozen=True, extra="forbid", coerce_numbers_to_str=True)
+    model_config = ConfigDict(frozen=True, extra="forbid", coerce_numbers_to_str=True, defer_build=True)
 
 
 class LaunchedExternalJob(_AdapterResultModel):

@@ -1,9 +1,10 @@
-"""Garbage collector tuning. This module imports no other Warrener module, so that it can be loaded first."""
+"""Garbage collector and import tuning. This module imports no other Warrener module, so that it can be loaded first."""
 
 from __future__ import annotations
 
 import atexit
 import gc
+import sys
 
 GC_THRESHOLDS = (10_000, 20, 20)
 """The thresholds for `gc.set_threshold`.
@@ -23,3 +24,22 @@ def skip_collection_at_exit() -> None:
     Do not call this in a process that imports a user's module, whose open files may rely on that collection.
     """
     atexit.register(gc.freeze)
+
+
+def begin_service_imports() -> None:
+    """Prepare a service's process for importing its modules, which creates many objects but hardly any garbage."""
+    gc.disable()
+    if "rich" not in sys.modules:
+        # If it can, structlog imports Rich and Pygments for a style of tracebacks that the services do not use.
+        sys.modules["rich"] = None  # type: ignore[assignment]
+        try:
+            import structlog  # noqa: F401
+        finally:
+            del sys.modules["rich"]
+
+
+def end_service_imports() -> None:
+    """Collect garbage again after `begin_service_imports`, without ever examining the objects of the modules."""
+    if not gc.isenabled():
+        gc.freeze()
+        gc.enable()

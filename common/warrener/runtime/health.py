@@ -59,7 +59,7 @@ log = structlog.get_logger(__name__)
 
 
 class _HealthModel(BaseModel):
-    model_config = ConfigDict(frozen=True, extra="ignore")
+    model_config = ConfigDict(frozen=True, extra="ignore", defer_build=True)
 
 
 class DependencyHealth(_HealthModel):

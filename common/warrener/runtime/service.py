@@ -23,11 +23,8 @@ import structlog
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, WarrenerError, flatten_exceptions
-from warrener.membership.discovery import discover_settings
-from warrener.membership.serf.agent import run_configured_agent
-from warrener.runtime.config_sync import sync_dynamic_config
 from warrener.runtime.crash_points import arm_from_environment
-from warrener.runtime.gc_tuning import set_gc_thresholds
+from warrener.runtime.gc_tuning import end_service_imports, set_gc_thresholds
 from warrener.runtime.logs import configure_logs
 
 EXIT_OK, EXIT_TRY_AGAIN, EXIT_REFUSED = 0, 1, 2
@@ -56,6 +53,10 @@ def run_service(
     Returns:
         The exit code for the process.
     """
+    from warrener.membership.discovery import discover_settings
+    from warrener.membership.serf.agent import run_configured_agent
+    from warrener.runtime.config_sync import sync_dynamic_config
+
     try:
         configured = prepare_settings(settings or Settings.read())
     except WarrenerError as error:
@@ -67,6 +68,7 @@ def run_service(
             async with sync_dynamic_config(discovered):
                 await run(discovered)
 
+    end_service_imports()
     return run_until_stopped(main, name=name, stop_timeout=configured.stop_timeout, level=configured.log)
 
 

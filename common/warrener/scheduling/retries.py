@@ -161,7 +161,7 @@ _TimeoutGrowth = Annotated[
 class RetryResourceCaps(BaseModel):
     """The maximum memory and timeout that retries may grow to."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
 
     memory: _MemoryBytes | None = None
     """The maximum memory."""
@@ -172,7 +172,7 @@ class RetryResourceCaps(BaseModel):
 class RetryResourceGrowth(BaseModel):
     """How the timeout and memory grow on retries: by a factor (`2x`) or in explicit steps (`[4GiB, 16GiB]`)."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
 
     memory: _MemoryGrowth | None = None
     """How the memory grows after an out-of-memory failure."""

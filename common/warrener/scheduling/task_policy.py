@@ -26,7 +26,7 @@ OnSiteLost = Literal["wait", "fail"]
 class PlacementPreference(BaseModel):
     """A placement preference."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid", serialize_by_alias=True)
+    model_config = ConfigDict(frozen=True, extra="forbid", serialize_by_alias=True, defer_build=True)
 
     condition: str = Field(alias="if")
     """A condition on the worker's attributes."""
@@ -40,7 +40,7 @@ class PlacementPreference(BaseModel):
 class PlacementSpread(BaseModel):
     """Spreads the tasks of a run that have this field across locations, such as hosts."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
 
     over: Literal["run"] = "run"
     """The scope within which tasks are spread."""
@@ -55,7 +55,7 @@ class PlacementSpread(BaseModel):
 class PlacementAffinity(BaseModel):
     """Places a task where other tasks of its run ran."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid", serialize_by_alias=True)
+    model_config = ConfigDict(frozen=True, extra="forbid", serialize_by_alias=True, defer_build=True)
 
     tasks: tuple[str, ...] = Field((), alias="with")
     """The upstream tasks to run near, which must be in `needs`. The default is the run's first task with this field."""
@@ -70,7 +70,7 @@ class PlacementAffinity(BaseModel):
 class AbortOnSpec(BaseModel):
     """An exit code that immediately ends the whole run, and the outcome that the run then has."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid", populate_by_name=True)
+    model_config = ConfigDict(frozen=True, extra="forbid", populate_by_name=True, defer_build=True)
 
     exit: int = Field(ge=0, le=255, strict=True)
     """The exit code."""
@@ -81,7 +81,7 @@ class AbortOnSpec(BaseModel):
 class ApprovalPolicy(BaseModel):
     """Makes a task wait for manual approval."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
 
     timeout: PositiveDuration | None = None
     """How long to wait for a response."""
@@ -95,7 +95,7 @@ class TaskPolicy(BaseModel):
     Times are in seconds, and None means no limit. For `lease_s`, None means the installation's default.
     """
 
-    model_config = ConfigDict(frozen=True, extra="ignore")
+    model_config = ConfigDict(frozen=True, extra="ignore", defer_build=True)
 
     timeout_s: float | None = None
     """The maximum run time of one attempt."""

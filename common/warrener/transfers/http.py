@@ -15,9 +15,7 @@ import ssl
 from collections.abc import Iterable, Mapping
 from contextlib import aclosing
 from functools import cached_property
-from typing import NamedTuple
-
-import httpx
+from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.core.errors import (
     FailureCause,
@@ -27,6 +25,9 @@ from warrener.core.errors import (
     explain_connection_error,
 )
 from warrener.transfers.address_checks import Resolver, resolve_allowed_addresses, resolve_host
+
+if TYPE_CHECKING:
+    import httpx
 
 MAX_REDIRECTS = 5
 DEFAULT_PORTS = {"http": 80, "https": 443}
@@ -43,6 +44,8 @@ async def send_checked(
     headers: Mapping[str, str] | None = None,
 ) -> httpx.Response:
     """Send a request to each allowed address of its host until one connects, and return the open response."""
+    import httpx
+
     last_error: httpx.HTTPError = httpx.ConnectError(f"{url.host} has no address")
     request_headers = {
         **(headers or {}),
@@ -72,6 +75,8 @@ def redact_url(url: httpx.URL) -> str:
 
 def parse_url(text: str) -> httpx.URL:
     """Parse and validate an HTTP or HTTPS URL. Raises `TaskFailedError` with the cause `REJECTED` if it is invalid."""
+    import httpx
+
     try:
         url = httpx.URL(text)
         _ = url.host  # An invalid IDNA name (`xn--`) is only detected when the host is accessed.
@@ -94,6 +99,8 @@ def parse_url(text: str) -> httpx.URL:
 
 def get_redirect_url(response: httpx.Response, current_url: httpx.URL, original_url: httpx.URL) -> httpx.URL:
     """Return the redirect target of a non-200 response. Raises `TaskFailedError` if it has no acceptable one."""
+    import httpx
+
     if not response.has_redirect_location:
         status = f"{response.status_code} {response.reason_phrase}".strip()
         suffix = "" if current_url == original_url else f" (after a redirect to {redact_url(current_url)})"
@@ -125,6 +132,8 @@ class HttpResponse(NamedTuple):
 
     @property
     def is_success(self) -> bool:
+        import httpx
+
         return httpx.codes.is_success(self.status)
 
 
@@ -159,6 +168,8 @@ class RestrictedHttpClient:
             TaskFailedError: If the URL is invalid or not allowed. The cause is `REJECTED`.
             TargetDownError: If the server is unreachable, too slow or overloaded, or returns a server error.
         """
+        import httpx
+
         url = current_url = parse_url(address)
         try:
             async with (

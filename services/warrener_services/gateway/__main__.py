@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from warrener.runtime.gc_tuning import begin_service_imports
+
+if __name__ == "__main__":
+    begin_service_imports()
+
 import socket
 import sys
 from random import SystemRandom

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+from warrener.runtime.gc_tuning import begin_service_imports
+
+if __name__ == "__main__":
+    begin_service_imports()
+
 import asyncio
 import sys
 from dataclasses import replace

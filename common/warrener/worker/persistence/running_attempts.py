@@ -67,7 +67,7 @@ class RunningAttemptTable:
     def open(self, buffer: SliceableByteBuffer) -> None:
         """Use a buffer of `TABLE_SIZE_BYTES` bytes, and load the entries that earlier instances left in it."""
         self._buffer = buffer
-        self._interrupted = dict(_read_entries(buffer))
+        self._interrupted = dict(_read_entries(bytearray(buffer[0:TABLE_SIZE_BYTES])))
         self._free_offsets = [
             offset for offset in range(0, TABLE_SIZE_BYTES, TABLE_ENTRY_BYTES) if offset not in self._interrupted
         ]

@@ -273,7 +273,7 @@ class ItemFileCursor(BaseModel):
     uses only `after`, the last path of the previous page.
     """
 
-    model_config = ConfigDict(frozen=True)
+    model_config = ConfigDict(frozen=True, defer_build=True)
 
     start_bytes: int = Field(default=0, ge=0, le=2**50)
     line: Count = 1
@@ -284,7 +284,7 @@ class ItemFileCursor(BaseModel):
 class ItemFilePage(BaseModel):
     """One page of `for_each` items read from a file. `next` is where the next page starts, or None at the end."""
 
-    model_config = ConfigDict(frozen=True)
+    model_config = ConfigDict(frozen=True, defer_build=True)
 
     items: list[Json]
     next: ItemFileCursor | None

@@ -20,7 +20,7 @@ from warrener.scheduling.retries import PositiveDuration, format_duration
 from warrener.workflows.spec.task_kinds import AfterHookSpec, CheckpointSpec
 
 _BYTE_RESOURCES = frozenset({"memory", "disk"})
-_DURATION_ADAPTER: TypeAdapter[timedelta] = TypeAdapter(PositiveDuration)
+_DURATION_ADAPTER: TypeAdapter[timedelta] = TypeAdapter(PositiveDuration, config={"defer_build": True})
 _EXTRA_TIMES = (
     ("after", "timeout", AfterHookSpec.model_fields["timeout"].default),
     ("checkpoint", "stop_grace_period", CheckpointSpec.model_fields["stop_grace_period"].default),

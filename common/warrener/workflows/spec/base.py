@@ -106,4 +106,4 @@ class SpecModel(BaseModel):
     The docstring of each field is its description in the JSON Schema, which editors show to workflow authors.
     """
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)

@@ -27,7 +27,7 @@ from warrener.workflows.spec.globs import get_glob_error, is_glob, list_glob_var
 from warrener.workflows.spec.task_kinds import JOB_VARIABLES, UNRENDERED_CONTEXT, RelativePath
 from warrener.workflows.templates import TEMPLATE_OPEN
 
-_PATH_ADAPTER = TypeAdapter(RelativePath)
+_PATH_ADAPTER = TypeAdapter(RelativePath, config={"defer_build": True})
 _PERCENT_PATTERN = re.compile(r"(?:100|[0-9]{1,2})(?:\.[0-9]{1,3})?%")
 _TEMPLATE_VARIABLES = ("params", "run", "tasks", "attempt", *JOB_VARIABLES)
 _TEMPLATE_KEYWORDS = ("true", "false", "none", "and", "or", "not", "in", "is", "if", "else")

@@ -320,8 +320,8 @@ CaseName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9]([A-Za-z0-9_-]
 """The name of a switch case. It may contain letters, digits, `_` and `-`."""
 
 
-_PATH_ADAPTER: TypeAdapter[str] = TypeAdapter(_DeclaredPath)
-_PATHS_ADAPTER: TypeAdapter[tuple[str, ...]] = TypeAdapter(tuple[_DeclaredPath, ...])
+_PATH_ADAPTER: TypeAdapter[str] = TypeAdapter(_DeclaredPath, config={"defer_build": True})
+_PATHS_ADAPTER: TypeAdapter[tuple[str, ...]] = TypeAdapter(tuple[_DeclaredPath, ...], config={"defer_build": True})
 
 
 def _validate_path_group(value: Any, info: ValidationInfo) -> tuple[str, ...]:
@@ -331,8 +331,10 @@ def _validate_path_group(value: Any, info: ValidationInfo) -> tuple[str, ...]:
 
 
 _PathGroup = Annotated[tuple[str, ...], PlainValidator(_validate_path_group)]
-_PATH_GROUP_ADAPTER: TypeAdapter[tuple[str, ...]] = TypeAdapter(_PathGroup)
-_NAMED_PATHS_ADAPTER: TypeAdapter[dict[str, tuple[str, ...]]] = TypeAdapter(dict[str, _PathGroup])
+_PATH_GROUP_ADAPTER: TypeAdapter[tuple[str, ...]] = TypeAdapter(_PathGroup, config={"defer_build": True})
+_NAMED_PATHS_ADAPTER: TypeAdapter[dict[str, tuple[str, ...]]] = TypeAdapter(
+    dict[str, _PathGroup], config={"defer_build": True}
+)
 
 
 def _validate_declared_files(value: Any, info: ValidationInfo) -> tuple[str, ...]:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError, WarrenerError
+from warrener.runtime.gc_tuning import skip_collection_at_exit
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.commands.submit import (
     ClassOption,
@@ -84,9 +85,11 @@ def run(
     # The server loads its modules while this process loads the workflow. It resumes runs, which a dry run must not do.
     if not dry_run and (path := Path(file)).is_file():
         ctx.with_resource(start_early(path.absolute().parent, profile=profile, slots=jobs))
-    from warrener.client.requests import build_run_request
+    from warrener.client.requests import build_run_request, is_python_workflow
     from warrener_services.cli.input_parsing import parse_datetime, read_workflow
 
+    if not is_python_workflow(file):
+        skip_collection_at_exit()
     if dry_run and detach:
         raise InvalidRequestError("--dry-run and --detach cannot be combined")
     options: dict[str, Any] = {

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, NoReturn
 import typer
 
 from warrener.core.errors import InvalidSettingsError
+from warrener.runtime.gc_tuning import begin_service_imports, end_service_imports
 from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.options import ProfileOption, select_profile
 
@@ -53,7 +54,13 @@ def up(
     profile: ProfileOption = None,
 ) -> None:
     """Start all services on this machine, in one process."""
-    from warrener_services.cli.launch.up import run_all_in_one
+    begin_service_imports()
+    try:
+        from warrener_services.cli.launch.up import import_services, run_all_in_one
+
+        import_services()
+    finally:
+        end_service_imports()
 
     select_profile(profile)
     raise typer.Exit(run_all_in_one(app or [], slots=slots, state=state, verbose=verbose))
@@ -108,8 +115,13 @@ def _add_service(name: str, help_text: str) -> None:
 
     @serve.command(name, help=f"{help_text}\n\nExample: warrener serve {name}")
     def run() -> None:
-        settings = read_cluster_settings()
-        run_service_and_exit(name, import_module(f"warrener_services.{name}.__main__").run, settings)
+        begin_service_imports()
+        try:
+            settings = read_cluster_settings()
+            service = import_module(f"warrener_services.{name}.__main__")
+        finally:
+            end_service_imports()
+        run_service_and_exit(name, service.run, settings)
 
 
 _add_service("scheduler", "Decide which tasks run, and dispatch them to workers.")

@@ -6,7 +6,6 @@ If the previous `warrener up` did not shut down cleanly, the attempts that it in
 from __future__ import annotations
 
 import asyncio
-import gc
 import os
 import resource
 import shlex
@@ -18,6 +17,7 @@ from functools import cache, partial
 from importlib import import_module
 from importlib.metadata import version
 from pathlib import Path
+from types import ModuleType
 from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import urlsplit
 
@@ -44,6 +44,7 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.signing import create_keys
 from warrener.plugins import PluginError
 from warrener.runtime.broker_watchdog import monitor_service
+from warrener.runtime.gc_tuning import end_service_imports
 from warrener.runtime.health import OFF
 from warrener.runtime.readiness import READY_CALLBACK
 from warrener.runtime.service import run_until_stopped, schedule_forced_exit
@@ -118,6 +119,11 @@ class _PluginWorker(NamedTuple):
     plugin: str
     app: str
     executor: TaskExecutor
+
+
+def import_services(names: Collection[str] = (*_SERVICES, *_WORKERS)) -> dict[str, ModuleType]:
+    """Import the main modules of some services, by default of all, and return them by name."""
+    return {name: import_module(f"warrener_services.{name}.__main__") for name in names}
 
 
 def run_all_in_one(app: Sequence[str], *, slots: int | None, state: Path | None, verbose: bool) -> int:
@@ -334,9 +340,8 @@ async def _run_services(
         monitor_service(settings, "up", "up", broker=broker, extra_checks={"services": check_ready}),
         asyncio.TaskGroup() as services,
     ):
-        modules = {name: import_module(f"warrener_services.{name}.__main__") for name in started}
-        gc.freeze()
-        gc.enable()
+        modules = import_services(started)
+        end_service_imports()
         service_tasks = [services.create_task(run_service(name), name=name) for name in service_names]
         service_tasks.append(services.create_task(_announce_when_ready(settings, store, control, started)))
         if mode == "up":

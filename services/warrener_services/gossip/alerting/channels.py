@@ -12,7 +12,6 @@ from itertools import product
 from pathlib import Path
 from typing import Any, get_args
 
-import httpx
 import structlog
 
 from warrener.config.settings import Settings
@@ -66,6 +65,8 @@ class WebhookSender:
 
         If the response is lost, the notification is posted again. Its `id` lets the receiver detect the duplicate.
         """
+        import httpx
+
         url = self._urls.get(name)
         if url is None:
             return NotificationSendResult("rejected", f"{name}: this webhook is no longer configured")
@@ -86,6 +87,8 @@ class WebhookSender:
         On a shared server, the host is resolved once and must be public or allowed. Redirects are never followed. The
         request is not signed, because its receiver could pass it on to the administrators' webhooks as a genuine alert.
         """
+        import httpx
+
         name = describe_webhook(recipient)
         try:
             url = parse_url(await asyncio.to_thread(resolve_webhook, recipient, self._settings.secrets_dir))

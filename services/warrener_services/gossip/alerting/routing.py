@@ -41,7 +41,7 @@ class QuietHours(BaseModel):
     If `to` is earlier than `from`, the period ends on the next day.
     """
 
-    model_config = ConfigDict(frozen=True, extra="forbid", populate_by_name=True)
+    model_config = ConfigDict(frozen=True, extra="forbid", populate_by_name=True, defer_build=True)
 
     begin: str = Field(alias="from")
     to: str
@@ -123,7 +123,7 @@ class AlertRoute(BaseModel):
     An empty filter matches everything. For example, a route without `site` matches alerts from any site.
     """
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
 
     to: StringList = ()
     webhook: StringList = ()
@@ -171,7 +171,7 @@ class AlertRoute(BaseModel):
 class AlertRoutesFile(BaseModel):
     """The file of alert routes that `WARRENER_ALERT_ROUTES` names."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid")
+    model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
 
     routes: Annotated[tuple[AlertRoute, ...], Field(min_length=1)]
 

@@ -15,10 +15,8 @@ from dataclasses import dataclass
 from email.message import EmailMessage
 from functools import cache, partial
 from pathlib import Path
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 from urllib.parse import unquote, urlsplit
-
-import aiosmtplib
 
 from warrener.config.secret_files import is_readable_by_others
 from warrener.config.settings import AlertSettings
@@ -26,6 +24,9 @@ from warrener.core.errors import InvalidSettingsError
 from warrener.core.field_types import validate_email_address
 from warrener.core.redaction import redact_secrets
 from warrener.scheduling.alerts import to_single_line
+
+if TYPE_CHECKING:
+    import aiosmtplib
 
 _STEP_TIMEOUT_S = 15.0
 _SEND_TIMEOUT_S = 45.0
@@ -190,6 +191,8 @@ class SmtpSender:
     async def _try_server(
         self, server: SmtpServer, raw: bytes | None, recipient: str, *, timeout_s: float
     ) -> NotificationSendResult:
+        import aiosmtplib
+
         progress = _SmtpSessionState()
         client = aiosmtplib.SMTP(
             hostname=server.host, port=server.port, timeout=_STEP_TIMEOUT_S, use_tls=server.scheme == "smtps",
@@ -228,6 +231,8 @@ class SmtpSender:
         self, client: aiosmtplib.SMTP, raw: bytes | None, recipient: str, progress: _SmtpSessionState
     ) -> str:
         """Send the email, unless `raw` is `None`, and return a description of the server's response."""
+        import aiosmtplib
+
         if raw is None:
             return f"accepts email from {self.sender}"
         progress.step, progress.status = "recipient", "rejected"
@@ -257,11 +262,15 @@ def _combine_statuses(statuses: Sequence[SendStatus]) -> SendStatus:
 
 
 def _is_permanent(error: BaseException) -> bool:
+    import aiosmtplib
+
     return isinstance(error, aiosmtplib.SMTPResponseException) and error.code >= 500  # noqa: PLR2004 - RFC 5321, 4.2.1
 
 
 # one message for each kind of error
 def _describe_error(error: BaseException, server: SmtpServer, progress: _SmtpSessionState) -> str:  # noqa: PLR0911
+    import aiosmtplib
+
     for cause in _iter_causes(error):
         if isinstance(cause, ssl.SSLCertVerificationError):
             reason = to_single_line(cause.verify_message or str(cause), _MAX_ERROR_CHARS)
@@ -292,6 +301,8 @@ def _describe_error(error: BaseException, server: SmtpServer, progress: _SmtpSes
 
 
 def _format_server_reply(error: BaseException) -> str:
+    import aiosmtplib
+
     if isinstance(error, aiosmtplib.SMTPResponseException):
         return redact_secrets(to_single_line(f"{error.code} {error.message}", _MAX_ERROR_CHARS))
     return redact_secrets(to_single_line(str(error) or type(error).__name__, _MAX_ERROR_CHARS))
