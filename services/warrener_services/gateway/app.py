@@ -113,7 +113,7 @@ class _GatewayApp(FastAPI):
         return cast("dict[str, Any]", self.openapi_schema)
 
 
-_apps: dict[tuple[str | int, ...], tuple[FastAPI, Sequence[APIRouter]]] = {}
+_apps: dict[tuple[object, ...], tuple[FastAPI, Sequence[APIRouter]]] = {}
 """The applications that this process has built, with their plug-ins' routers, by module names and router IDs.
 
 Each has only the routes that some paths need. The pytest fixture starts a gateway for every run, and all share these
