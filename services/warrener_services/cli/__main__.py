@@ -12,7 +12,8 @@ from typing import Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError, NotificationWarning, WarrenerError
-from warrener_services.cli.command_groups import ExtensibleCommandGroup, skip_trivial_conversions
+from warrener_services.cli.command_groups import ExtensibleCommandGroup, load_command_app, skip_trivial_conversions
+from warrener_services.cli.core_commands import CORE_COMMANDS
 from warrener_services.cli.formatting.terminal import print_error, print_stderr
 from warrener_services.cli.options import ProfileOption, select_profile
 
@@ -55,11 +56,17 @@ class _RootCommandGroup(ExtensibleCommandGroup):
         for index, name in enumerate(self.list_commands(ctx)):
             if index in headings:
                 lines.append(typer.style(headings[index], bold=True))
-            summary = (self.commands[name].help or "").partition("\n")[0]
+            summary = (self._get_description(name) or "").partition("\n")[0]
             lines.append(f"  {name:<10} {summary}")
         options = ", ".join(max(option.opts, key=len) for option in self.get_params(ctx))
         lines += [f"Options: {options}", self.epilog or ""]
         typer.echo("\n".join(lines))
+
+    def _get_description(self, name: str) -> str | None:
+        if name not in CORE_COMMANDS:
+            return self.commands[name].help
+        declared = load_command_app(name)  # Building the command, with all its subcommands, would take much longer.
+        return declared.info.help or declared.registered_commands[0].callback.__doc__
 
     def invoke(self, ctx: Any) -> Any:
         try:
