@@ -25,7 +25,7 @@ from warrener.fs.safe_io import open_directory, open_for_append, open_regular_fi
 
 MAX_RECORD_BYTES = 16 * 1024 * 1024
 """The maximum size of a record. The largest ones hold a report and the end of the attempt's log."""
-COMPACTION_BYTES = 4 * 1024 * 1024
+COMPACTION_BYTES = 1024 * 1024
 """The file is compacted when it exceeds twice its size after the last compaction by this much."""
 
 log = structlog.get_logger("warrener.worker")
