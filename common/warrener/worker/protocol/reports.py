@@ -181,6 +181,7 @@ class SpooledReportSender:
         self, instance: WorkerInstanceContext, spool: WorkerStorage, executor: TaskExecutor, log_sender: LogSender
     ) -> None:
         self._instance, self._spool, self._executor, self._log_sender = instance, spool, executor, log_sender
+        self._keeps_files = isinstance(executor, RecoverableExecutor)
         self._entries: dict[AttemptRef, _PendingReport] = {}
         self._unwritten: list[_PendingReport] = []
         self._acknowledged: list[AttemptRef] = []
@@ -273,7 +274,8 @@ class SpooledReportSender:
                 await self._write_needed.wait()
                 self._write_needed.clear()
                 await self._write_new()
-                for ref in await self._delete_acknowledged():
+                deleted = await self._delete_acknowledged()
+                for ref in deleted if self._keeps_files else ():
                     self._cleaning_up.add(ref)
                     cleanups.create_task(self._clean_up(ref))
 
