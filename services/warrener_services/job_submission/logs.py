@@ -171,11 +171,10 @@ class JobLogFollower:
     def _read_rest(self) -> None:
         while self._remaining_bytes > 0 and self._read_chunk(min(self._remaining_bytes, POLL_READ_BYTES)):
             pass
-        if self.is_truncated:
-            self._reader.skip_to_tail(tail_bytes=LIVE_LOG_BYTES)
-            remaining = 4 * LIVE_LOG_BYTES  # A fixed limit, so that a job cannot prolong this by modifying its log.
-            while remaining > 0 and (size := self._read_chunk(POLL_READ_BYTES)):
-                remaining -= size
+        self._reader.skip_to_tail(tail_bytes=LIVE_LOG_BYTES)
+        remaining = 4 * LIVE_LOG_BYTES  # A fixed limit, so that a job cannot prolong this by modifying its log files.
+        while remaining > 0 and (size := self._read_chunk(POLL_READ_BYTES)):
+            remaining -= size
         for stream in ("stdout", "stderr"):
             self._pending.append((stream, self._stream_redactors[stream].feed(b"", final=True), 0))
 
