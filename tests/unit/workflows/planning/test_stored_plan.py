@@ -39,7 +39,7 @@ tasks:
   first: {call: {function: demo.f}, group: few, timeout: 1m, awaits: {dataset: d}}
   choose: {switch: {on: params.mode, cases: {a: left, b: right}}}
   left: {call: {function: demo.f}, needs: [{task: choose, case: left}]}
-  twin: {call: {function: demo.f}, needs: [{task: first, on: failed}]}
+  on-error: {call: {function: demo.f}, needs: [{task: first, on: failed}]}
   later: {call: {function: demo.f, args: {x: "{{ tasks.first.output }}"}}}
   mixed: {call: {function: demo.f, args: {x: "{{ tasks.first.output + params.n }}"}}}
   named: {call: {function: demo.f, args: {x: "{{ tasks.first.output ~ run.id }}"}}}
@@ -79,7 +79,7 @@ def test_loaded_definition_equals_parsed_one(source: str | Path, parser: Mock) -
 
 def test_planner_version_changes_with_the_plans() -> None:
     checksum = str(load_workflow(MANY_FEATURES).stored_plan)[:16]
-    assert (stored_plan.PLANNER_VERSION, checksum) == (1, "24a8996300fcb386"), (
+    assert (stored_plan.PLANNER_VERSION, checksum) == (1, "81f434cc93c9def2"), (
         "increase PLANNER_VERSION, then update both"
     )
 
