@@ -307,6 +307,26 @@ def set_mode(directory: Path, file: JobFile) -> None:
         os.close(found)
 
 
+def sync_file(directory: Path, name: str) -> None:
+    """Flush the content of a regular file below a directory to disk. Raises `OSError`."""
+    with open_file(directory, name) as opened:
+        _sync_if_supported(opened.fileno())
+
+
+def sync_directory(directory: Path, name: str) -> None:
+    """Flush the entries of a subdirectory to disk, or those of `directory` if `name` is `.`. Raises `OSError`."""
+    with open_parent(directory, f"{name}/*") as dir_fd:
+        _sync_if_supported(dir_fd)
+
+
+def _sync_if_supported(descriptor: int) -> None:
+    try:
+        os.fsync(descriptor)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP):
+            raise
+
+
 def split_relative_path(name: str) -> Sequence[str]:
     """Split a relative path into its components.
 

@@ -41,7 +41,16 @@ from typing import NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
-from warrener.fs.job_files import collect_files, compute_fingerprint, expand_glob, has_overlap, open_parent, set_mode
+from warrener.fs.job_files import (
+    collect_files,
+    compute_fingerprint,
+    expand_glob,
+    has_overlap,
+    open_parent,
+    set_mode,
+    sync_directory,
+    sync_file,
+)
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.site_layout import REPLACED_DIR_NAME
 from warrener.fs.temporary_files import DeletedOutputs
@@ -153,7 +162,7 @@ class AttemptWorkDirectory:
         self, names: Sequence[str], run_dir: Path, on_moved: Callable[[], None] = lambda: None, *,
         inputs: Sequence[str] = (), iteration: int = 1,
     ) -> None:  # fmt: skip
-        """Move the outputs into the run directory, or resume an interrupted move.
+        """Move the outputs into the run directory, or resume an interrupted move. They are then on disk.
 
         Args:
             names: The declared outputs.
@@ -176,6 +185,9 @@ class AttemptWorkDirectory:
             for _ in range(2):  # Try twice, because another task may remove the empty parent directory concurrently.
                 _move_output(self.directory, number, name, run_dir)
             on_moved()
+        for parent in {parent for name in manifest.names for parent in Path(name).parents}:
+            with suppress(FileNotFoundError):  # A later attempt has rolled the outputs back.
+                sync_directory(run_dir, str(parent))
         if not self.directory.exists():
             raise build_superseded_error()
         self._replace_manifest(manifest, run_dir)
@@ -269,6 +281,11 @@ class AttemptWorkDirectory:
         files = collect_files(self.files_dir, names)
         for file in files.values():
             set_mode(self.files_dir, file)
+        for file in files.values():
+            if file.kind == "file":
+                sync_file(self.files_dir, file.name)
+            elif file.kind == "directory":
+                sync_directory(self.files_dir, file.name)
         top_level = [name for name in files if not any(str(parent) in files for parent in Path(name).parents)]
         ancestors = {str(directory) for name in top_level for directory in Path(name).parents} - {"."}
         manifest = _OutputManifest(

@@ -285,3 +285,16 @@ def test_removing_the_stale_outputs_of_a_loop_restores_its_first_inputs(testbed:
     run_loop(testbed)
     remove_stale_outputs(testbed.work, RUN, testbed.run, [(3, 3, 3)])
     assert testbed.files == OLD
+
+
+def test_committed_outputs_and_their_directory_entries_are_on_disk(
+    testbed: WorkDirTestbed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def read(path: Path) -> object:
+        return {child.name: child.stat().st_ino for child in path.iterdir()} if path.is_dir() else path.read_bytes()
+
+    on_disk: dict[int, object] = {}
+    monkeypatch.setattr(os, "fsync", lambda fd: on_disk.update({os.fstat(fd).st_ino: read(Path(f"/dev/fd/{fd}"))}))
+    commit_all_outputs(testbed)
+    for name in {".", *NEW} - {"other"}:
+        assert on_disk.get((testbed.run / name).stat().st_ino) == read(testbed.run / name), name
