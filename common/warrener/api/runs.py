@@ -254,7 +254,7 @@ class RunResult(ResponseModel):
     outputs: dict[str, Json] | None = Field(
         default=None,
         description="The outputs of the run's succeeded tasks, by task name. It is null if the run has not succeeded, "
-        "or if the outputs were not requested or are too large for one response.",
+        "or if the outputs were not requested, are corrupt, or are too large for one response.",
     )
     cause: LongString | None = None
     message: LongString | None = None

@@ -79,9 +79,15 @@ class RemoteFunction:
         Raises:
             TaskFailedError: If the run failed or was cancelled. The error carries the cause and the message.
             NotFoundError: If the run is no longer in the database.
+            GatewayUnavailableError: If the gateway cannot return the stored output.
         """
         if result.state == RunState.SUCCEEDED:
-            return next(iter((result.outputs or {}).values()), None)  # A skipped call has no output.
+            if result.outputs is None:
+                raise GatewayUnavailableError(
+                    f"{self.name}: run {result.run} has succeeded, but the gateway cannot return its output, "
+                    "which is corrupt or too large"
+                )
+            return next(iter(result.outputs.values()), None)  # A skipped call has no output.
         if result.state is None:
             raise NotFoundError(
                 f"{self.name}: run {result.run} and its result are no longer in the database; "

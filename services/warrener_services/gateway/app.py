@@ -19,12 +19,13 @@ from fastapi import APIRouter, Depends, FastAPI, Request
 from fastapi.exceptions import RequestValidationError
 from fastapi.responses import JSONResponse, Response
 from pydantic import BaseModel
+from pydantic_core import PydanticSerializationError
 from starlette.exceptions import HTTPException
 from starlette.middleware.gzip import GZipMiddleware
 from starlette.routing import Match
 
 from warrener.api.links import API_PREFIX
-from warrener.api.runs import PollResultsRequest, SubmitRequest
+from warrener.api.runs import PollResultsRequest, RunResult, SubmitRequest
 from warrener.core.errors import WarrenerError
 from warrener.plugins import PluginError, PluginGroup
 from warrener_services.gateway.context import GatewayContext
@@ -245,7 +246,18 @@ class _FastPathMiddleware:
             submitted = await accept_submission(self._gateway, caller.project, body)
             return Response(submitted.model_dump_json(), 202, media_type="application/json")
         results = await poll_results(parse_body(PollResultsRequest, body), self._gateway)
-        return Response(f"[{','.join(result.model_dump_json() for result in results)}]", media_type="application/json")
+        return Response(f"[{','.join(map(_dump_result, results))}]", media_type="application/json")
+
+
+def _dump_result(result: RunResult) -> str:
+    """Return a result as JSON, without its outputs if they cannot be encoded.
+
+    An error would also withhold the results of the other runs, and the client would repeat its request forever.
+    """
+    try:
+        return result.model_dump_json()
+    except PydanticSerializationError:
+        return result.model_copy(update={"outputs": None}).model_dump_json()
 
 
 def _build_problem_response(

@@ -13,6 +13,7 @@ from tests.support.databases import NOW, make_run_row, make_task_row
 from warrener.core.errors import StoreRejectedError
 from warrener.core.ids import RunIdempotencyKey, TaskRef, get_creation_key, new_run_id
 from warrener.core.site_location import SiteLocation
+from warrener.core.task_states import TaskState
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunChanges, TaskChanges
 from warrener.db.rows.runs import RunFilter, WorkflowDefinitionRow, build_annotations
@@ -37,6 +38,17 @@ async def test_finished_flags_are_returned_for_many_runs(store: Store) -> None:
     found = await store.read(lambda tx: tx.runs.get_finished_flags(request))
     assert found == {open_.id: False, finished.id: True, reopening.id: False}
     assert await store.read(lambda tx: tx.runs.get_finished_flags([])) == {}
+
+
+async def test_completions_and_outputs_are_returned_for_many_runs(store: Store) -> None:
+    ended = [make_run_row(state, state=state, finished_at=NOW) for state in ("succeeded", "corrupt", "failed")]
+    runs = [*ended, make_run_row("open"), make_run_row("reopening", state="failed", finished_at=NOW, paused_at=NOW)]
+    task = make_task_row(runs[0].id, state=TaskState.SUCCEEDED, finished_at=NOW, output="123")
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=runs), tasks=TaskChanges(new=[task]))))
+    ids = [run.id for run in runs]
+    found = {row.id: row[1:] for row in await store.read(lambda tx: tx.runs.list_completions(ids))}
+    assert [*map(found.get, ids)] == [("succeeded", 3), ("succeeded", 0), ("failed", None), (None, None), (None, None)]
+    assert [row.output for row in await store.read(lambda tx: tx.tasks.list_outputs(ids))] == ["123"]
 
 
 async def test_child_runs_of_run_are_found(store: Store) -> None:

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import json
+from itertools import product
 
 import httpx
 import pytest
-from sqlalchemy import Engine, event
+from sqlalchemy import Engine, event, update
 
 from tests.support.databases import NOW, make_run_row, make_task_row
 from tests.support.gateway import WORKFLOW, set_run_state
+from warrener.api.runs import RunResult
 from warrener.client.async_client import AsyncClient
-from warrener.core.errors import ConflictError
+from warrener.client.function_calls import RemoteFunction
+from warrener.core.errors import ConflictError, GatewayUnavailableError
 from warrener.core.task_states import TaskState
+from warrener.db import tables
 from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges, TaskChanges
 from warrener.db.rows.run_commands import REOPENING_ACTIONS, NewRunCommand
@@ -106,3 +110,31 @@ async def test_outputs_that_are_too_large_raise_an_error_but_do_not_affect_waiti
     assert (await run.wait()).state == "succeeded"
     with pytest.raises(ConflictError, match="fetch the tasks individually"):
         await run.result()
+
+
+async def test_result_of_corrupt_run_agrees_with_its_status(
+    client: AsyncClient, raw: httpx.AsyncClient, store: Store
+) -> None:
+    run = await client.get_run(await insert_succeeded_run(store, 1))
+    for state, finished_at, failed in product(("corrupt", "running", "succeeded"), (NOW, None), (0, 1)):
+        change = update(tables.runs).values(state=state, finished_at=finished_at, failed=failed)
+        await store.transact(lambda tx, change=change: tx.runs._connection.execute(change))  # type: ignore[misc]
+        status = await run.status()
+        expected = [(status.state, {"t0": 0} if status.state == "succeeded" else None)] if status.is_finished else []
+        results = (await raw.post("/api/v1/runs/results", json={"runs": [run.id], "wait": 0})).json()
+        assert [(result["state"], result["outputs"]) for result in results] == expected
+
+
+async def test_output_that_cannot_be_encoded_fails_only_its_own_result(
+    client: AsyncClient, raw: httpx.AsyncClient, store: Store
+) -> None:
+    good, bad = await insert_succeeded_run(store, 1), make_run_row("bad", state="succeeded", finished_at=NOW, tasks=1)
+    task = make_task_row(bad.id, state=TaskState.SUCCEEDED, finished_at=NOW, output=json.dumps("\ud800"))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[bad]), tasks=TaskChanges(new=[task]))))
+    response = await raw.post("/api/v1/runs/results", json={"runs": [good, bad.id]})
+    results = {result["run"]: RunResult(**result) for result in response.raise_for_status().json()}
+    assert RemoteFunction.create("m.f").get_output(results[good]) == 0
+    with pytest.raises(GatewayUnavailableError, match="cannot return its output"):
+        RemoteFunction.create("m.f").get_output(results[bad.id])
+    with pytest.raises(GatewayUnavailableError):
+        await (await client.get_run(bad.id)).result()

@@ -182,6 +182,7 @@ _SELECT_ANY_CHILD = select(runs.c.parent).where(runs.c.parent == bindparam("run"
 _SELECT_ANNOTATIONS = (
     select(run_annotations).where(run_annotations.c.run == bindparam("run")).order_by(run_annotations.c.n)
 )
+_RUN_STATES = frozenset(RunState)
 _HAS_ENDED = and_(runs.c.finished_at.is_not(None), runs.c.paused_at.is_(None))
 """The condition that a run has ended. A finished run that is paused is being reopened."""
 _HAS_STARTED = select(
@@ -316,9 +317,14 @@ class RunQueries(BaseQueries):
         return {run.id: run for run in rows}
 
     def list_completions(self, ids: Collection[RunId]) -> Sequence[RunCompletionRow]:
-        """Return whether and how each of these runs has ended. Unknown IDs are left out."""
+        """Return whether and how each run has ended, as `RunView.is_finished` would. Unknown IDs are left out."""
         query, bound = _build_select_completions(self._dialect)
-        return self._fetch_all(RunCompletionRow, query, bound.bind_values(ids))
+        found = []
+        for run, stored, is_reopening, output_chars in self._connection.execute(query, bound.bind_values(ids)).all():
+            state = stored if stored in _RUN_STATES else self.load([run])[run].state  # This infers a corrupt state.
+            final_state = state if state in FINAL_RUN_STATES and not is_reopening else None
+            found.append(RunCompletionRow(run, final_state, output_chars if state == RunState.SUCCEEDED else None))
+        return found
 
     def get_finished_flags(self, ids: Collection[RunId]) -> dict[RunId, bool]:
         """Return whether each of these runs has finished. This costs a third as much as `load`."""
@@ -554,14 +560,15 @@ def _build_select_timers(shards: tuple[int, ...]) -> Executable:
 def _build_select_completions(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
     bound = build_text_parameter(dialect)
     reopens = run_commands.c.action.in_([literal_column(f"'{action}'") for action in sorted(REOPENING_ACTIONS)])
-    # This is `RunView.is_finished` in SQL.
-    is_finished = and_(_HAS_ENDED, ~exists().where(run_commands.c.run == runs.c.id, reopens))
+    is_reopening = runs.c.paused_at.is_not(None) | exists().where(run_commands.c.run == runs.c.id, reopens)
+    other_states = [literal_column(f"'{state}'", Text) for state in RunState if state != RunState.SUCCEEDED]
     length = select(func.coalesce(func.sum(func.length(tasks.c.output)), 0))
     length = length.where(tasks.c.run == runs.c.id, ~IS_REPLACED)
     query = select(
         runs.c.id,
-        case((is_finished, runs.c.state)),
-        case((runs.c.state == RunState.SUCCEEDED.value, length.scalar_subquery())),
+        runs.c.state,
+        is_reopening,
+        case((runs.c.state.not_in(other_states), length.scalar_subquery())),
     )
     return query.join(bound.table, runs.c.id == bound.table.c.text), bound
 
