@@ -12,6 +12,7 @@ the data), and a job that has removed or replaced the file. The same rewrite com
 
 from __future__ import annotations
 
+import errno
 import os
 import threading
 import zlib
@@ -27,6 +28,7 @@ MAX_RECORD_BYTES = 16 * 1024 * 1024
 """The maximum size of a record. The largest ones hold a report and the end of the attempt's log."""
 COMPACTION_BYTES = 1024 * 1024
 """The file is compacted when it exceeds twice its size after the last compaction by this much."""
+_TRANSIENT_ERRORS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ESTALE)
 
 log = structlog.get_logger("warrener.worker")
 
@@ -76,7 +78,10 @@ class Journal:
             for unfinished in self._path.parent.glob(".*.warrener-new"):
                 with suppress(OSError):
                     unfinished.unlink()
-            self._entries = read_journal(self._path)
+            self._entries, is_complete = _read_entries(self._path)
+            if not is_complete:  # The next write replaces the file, but an administrator may be able to recover it.
+                with suppress(OSError):
+                    os.link(self._path, self._path.with_suffix(f".{os.urandom(4).hex()}"), follow_symlinks=False)
         return self._entries
 
     def _identify_file(self) -> tuple[int, int] | None:
@@ -118,9 +123,18 @@ class Journal:
 
 
 def read_journal(path: Path) -> dict[str, bytes]:
-    """Return the entries of a journal without changing any file. Unreadable parts are logged and skipped."""
+    """Return the entries of a journal without changing any file. Unreadable parts are logged and skipped.
+
+    Raises:
+        OSError: If the file may be intact but cannot be read now, for example for lack of file descriptors.
+    """
+    return _read_entries(path)[0]
+
+
+def _read_entries(path: Path) -> tuple[dict[str, bytes], bool]:
+    """Return the entries of a journal, and whether the file could be read to its end."""
     entries: dict[str, bytes] = {}
-    damaged = 0
+    damaged, is_complete = 0, True
     try:
         with open_regular_file(path) as file:
             for line in read_lines_limited(file, MAX_RECORD_BYTES):
@@ -133,10 +147,13 @@ def read_journal(path: Path) -> dict[str, bytes]:
     except FileNotFoundError:
         pass
     except OSError as error:
+        if error.errno in _TRANSIENT_ERRORS:
+            raise
+        is_complete = False
         log.error("cannot read the rest of the journal", file=str(path), error=str(error))
     if damaged:
         log.warning("skipped incomplete or corrupt journal records", file=str(path), count=damaged)
-    return entries
+    return entries, is_complete
 
 
 def _apply(entries: dict[str, bytes], changes: Mapping[str, bytes]) -> None:

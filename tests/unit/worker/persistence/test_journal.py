@@ -167,3 +167,20 @@ def test_file_that_job_replaced_is_restored(tmp_path, replace):
     assert read_journal(path) == {}
     journal.write({"b": b"2"}, sync=True)
     assert read_journal(path) == {"a": b"1", "b": b"2"}
+
+
+@pytest.mark.parametrize("number", [errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EIO, errno.ESTALE, errno.EACCES])
+def test_file_that_cannot_be_read_is_not_overwritten(tmp_path, number):
+    def fail(_):
+        raise OSError(number, os.strerror(number))
+
+    Journal(path := tmp_path / "journal").write({"a": b"1"}, sync=True)
+    journal = Journal(path)
+    with pytest.MonkeyPatch.context() as patch, suppress(OSError):
+        patch.setattr(journal_module, "open_regular_file", fail)
+        journal.read()
+    journal.write({"b": b"2"}, sync=True)
+    if number in (errno.EIO, errno.EACCES):  # These errors may last, and must not keep the worker from starting.
+        assert [read_journal(kept) for kept in tmp_path.glob("journal.*")] == [{"a": b"1"}]
+    else:
+        assert read_journal(path) == {"a": b"1", "b": b"2"}
