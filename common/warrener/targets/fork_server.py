@@ -21,6 +21,7 @@ A runner takes another attempt only if the last one cannot affect it. It exits i
 from __future__ import annotations
 
 import _socket
+import _thread
 import ctypes
 import fcntl
 import os
@@ -29,11 +30,12 @@ import select
 import subprocess
 import sys
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     import signal
+    from collections.abc import Iterator
 
     from warrener.targets import runner
 else:
@@ -49,14 +51,16 @@ ARGV_START, ARGV_END = map(int, runner.read_text("/proc/self/stat").rpartition("
 SYS_IOPRIO_GET = {"x86_64": 252, "aarch64": 31, "ppc64le": 274}.get(os.uname().machine)
 WORKER_FD = 3  # The descriptor of a runner's socket.
 IDLE_TIMEOUT_S = 10.0
+WATCHDOG_INTERVAL_S = 0.1
+VFORK_RELEASES_GIL = sys.version_info >= (3, 11, 7)  # Otherwise the watchdog thread could not run.
 MAX_REUSABLE_SPEC_BYTES = 256 * 1024  # The kernel includes the runner's peak memory in that of every later command.
 
 
 class SpawningJobRunner(runner.JobRunner):
     """Starts commands with vfork(2), through `subprocess`, which takes a third of the CPU time of forking Python.
 
-    No Python code can run in such a child, and the runner is suspended until the command has been loaded. A command
-    with cgroups, resource limits or a timeout is therefore still forked.
+    No Python code can run in such a child, and the main thread is suspended until the command has been loaded. A
+    command with cgroups, resource limits or a timeout is therefore still forked.
     """
 
     def __init__(self, spec: dict[str, list[bytes]], secrets: list[bytes], wakeup: int) -> None:
@@ -72,21 +76,42 @@ class SpawningJobRunner(runner.JobRunner):
         return self._no_children and self._is_small and not self._has_secrets
 
     def _create_process(self, out: int, err: int) -> None:
-        if not self._has_limits and self._timeout_s is None:
-            executable = self._find_executable()
-            self._check_stop(signalled=False)  # The search may have waited for a hung file server.
-            self._check_deadlines(time.monotonic())
-            if self._stop_reason is not None:
-                return
-            if executable is not None and self._try_spawn(executable, out, err):
-                return
-        super()._create_process(out, err)  # This also finds out why a command cannot be started.
+        can_spawn = VFORK_RELEASES_GIL and not self._has_limits and self._timeout_s is None
+        if not can_spawn or not self._try_spawn(out, err):
+            super()._create_process(out, err)  # This also finds out why a command cannot be started.
 
-    def _find_executable(self) -> bytes | None:
-        paths = runner.list_command_paths(self._argv[0], self._env) if os.access(self._directory, os.X_OK) else []
-        return next((path for path in paths if os.access(os.path.join(self._directory, path), os.X_OK)), None)  # noqa: PTH118
+    @contextmanager
+    def _run_watchdog(self) -> Iterator[None]:
+        """Enforce the lease and stop requests from a thread, because a hung file server can block vfork forever.
 
-    def _try_spawn(self, executable: bytes, out: int, err: int) -> bool:
+        Raises:
+            RuntimeError: If no thread can be started.
+        """
+        spawning, checking = _thread.allocate_lock(), _thread.allocate_lock()
+
+        def watch() -> None:
+            while not spawning.acquire(timeout=WATCHDOG_INTERVAL_S) and checking.acquire(blocking=False):
+                try:
+                    self._check_stop(signalled=signal.SIGTERM in signal.sigpending())
+                    self._check_deadlines(time.monotonic())
+                    for pid in runner.list_descendants() if self._stop_reason is not None else []:
+                        runner.send_signal(pid, signal.SIGKILL)
+                finally:
+                    checking.release()
+
+        with spawning:
+            signal.pthread_sigmask(signal.SIG_BLOCK, runner.HANDLED_SIGNALS)  # Only the main thread may receive them.
+            try:
+                _thread.start_new_thread(watch, ())
+            finally:
+                signal.pthread_sigmask(signal.SIG_UNBLOCK, runner.HANDLED_SIGNALS)
+            try:
+                yield
+            finally:
+                checking.acquire()  # Wait for a check in progress, and prevent further ones.
+
+    def _try_spawn(self, out: int, err: int) -> bool:
+        """Start the command with vfork. Return false if it has to be forked instead."""
         # The command can only inherit its marker and its OOM score, so the runner adopts both for a moment.
         own_marker = resource.getrlimit(runner.RLIMIT_LOCKS)[0]
         own_score = runner.read_bytes("/proc/self/oom_score_adj", runner.SMALL_BYTES)
@@ -94,15 +119,15 @@ class SpawningJobRunner(runner.JobRunner):
         runner.set_oom_score(runner.COMMAND_OOM_SCORE)
         try:
             self._kill_pipe = open_kill_pipe()
-            process = subprocess.Popen(  # noqa: S603 - running the user's command is intended
-                self._argv, executable=executable, cwd=self._directory, env=self._env, stdout=out, stderr=err,
-                process_group=0,
-            )  # fmt: skip
-        except (OSError, ValueError):
-            return False
+            with self._run_watchdog():
+                process = subprocess.Popen(  # noqa: S603 - running the user's command is intended
+                    self._argv, cwd=self._directory, env=self._env, stdout=out, stderr=err, process_group=0
+                )
+                for end in self._kill_pipe:
+                    fcntl.fcntl(end, fcntl.F_SETOWN, -process.pid)
+        except (OSError, ValueError, RuntimeError):
+            return self._stop_reason is not None
         else:
-            for end in self._kill_pipe:
-                fcntl.fcntl(end, fcntl.F_SETOWN, -process.pid)
             self._command = process.pid
             process.returncode = 0  # This keeps `subprocess` from reaping the command.
             return True
@@ -201,7 +226,7 @@ def run_attempt(directory: bytes, secrets_fd: int, wakeup: int) -> str | None:
 
 def read_inherited_settings() -> list[object]:
     """Return the settings of this process that another process can change, and that a command would inherit."""
-    files = ("limits", "cgroup", "oom_score_adj", "autogroup")
+    files = ("limits", "cgroup", "oom_score_adj", "autogroup", "coredump_filter", "timerslack_ns")
     return [
         *(runner.read_bytes(f"/proc/self/{name}", runner.SMALL_BYTES) for name in files),
         os.getpriority(os.PRIO_PROCESS, 0),

@@ -341,15 +341,12 @@ class JobRunner:
         self._status = self._kill_at = None
         self._check_stop(signalled=False)
         self._check_deadlines(time.monotonic())
-        self._end_at = None
-        self._checkpoint_at = (
-            None
-            if self._checkpoint_interval_s is None or part != "main"
-            else self._started + self._checkpoint_interval_s
-        )
+        self._end_at = self._checkpoint_at = None
         if self._stop_reason is None:
             self._argv = self._parts[part]
             self._start()
+            if part == "main" and self._checkpoint_interval_s is not None:  # Only now is there a process to signal.
+                self._checkpoint_at = self._started + self._checkpoint_interval_s
             self._supervise()
             self._close()
             self._part_results.append(f'["{part}", {self._get_exit_code()}, {self._format_error_json()}]')
@@ -686,21 +683,15 @@ def set_rlimit(kind: int, maximum: int) -> None:
     resource.setrlimit(kind, (maximum, maximum))
 
 
-def list_command_paths(name: bytes, env: dict[bytes, bytes]) -> list[bytes]:
-    """Return the paths at which to look for a command, in order."""
-    directories = [b""] if b"/" in name else env.get(b"PATH", os.fsencode(os.defpath)).split(b":")
-    return [os.path.join(directory, name) for directory in directories]
-
-
 def execute(argv: list[bytes], env: dict[bytes, bytes]) -> None:
     """Replace this process with a command, searching `PATH`. Raises `OSError` on failure.
 
     `os.execvpe` is not used, because it would import a module for every job.
     """
     missing, refused = None, None
-    for path in list_command_paths(argv[0], env):
+    for directory in [b""] if b"/" in argv[0] else env.get(b"PATH", os.fsencode(os.defpath)).split(b":"):
         try:
-            os.execve(path, argv, env)  # noqa: S606 - running without a shell is intended
+            os.execve(os.path.join(directory, argv[0]), argv, env)  # noqa: S606 - running without a shell is intended
         except (FileNotFoundError, NotADirectoryError) as error:
             missing = error
         except OSError as error:

@@ -21,7 +21,9 @@ from warrener_plugins.testing.targets import REF, read_output, shell, start_job,
 WAIT_FOR_GO = shell("until [ -e go ]; do sleep 0.02; done")
 DESCRIBE_SELF = shell(
     "env | grep -v ^WARRENER_; umask; nice; ionice; chrt -p $$ | cut -d: -f2; ls /proc/self/fd; cd /proc/self;"
+    "cat coredump_filter /proc/self/timerslack_ns;"
     "grep -v locks limits; cat cgroup oom_score_adj fdinfo/0; grep -E 'Sig(Blk|Ign)|Cpus_allowed' /proc/self/status"
+    "| sed -E 's/(SigIgn:.).{8}/\\1/'"  # The C library changes its internal signal 33 when it starts a thread.
 )
 
 
@@ -59,6 +61,8 @@ async def test_consecutive_jobs_share_runner_without_leaking_descriptors(target,
         ("chrt --idle -p 0 $PPID", {}),
         ("taskset -p 1 $PPID", {}),
         ("prlimit --nofile=50 --pid $PPID", {}),
+        ("echo 0 > /proc/$PPID/coredump_filter", {}),
+        ("echo 9000000 > /proc/$PPID/timerslack_ns", {}),
         ("flock 0", {}),
         ("kill $PPID", {}),
         ('setsid sh -c "sleep 0.3; kill $PPID" &', {}),
