@@ -100,6 +100,9 @@ class RunnerPool:
 
     def release(self, connection: socket.socket) -> None:
         """Keep a runner that has finished its attempt, so that it can take another."""
+        # Runners are taken from the end of the list, so those at its start reach their idle timeout first.
+        while self._idle and _has_exited(self._idle[0]):
+            self._idle.pop(0).close()
         self._idle.append(connection)
 
     def _fork(self, runner_end: socket.socket) -> None:
@@ -162,6 +165,13 @@ class RunnerPool:
                 reaped_pid = pid
             if reaped_pid:
                 self._pids.discard(pid)
+
+
+def _has_exited(idle_runner: socket.socket) -> bool:
+    try:
+        return not idle_runner.recv(1)
+    except OSError as error:
+        return not isinstance(error, BlockingIOError)
 
 
 def _close_all(connections: list[socket.socket]) -> None:

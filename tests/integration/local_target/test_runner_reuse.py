@@ -143,3 +143,16 @@ async def test_runners_exit_without_worker_once_they_are_idle(target, job, start
     (tmp_path / "go").touch()
     await wait_until(lambda: not is_alive(get_runner_pid(target, busy)), timeout_s=8)
     assert attempt_dir.read_exit_status(target.get_attempt_dir(busy.ref)).exit_code == 0
+
+
+async def test_sockets_of_exited_idle_runners_are_closed(target, job, start, run, tmp_path):
+    *burst, last = [await start(job(*shell(f"until [ -e go{n} ]; do sleep 0.02; done"))) for n in range(6)]
+    for n, started in enumerate([*burst, last]):
+        (tmp_path / f"go{n}").touch()
+        await wait_for_end(target, started)
+    open_count = len(list(Path("/proc/self/fd").iterdir()))
+    for pid in (pids := [get_runner_pid(target, started) for started in burst]):
+        os.kill(pid, signal.SIGTERM)
+    await wait_until(lambda: not any(map(is_alive, pids)))
+    await run(job("true"))
+    assert len(list(Path("/proc/self/fd").iterdir())) <= open_count - len(burst)
