@@ -415,8 +415,10 @@ class TaskQueries(BaseQueries):
         return self._select(_SELECT_BY_RUN.where(is_unfinished).limit(limit), {"run": run})
 
     def list_failed(self, run: RunId, limit: int) -> Sequence[TaskRow]:
-        """Return the failed tasks that count against a run, earliest first. Map items come after all other tasks."""
-        query = select(*_LIST_COLUMNS).where(tasks.c.run == run, HAS_FAILED, tasks.c.excused.is_not(True))
+        """Return the failed tasks that count against a run, earliest first, followed by its failed map items."""
+        # An item is always excused, because its map decides whether the failure counts.
+        counts = or_(tasks.c.excused.is_not(True), and_(tasks.c.parent.is_not(None), _IS_LISTED))
+        query = select(*_LIST_COLUMNS).where(tasks.c.run == run, HAS_FAILED, counts)
         return self._select(query.order_by(tasks.c.parent.is_not(None), tasks.c.finished_at, tasks.c.n).limit(limit))
 
     def list_active_sample(self, run: RunRow, limit: int) -> Sequence[TaskRow]:

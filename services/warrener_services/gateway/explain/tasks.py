@@ -271,7 +271,7 @@ def explain_run_state(
 
 def _explain_first_failure(run: RunRow, tasks: Iterable[TaskRow]) -> str:
     """Name the earliest failure that counts against a run, with its cause and the command that shows its log."""
-    failed = [task for task in tasks if task.has_failed and not task.excused]
+    failed = [task for task in tasks if task.has_failed and (task.parent is not None or not task.excused)]
     # A map fails because of its items, which have the logs. Items of a map that did not fail were tolerated.
     numbers = {task.n for task in failed}
     failed_maps = {task.parent for task in failed}

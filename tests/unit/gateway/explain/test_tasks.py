@@ -277,8 +277,8 @@ def test_failed_run_names_its_first_failed_task_with_cause_and_log_command() -> 
         failed("allowed", 1, 9, excused=True),
         failed("fit", 2, 5),
         task("tolerant", n=3, state=TaskState.SUCCEEDED),
-        failed("tolerant[0]", 4, 9, parent=3),
-        failed("fit[7]", 5, 5, parent=2, message="out of memory"),
+        failed("tolerant[0]", 4, 9, parent=3, excused=True),
+        failed("fit[7]", 5, 5, parent=2, excused=True, message="out of memory"),
     ]
     assert explain_run_state(run(state="failed", finished_at=NOW), 0, NOW, tasks=tasks).text == (
         f"It failed at 12:00:00 UTC; task fit[7] failed first: out of memory; see `warrener logs '{RUN_ID}/fit[7]'`."
