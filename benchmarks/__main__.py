@@ -182,7 +182,7 @@ def _parse_options() -> argparse.Namespace:
         **{measure.__name__: measure for measure in others},
         **_STANDALONE_BENCHMARKS,
     }
-    lines = ["Workloads that use the Python client and the CLI. Name one or more, before any options:"]
+    lines = ["Workloads that use the Python client and the CLI. Name one or more; `tasks --help` lists their options:"]
     lines += [f"  {name:<12} {workload.title.format(size=workload.size)}." for name, workload in WORKLOADS.items()]
     lines += ["", "Other benchmarks:"]
     lines += [f"  {name:<12} {(measure.__doc__ or '').splitlines()[0]}" for name, measure in documented.items()]

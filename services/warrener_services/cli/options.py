@@ -58,7 +58,7 @@ UNVERIFIED_OWNER_NOTE = (
 
 _INTERRUPTED_NOTE = (
     "note: this project's unfinished runs were interrupted, and nothing is running them. "
-    "To resume them, repeat `warrener run`, or start `warrener up`."
+    "`warrener runs` lists them. To resume them, repeat the `warrener run` that started them, or start `warrener up`."
 )
 
 T = TypeVar("T")

@@ -56,7 +56,7 @@ TIME is a duration before now (24h), a time of day (22:00), a date or a timestam
 """
 _STATUS_EPILOG = """
 [bold]Examples[/bold]
-  warrener status last               # the latest run and its tasks
+  warrener status last           # the latest run and its tasks
   warrener status k7f2/plot      # one task's attempts, output and errors
   warrener status k7f2 --watch
 """
