@@ -74,6 +74,8 @@ class ControlServer:
     @asynccontextmanager
     async def keep_running(self, runs: Sequence[str]) -> AsyncIterator[bool]:
         """Stay up during a browser's action, and then for its runs. Yield whether this server can execute it."""
+        if not (self._is_stopping or self.has_scheduler):
+            await self._is_ready.wait()  # Until then, the watchers cannot be asked for a full server.
         if self._is_stopping or not self.has_scheduler:
             yield False
             return
