@@ -131,6 +131,8 @@ class Job:
     """Batch system options, such as the partition. Other targets reject a job that sets any."""
     config: Mapping[str, Any] = field(default_factory=dict)
     """The target's `config` from the targets file, as JSON. `TargetProvider.config_model` has validated it."""
+    name: str = ""
+    """`WORKFLOW.TASK`, for people who list the target's jobs. It is not unique, and may contain any character."""
 
 
 def reject_target_config(job: Job) -> None:
@@ -176,10 +178,19 @@ DISK_FULL = JobPostponed(
 
 
 class JobActive(NamedTuple):
-    """A job that is running, or is queued at the target. `reason` explains what a queued job is waiting for."""
+    """A job that has not finished.
 
-    phase: Literal["waiting", "running"]
+    Attributes:
+        phase: `queued` until the job starts, and `suspended` while the target has paused it.
+        reason: What a queued or suspended job is waiting for. Users see the whole text.
+        job_id: The ID that the batch system's own commands accept, or an empty string if there is none yet.
+        node: The node or nodes that the batch system has given the job, or an empty string.
+    """
+
+    phase: Literal["queued", "running", "suspended"]
     reason: str = ""
+    job_id: str = ""
+    node: str = ""
 
 
 class JobStepResult(NamedTuple):
@@ -200,6 +211,7 @@ class JobFinished:
 
     exit_code: int
     duration_s: float
+    """How long the job ran, without the time that it was queued or suspended."""
     stop_reason: Literal["timeout", "lease", "orphaned", "cancelled", "revoked", "rejected"] | None = None
     """`rejected` means that the target will never run the job as specified. `error` explains what to change."""
     error: str | None = None
@@ -209,6 +221,9 @@ class JobFinished:
     out_of_memory: bool = False
     """Whether the kernel's counters show that the OOM killer killed one of the job's processes."""
     usage: JobResourceUsage | None = None
+    job_id: str = ""
+    """`job_id` and `node` are as in `JobActive`. A short job may finish before any poll has seen it active."""
+    node: str = ""
 
 
 class JobLost(NamedTuple):
@@ -217,6 +232,14 @@ class JobLost(NamedTuple):
     reason: str
     is_target_fault: bool = False
     """Whether the target, rather than the job, is certain to be at fault, for example after a node failure."""
+    job_id: str = ""
+    """`job_id` and `node` are as in `JobActive`."""
+    node: str = ""
+
+    @property
+    def never_started(self) -> bool:
+        """Whether this is `NEVER_STARTED`, with or without a job ID."""
+        return self.reason == NEVER_STARTED.reason
 
 
 NEVER_STARTED = JobLost("the job was stopped before it started")
@@ -294,7 +317,7 @@ class Target(Protocol):
     async def poll(self, jobs: Collection[JobHandle], timeout_s: float) -> Mapping[AttemptRef, JobStatus]:
         """Wait until one of the jobs finishes or the timeout expires, and return the status of every job.
 
-        A target that queues jobs also returns when one of them starts running.
+        A target that queues jobs also returns when the phase of one of them changes.
 
         Args:
             jobs: The jobs to query.

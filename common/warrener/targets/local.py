@@ -470,7 +470,7 @@ def _build_unknown_state(error: OSError) -> JobStatusUnknown:
 
 def _get_state(exit_task: _ExitTask | None) -> JobStatus:
     if exit_task is None:
-        return JobActive("waiting", "not started yet")
+        return JobActive("queued", "not started yet")
     if not exit_task.done():
         return JobActive("running")
     return JobLost("the job is no longer tracked") if exit_task.cancelled() else exit_task.result()

@@ -30,7 +30,6 @@ from warrener.runtime.crash_points import crash_point
 from warrener.scheduling.attempt_progress import AttemptProgressSample
 from warrener.sdk.file_access import is_declared
 from warrener.targets.base import (
-    NEVER_STARTED,
     Job,
     JobFinished,
     JobHandle,
@@ -181,7 +180,7 @@ class JobExecutor:
             if assignment.stop_reason is None:
                 raise
             ended = await _await_uninterrupted(self._kill_and_wait(handle, assignment.stop_reason))
-            if ended == NEVER_STARTED:
+            if isinstance(ended, JobLost) and ended.never_started:
                 progress.set_wait_reason(None)
             else:
                 await _await_uninterrupted(self._finish(handle, log_follower, progress))

@@ -104,6 +104,7 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
         resources=spec.resources.to_resources(),
         options=spec.options,
         config=spec.setup.config if spec.setup else {},
+        name=f"{dispatch.workflow}.{dispatch.task_name}",
     )
 
 

@@ -70,7 +70,7 @@ class JobStatusPoller:
             self._waiting = {
                 ref: state.reason
                 for ref, state in states.items()
-                if isinstance(state, JobActive) and state.phase == "waiting"
+                if isinstance(state, JobActive) and state.phase != "running"
             }
             for ref in [ref for ref in self._changes if before.get(ref) != self._waiting.get(ref)]:
                 self._notify_change(ref)

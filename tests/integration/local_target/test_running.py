@@ -63,7 +63,7 @@ class TestPolling:
     async def test_unstarted_attempt_is_reported_as_waiting(self, target, job, monkeypatch):
         await leave_unstarted_attempt(target, job("true"), monkeypatch)
         [found] = await target.list_jobs()
-        assert (await target.poll([found], 0))[REF].phase == "waiting"
+        assert (await target.poll([found], 0))[REF].phase == "queued"
         assert (await wait_for_end(target, await start_job(target, job("true")))).exit_code == 0
 
 

@@ -28,7 +28,7 @@ class QueueingTarget:
         return JobHandle(ref, metadata)
 
     async def poll(self, jobs, timeout_s):
-        return {job.ref: self.states.get(job.ref, JobActive("waiting", "held")) for job in jobs}
+        return {job.ref: self.states.get(job.ref, JobActive("queued", "held")) for job in jobs}
 
     async def kill(self, job, reason):
         self.states[job.ref] = self._end

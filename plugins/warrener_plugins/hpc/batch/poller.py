@@ -108,7 +108,7 @@ def _format_log_suffix(log_tail: str) -> str:
     return f": {log_tail}" if log_tail else ""
 
 
-_NOT_SUBMITTED: Final = JobActive("waiting", "not submitted yet")
+_NOT_SUBMITTED: Final = JobActive("queued", "not submitted yet")
 _EVALUATION_BATCH_SIZE: Final = 50
 """The number of attempts whose inferred final states are saved together.
 
@@ -264,7 +264,7 @@ class BatchJobPoller:
             for attempt in self.list_tracked()
             if not attempt.is_starting and isinstance(attempt.state, JobActive)
         ]
-        return BatchJobCounts(len(submitted), sum(state.phase == "waiting" for state in submitted))
+        return BatchJobCounts(len(submitted), sum(state.phase == "queued" for state in submitted))
 
     async def _refresh_status_files(self, tracked_attempts: Sequence[TrackedBatchAttempt]) -> None:
         """Reread the status files of the given attempts, and write the secrets for any job that is waiting for them."""
@@ -376,12 +376,12 @@ class BatchJobPoller:
         reason = self._system.describe_pending(row)
         if row.phase != "unschedulable" or self._queue.error:
             attempt.unschedulable_since_s = None if row.phase != "unschedulable" else attempt.unschedulable_since_s
-            return JobActive("waiting", self._queue.error or reason)
+            return JobActive("queued", self._queue.error or reason)
         attempt.unschedulable_since_s = (
             self._queue.polled_s if attempt.unschedulable_since_s is None else attempt.unschedulable_since_s
         )
         if self._queue.polled_s - attempt.unschedulable_since_s < self._timeouts.unschedulable_s:
-            return JobActive("waiting", reason)
+            return JobActive("queued", reason)
         return await asyncio.to_thread(_close_unstarted, attempt, JobFinished(0, 0.0, "rejected", reason))
 
     def _get_job_statuses(
@@ -412,7 +412,7 @@ class BatchJobPoller:
         present = (
             JobActive("running")
             if status_files.has_started
-            else JobActive("waiting", self._queue.error or "submitted to the batch system")
+            else JobActive("queued", self._queue.error or "submitted to the batch system")
         )
         polled_s = self._queue.polled_s
         if attempt.is_starting or polled_s == float("-inf"):
