@@ -21,21 +21,15 @@ A runner takes another attempt only if the last one cannot affect it. It exits i
 from __future__ import annotations
 
 import _socket
-import _thread
 import ctypes
-import fcntl
 import os
-import resource
 import select
-import subprocess
 import sys
-import time
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     import signal
-    from collections.abc import Iterator
 
     from warrener.targets import runner
 else:
@@ -51,108 +45,7 @@ ARGV_START, ARGV_END = map(int, runner.read_text("/proc/self/stat").rpartition("
 SYS_IOPRIO_GET = {"x86_64": 252, "aarch64": 31, "ppc64le": 274}.get(os.uname().machine)
 WORKER_FD = 3  # The descriptor of a runner's socket.
 IDLE_TIMEOUT_S = 10.0
-WATCHDOG_INTERVAL_S = 0.1
-VFORK_RELEASES_GIL = sys.version_info >= (3, 11, 7)  # Otherwise the watchdog thread could not run.
 MAX_REUSABLE_SPEC_BYTES = 256 * 1024  # The kernel includes the runner's peak memory in that of every later command.
-
-
-class SpawningJobRunner(runner.JobRunner):
-    """Starts commands with vfork(2), through `subprocess`, which takes a third of the CPU time of forking Python.
-
-    No Python code can run in such a child, and the main thread is suspended until the command has been loaded. A
-    command with cgroups, resource limits or a timeout is therefore still forked.
-    """
-
-    def __init__(self, spec: dict[str, list[bytes]], secrets: list[bytes], wakeup: int) -> None:
-        super().__init__(spec, secrets, wakeup)
-        self._has_limits = "cgroup" in spec or bool(self._limits)
-        self._is_small = sum(len(value) for values in spec.values() for value in values) <= MAX_REUSABLE_SPEC_BYTES
-        self._has_secrets = bool(secrets)
-        self._kill_pipe: tuple[int, ...] = ()
-
-    @property
-    def is_reusable(self) -> bool:
-        """Whether the finished job has left neither processes nor data behind in this process."""
-        return self._no_children and self._is_small and not self._has_secrets
-
-    def _create_process(self, out: int, err: int) -> None:
-        can_spawn = VFORK_RELEASES_GIL and not self._has_limits and self._timeout_s is None
-        if not can_spawn or not self._try_spawn(out, err):
-            super()._create_process(out, err)  # This also finds out why a command cannot be started.
-
-    @contextmanager
-    def _run_watchdog(self) -> Iterator[None]:
-        """Enforce the lease and stop requests from a thread, because a hung file server can block vfork forever.
-
-        Raises:
-            RuntimeError: If no thread can be started.
-        """
-        spawning, checking = _thread.allocate_lock(), _thread.allocate_lock()
-
-        def watch() -> None:
-            while not spawning.acquire(timeout=WATCHDOG_INTERVAL_S) and checking.acquire(blocking=False):
-                try:
-                    self._check_stop(signalled=signal.SIGTERM in signal.sigpending())
-                    self._check_deadlines(time.monotonic())
-                    for pid in runner.list_descendants() if self._stop_reason is not None else []:
-                        runner.send_signal(pid, signal.SIGKILL)
-                finally:
-                    checking.release()
-
-        with spawning:
-            signal.pthread_sigmask(signal.SIG_BLOCK, runner.HANDLED_SIGNALS)  # Only the main thread may receive them.
-            try:
-                _thread.start_new_thread(watch, ())
-            finally:
-                signal.pthread_sigmask(signal.SIG_UNBLOCK, runner.HANDLED_SIGNALS)
-            try:
-                yield
-            finally:
-                checking.acquire()  # Wait for a check in progress, and prevent further ones.
-
-    def _try_spawn(self, out: int, err: int) -> bool:
-        """Start the command with vfork. Return false if it has to be forked instead."""
-        # The command can only inherit its marker and its OOM score, so the runner adopts both for a moment.
-        own_marker = resource.getrlimit(runner.RLIMIT_LOCKS)[0]
-        own_score = runner.read_bytes("/proc/self/oom_score_adj", runner.SMALL_BYTES)
-        runner.set_process_marker(0, self._marker)
-        runner.set_oom_score(runner.COMMAND_OOM_SCORE)
-        try:
-            self._kill_pipe = open_kill_pipe()
-            with self._run_watchdog():
-                process = subprocess.Popen(  # noqa: S603 - running the user's command is intended
-                    self._argv, cwd=self._directory, env=self._env, stdout=out, stderr=err, process_group=0
-                )
-                for end in self._kill_pipe:
-                    fcntl.fcntl(end, fcntl.F_SETOWN, -process.pid)
-        except (OSError, ValueError, RuntimeError):
-            return self._stop_reason is not None
-        else:
-            self._command = process.pid
-            process.returncode = 0  # This keeps `subprocess` from reaping the command.
-            return True
-        finally:
-            runner.set_process_marker(0, own_marker)
-            runner.set_oom_score(own_score)
-
-    def _close(self) -> None:
-        super()._close()
-        for end in self._kill_pipe:
-            os.close(end)
-        self._kill_pipe = ()
-
-
-def open_kill_pipe() -> tuple[int, int]:
-    """Return a pipe that makes the kernel kill its owner (see F_SETOWN) when this process dies.
-
-    This replaces PR_SET_PDEATHSIG, which only the child itself could set. With O_ASYNC, closing one end of a pipe sends
-    a signal to the owner of the other end. Both ends are prepared, because either may be closed first.
-    """
-    ends = os.pipe()
-    for end in ends:
-        fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
-        fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
-    return ends
 
 
 def receive(sock: _socket.socket) -> tuple[bytes, int] | None:
@@ -215,13 +108,15 @@ def run_attempt(directory: bytes, secrets_fd: int, wakeup: int) -> str | None:
         if not (record := runner.claim_attempt()):
             return None
         runner.notify_worker(WORKER_FD, record)
-        job = SpawningJobRunner(runner.read_spec(), secrets, wakeup)
+        spec = runner.read_spec()
+        job = runner.JobRunner(spec, secrets, wakeup)
         report = job.run()
     except BaseException:
         os.dup2(os.open(directory + b"/runner.log", LOG_OPEN_FLAGS, 0o600), 2)
         sys.excepthook(*sys.exc_info())
         raise
-    return report if job.is_reusable else None
+    spec_bytes = sum(len(value) for values in spec.values() for value in values)
+    return None if job.has_processes or secrets or spec_bytes > MAX_REUSABLE_SPEC_BYTES else report
 
 
 def read_inherited_settings() -> list[object]:

@@ -27,9 +27,9 @@ result of a long run. The job's result file is always synced before the exit rep
 
 **Cleanup.** The runner is a child subreaper. Every process that the command starts remains its descendant, however
 often it forks or creates sessions, so nothing is left once the runner has no children. If the runner itself is killed,
-the kernel kills the command (PR_SET_PDEATHSIG), and whoever is waiting for the attempt kills the remaining processes.
-They are recognized by a marker that they inherit even with a new session and an empty environment: a number in the soft
-RLIMIT_LOCKS, a limit that Linux does not enforce.
+the kernel kills the command and its process group (see `open_kill_pipe`), and whoever is waiting for the attempt kills
+the remaining processes. They are recognized by a marker that they inherit even with a new session and an empty
+environment: a number in the soft RLIMIT_LOCKS, a limit that Linux does not enforce.
 
 **Steps.** A job may have a `before` command and an `after` command in addition to the main one. The runner executes
 these steps in order, and a stop request or an expired lease ends all of them. When a step ends, all of its processes
@@ -48,6 +48,7 @@ does not count the time during which the machine is suspended, whereas the lease
 from __future__ import annotations
 
 import ctypes
+import fcntl
 import os
 import resource
 import select
@@ -302,6 +303,7 @@ class JobRunner:
         self._recorder: JobOutputRecorder | None = None
         self._pipes: list[int] = []  # The read ends of stdout and stderr.
         self._exec_error_pipe = -1  # Receives the error if the command cannot be started.
+        self._kill_pipe: tuple[int, ...] = ()
         self._command = 0
         self._status: int | None = None
         self._no_children = True  # Whether all child processes have exited.
@@ -311,6 +313,11 @@ class JobRunner:
         self._stop_reason: str | None = None
         self._error: str | None = None
         self._reserved_fd = reserve_space()
+
+    @property
+    def has_processes(self) -> bool:
+        """Whether any of the job's processes is left. After `run`, this means that one could not be killed."""
+        return not self._no_children
 
     def run(self) -> str:
         """Run the attempt's steps in order, and write and return the exit report."""
@@ -390,6 +397,7 @@ class JobRunner:
     def _create_process(self, out: int, err: int) -> None:
         """Start the current step's command, with the given descriptors as its stdout and stderr."""
         error_read_fd, error_write_fd = os.pipe()
+        self._kill_pipe = open_kill_pipe()
         runner = os.getpid()
         # Block signals until the child has reset the runner's handlers.
         signal.pthread_sigmask(signal.SIG_BLOCK, HANDLED_SIGNALS)
@@ -404,6 +412,8 @@ class JobRunner:
         step = b"start"
         try:
             os.setpgid(0, 0)
+            for end in self._kill_pipe:
+                fcntl.fcntl(end, fcntl.F_SETOWN, -os.getpid())
             LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
             if os.getppid() != runner:  # The runner died before PR_SET_PDEATHSIG took effect.
                 os._exit(127)
@@ -598,7 +608,9 @@ class JobRunner:
             except KeyError:
                 pass  # The pipe was already unregistered when its writers closed it.
             os.close(pipe)
-        self._pipes = []
+        for end in self._kill_pipe:
+            os.close(end)
+        self._pipes, self._kill_pipe = [], ()
         if self._exec_error_pipe >= 0:
             os.set_blocking(self._exec_error_pipe, False)
             self._error = self._error or self._read_exec_error()
@@ -674,6 +686,19 @@ class JobRunner:
 
 LIBC = ctypes.CDLL(None)
 FILE_TYPE, REGULAR = 0o170000, 0o100000  # Defined here to avoid the import time of `stat`.
+
+
+def open_kill_pipe() -> tuple[int, int]:
+    """Return a pipe that makes the kernel kill the process group that owns it (see F_SETOWN) when this process dies.
+
+    PR_SET_PDEATHSIG alone would not reach the command's children. With O_ASYNC, closing one end of a pipe sends a
+    signal to the owner of the other end. Both ends are prepared, because either may be closed first.
+    """
+    ends = os.pipe()
+    for end in ends:
+        fcntl.fcntl(end, fcntl.F_SETSIG, signal.SIGKILL)
+        fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
+    return ends
 
 
 def set_rlimit(kind: int, maximum: int) -> None:

@@ -70,7 +70,7 @@ async def test_consecutive_jobs_share_runner_without_leaking_descriptors(target,
     ],
 )
 async def test_job_does_not_affect_next_job(target, job, run, script, fields):
-    expected = await read_output(target, await run(job(*DESCRIBE_SELF, timeout_s=60)))  # This command is forked.
+    expected = await read_output(target, await run(job(*DESCRIBE_SELF, timeout_s=60)))
     assert not expected["stderr"]
     await run(job(*shell(script), **fields))
     assert await read_output(target, await run(job(*DESCRIBE_SELF))) == expected

@@ -168,7 +168,7 @@ class TestProcessCleanup:
         assert isinstance(await wait_for_end(target, started), JobLost)
         assert find_pids_with_env(str(output_file(target, started))) == []
 
-    @pytest.mark.parametrize("timeout_s", [None, 300], ids=["spawned", "forked"])
+    @pytest.mark.parametrize("timeout_s", [None, 300])
     async def test_command_dies_with_runner_without_worker(self, target, job, tmp_path, timeout_s):
         started = await start_job(target, job(*shell("echo up; exec sleep 300"), timeout_s=timeout_s))
         await wait_until(lambda: target.open_output(started).read(100))
@@ -177,6 +177,15 @@ class TestProcessCleanup:
         os.kill(get_runner_pid(target, started), signal.SIGKILL)
         await wait_until(lambda: not is_alive(command))
         assert "the runner died" in (await wait_for_end(LocalTarget(tmp_path / "attempts"), started)).reason
+
+    @pytest.mark.parametrize("timeout_s", [None, 600])
+    async def test_pipeline_dies_with_runner_without_worker(self, target, job, timeout_s):
+        script = "sleep 300 | { echo up; sleep 300; }"
+        started = await start_job(target, job(*shell(script), timeout_s=timeout_s))
+        await wait_until(lambda: target.open_output(started).read(100))
+        target.close()
+        os.kill(get_runner_pid(target, started), signal.SIGKILL)
+        await wait_until(lambda: not find_pids_with_env(str(output_file(target, started))))
 
     async def test_sigterm_to_runner_from_other_process_is_reported_as_error(self, target, job):
         started = await start_job(target, job("sleep", "300"))
