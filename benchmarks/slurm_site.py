@@ -79,11 +79,10 @@ async def site(tasks: int, directory: Path, *, by_ssh: bool) -> Mapping[str, Any
     async def worker(name: str, options: str) -> AsyncIterator[_SlurmWorker]:
         settings = Settings(
             state=directory / name,
-            batch_system="slurm",
             batch_options=options,
             ssh=sshd.client,
             target_python=sys.executable,
-            target_url=f"ssh://{HOST}:{sshd.port}{directory / name}/there" if by_ssh else "",
+            target=f"slurm+ssh://{HOST}:{sshd.port}{directory / name}/there" if by_ssh else "slurm",
         )
         async with (
             create_provider(settings) as provider,

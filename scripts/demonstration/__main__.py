@@ -35,7 +35,7 @@ def _run_with_slurm(command: Sequence[str], directory: Path) -> int:
     print("Starting a private Slurm cluster")
     try:
         slurm.start()
-        exit_code = _run(command, {**slurm.env, "WARRENER_BATCH_SYSTEM": "slurm"})
+        exit_code = _run(command, {**slurm.env, "WARRENER_TARGET": "slurm"})
         print(f"\n$ squeue --states=all\n{slurm.run('squeue', '--states=all')}")
         return exit_code
     finally:

@@ -227,7 +227,7 @@ def test_profile_with_batch_system_allows_options_and_is_not_mixed_with_another(
     with connect(project, profile="hpc") as connection:
         run = connection.client.submit(workflow)
         wait_until_sync(lambda: run.status().tasks)  # The scheduler has accepted the option too.
-        with pytest.raises(InvalidSettingsError, match="with batch_system = 'slurm'"), connect(project):
+        with pytest.raises(InvalidSettingsError, match="with target = 'slurm'"), connect(project):
             pass
         run.cancel()
     with connect(project) as connection, pytest.raises(InvalidWorkflowError, match="cannot set partition"):

@@ -100,10 +100,12 @@ def describe_run_files(directory: Path) -> dict[str, object]:
 
 
 TARGET_SETTINGS = {
-    "slurm": lambda directory: {"WARRENER_BATCH_SYSTEM": "slurm"},
-    "ssh": lambda directory: {"WARRENER_TARGET_URL": f"ssh://127.0.0.1:{get_shared_sshd().port}{directory}/there"},
+    "slurm": lambda directory: {"WARRENER_TARGET": "slurm"},
+    "ssh": lambda directory: {"WARRENER_TARGET": f"ssh://127.0.0.1:{get_shared_sshd().port}{directory}/there"},
     "here": lambda directory: {},
-    "slurm by ssh": lambda directory: TARGET_SETTINGS["slurm"](directory) | TARGET_SETTINGS["ssh"](directory),
+    "slurm by ssh": lambda directory: {
+        "WARRENER_TARGET": "slurm+" + TARGET_SETTINGS["ssh"](directory)["WARRENER_TARGET"]
+    },
 }
 """The settings that choose where jobs run."""
 
@@ -198,7 +200,7 @@ def test_workflow_gives_same_result_across_sites_without_shared_directory(
     text = text.replace("[go-on]", "[go-on]\n    site: west")
     with LocalInstallation(tmp_path, database="sqlite", settings={"WARRENER_STAGE_ROOTS": str(tmp_path)}) as fleet:
         fleet.start("scheduler", "gateway", "data_staging")
-        hpc = {"WARRENER_TARGET": "hpc", "WARRENER_BATCH_SYSTEM": "slurm", **slurm.env}
+        hpc = {"WARRENER_TARGET_NAME": "hpc", "WARRENER_TARGET": "slurm", **slurm.env}
         for site, more in ("west", {}), ("login", hpc):
             fleet.run(
                 site, [sys.executable, "-m", "warrener_services.job_submission"], **more,
@@ -243,7 +245,7 @@ tasks:
 def test_jobs_use_applications_and_options_from_targets_file(tmp_path: Path, slurm: SlurmServer) -> None:
     terminal = Terminal.create(tmp_path)
     slurm.run("scontrol", "create", "PartitionName=large", "Nodes=ALL", "State=UP")
-    terminal.environment.update(slurm.env, WARRENER_BATCH_SYSTEM="slurm", WARRENER_TARGET="hpc")
+    terminal.environment.update(slurm.env, WARRENER_TARGET="slurm", WARRENER_TARGET_NAME="hpc")
     (tmp_path / "targets.yaml").write_text(TARGETS)
     (tmp_path / "named.yaml").write_text(NAMED)
     (tmp_path / "wrong.yaml").write_text(NAMED.replace("partition: large", "partition: small"))
@@ -270,7 +272,7 @@ def test_jobs_use_applications_and_options_from_targets_file(tmp_path: Path, slu
 
 def test_account_worker_runs_only_jobs_of_its_owner(tmp_path: Path) -> None:
     terminal = Terminal.create(tmp_path)
-    terminal.environment.update(WARRENER_TARGET="hpc", WARRENER_ACCOUNT="ada42")
+    terminal.environment.update(WARRENER_TARGET_NAME="hpc", WARRENER_ACCOUNT="ada42")
     hpc = {"account": "per owner", "trust_owners": True, "accounts": {"ada": "ada42", "bob": "chem"}}
     workflow = {"workflow": "own", "tasks": {"t": {"job": {"argv": ["true"], "target": "hpc"}}}}
     workflow["tasks"]["items"] = {**workflow["tasks"]["t"], "for_each": [1, 2]}
@@ -281,6 +283,6 @@ def test_account_worker_runs_only_jobs_of_its_owner(tmp_path: Path) -> None:
         waiting = client.submit(workflow, owner="bob")
         client.submit(workflow, owner="ada").result(timeout=60)
         client.add(waiting.id, {"workflow": "own", "tasks": {"more": workflow["tasks"]["t"]}})
-        assert "WARRENER_TARGET=hpc WARRENER_ACCOUNT=chem" in terminal.check_output("why", f"{waiting.id}/more")
+        assert "WARRENER_TARGET_NAME=hpc WARRENER_ACCOUNT=chem" in terminal.check_output("why", f"{waiting.id}/more")
         client.pause_target("hpc")
         wait_until_sync(lambda: any(worker.state == "drained" for worker in client.list_workers()))

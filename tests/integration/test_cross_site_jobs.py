@@ -101,7 +101,7 @@ async def test_only_missing_files_are_transferred_and_work_directories_are_remov
 ) -> None:
     (sites.run / "data").mkdir()
     (sites.run / "data/words").write_text("b\na\n")
-    west = await sites.west(target_url=f"ssh://127.0.0.1:{sites.proxy.port}{tmp_path}/third" if behind_ssh else "")
+    west = await sites.west(target=f"ssh://127.0.0.1:{sites.proxy.port}{tmp_path}/third" if behind_ssh else "")
     for attempt, script in enumerate(["sort data/words > data/sorted", "touch data/empty"], 1):
         cross_site_job = sites.make_cross_site_job(west, script, inputs=["data"], outputs=["data"], attempt=attempt)
         cross_site_job.dispatch = cross_site_job.dispatch.model_copy(update={"iteration": attempt})
@@ -319,7 +319,7 @@ async def test_cross_site_job_receives_code_package_with_inputs(
     (tmp_path / "code/bin/go").touch(0o700)
     (tmp_path / "code/bin/go").write_text("cp in out")
     (sites.run / "in").write_text("words")
-    west = await sites.west(target_url=f"ssh://127.0.0.1:{sites.proxy.port}{tmp_path}/third" if behind_ssh else "")
+    west = await sites.west(target=f"ssh://127.0.0.1:{sites.proxy.port}{tmp_path}/third" if behind_ssh else "")
     package = build_package(tmp_path / "code")
     west.site.packages_dir.mkdir(parents=True)
     (west.site.packages_dir / package.digest).write_bytes(package.content)
@@ -337,7 +337,7 @@ async def test_cross_site_job_receives_code_package_with_inputs(
 async def test_stored_values_of_functions_are_transferred(sites: TwoSites, tmp_path: Path, behind_ssh: bool) -> None:
     (code := tmp_path / "code").mkdir()
     (code / "etl.py").write_text("def repeat(value):\n    return [b'x' * 50_000, value] * 300\n")
-    west = await sites.west(target_url=f"ssh://127.0.0.1:{sites.proxy.port}{tmp_path}/third" if behind_ssh else "")
+    west = await sites.west(target=f"ssh://127.0.0.1:{sites.proxy.port}{tmp_path}/third" if behind_ssh else "")
     package, output = build_package(code), None
     west.site.packages_dir.mkdir(parents=True, exist_ok=True)
     (west.site.packages_dir / package.digest).write_bytes(package.content)

@@ -39,14 +39,14 @@ async def check_target(settings: Settings, within_s: float = 60) -> str:
 
 @pytest.mark.usefixtures("sshd")
 async def test_ssh_login_to_target_is_checked(tmp_path: Path) -> None:
-    url = make_ssh_settings(tmp_path).target_url
+    url = make_ssh_settings(tmp_path).target
     assert f"ok job host: {url} responds" in await check_host(make_ssh_settings(tmp_path))
     assert "known_hosts is missing" in await check_host(make_ssh_settings(tmp_path, ssh=tmp_path))
     assert "cannot start Python 3.11 or newer" in await check_host(
         make_ssh_settings(tmp_path, target_python="no-python")
     )
     (tmp_path / "file").touch()
-    assert "Not a directory" in await check_host(make_ssh_settings(tmp_path, target_url=f"{url}/../file/x"))
+    assert "Not a directory" in await check_host(make_ssh_settings(tmp_path, target=f"{url}/../file/x"))
 
 
 @pytest.mark.usefixtures("sshd")
@@ -70,12 +70,12 @@ async def test_slurm_version_and_limits_are_checked(
     slurm: SlurmServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
-    found = await check_host(Settings(state=tmp_path, batch_system="slurm", slots=20_000))
+    found = await check_host(Settings(state=tmp_path, target="slurm", slots=20_000))
     assert re.search(r"Slurm \d+\.\S+ responds; \d+ Warrener jobs are queued or running", found)
     assert "MessageTimeout 2," in found
     assert "warning Slurm limits: this worker's 20,000 jobs would exceed MaxJobCount" in found
     monkeypatch.setenv("PATH", "/nowhere")
-    assert "squeue cannot be started" in await check_host(Settings(state=tmp_path, batch_system="slurm"))
+    assert "squeue cannot be started" in await check_host(Settings(state=tmp_path, target="slurm"))
 
 
 @pytest.mark.usefixtures("sshd")
@@ -84,7 +84,7 @@ async def test_active_worker_of_target_is_reported(
 ) -> None:
     monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
     by_ssh = make_ssh_settings(tmp_path, worker="hpc")
-    by_slurm = Settings(state=tmp_path, site_root=tmp_path / "there", batch_system="slurm", worker="hpc")
+    by_slurm = Settings(state=tmp_path, site_root=tmp_path / "there", target="slurm", worker="hpc")
     assert "no worker hpc has used this target yet" in await check_host(by_ssh)
     active_worker = WorkerFailoverCoordinator(
         FailoverLeaseDirectory(tmp_path / "there/failover/hpc"), SystemClock(), name="hpc", host="one", lease_s=30
@@ -105,7 +105,9 @@ async def test_check_runs_job_with_one_login_on_noisy_single_session_host(slurm:
         ForceCommand='echo Welcome; eval "$SSH_ORIGINAL_COMMAND"',
     )  # fmt: skip
     async with run_server(server):
-        found = await check_target(make_ssh_settings(tmp_path, server, batch_system="slurm"))
+        found = await check_target(
+            make_ssh_settings(tmp_path, server, target=f"slurm+ssh://127.0.0.1:{server.port}{tmp_path}/there")
+        )
     assert "warning login shell: its startup files print 8 bytes" in found
     assert "warning sessions: the host allows only one" in found
     assert "ok test job: it ran on " in found
@@ -117,9 +119,9 @@ async def test_check_leaves_no_job_in_slurm_queue(
     slurm: SlurmServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
-    found = await check_target(Settings(state=tmp_path, batch_system="slurm", batch_options="--partition=none"))
+    found = await check_target(Settings(state=tmp_path, target="slurm", batch_options="--partition=none"))
     assert re.search(r"fault options: .*nvalid partition.*\nfault test job: Slurm rejected the job", found)
-    found = await check_target(Settings(state=tmp_path, batch_system="slurm", batch_options="--hold"), within_s=0.01)
+    found = await check_target(Settings(state=tmp_path, target="slurm", batch_options="--hold"), within_s=0.01)
     assert "warning test job: it did not finish" in found
     await wait_until(lambda: f"CANCELLED {tmp_path}" in slurm.run("squeue", "-t", "all", "-o", "%T %Z"))
 

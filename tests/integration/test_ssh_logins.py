@@ -72,7 +72,7 @@ async def test_changed_host_key_blocks_logins_until_admin_verifies_it(
 async def test_host_key_is_pinned_under_real_name_of_alias(sshd: SshServer, ssh: Path) -> None:
     (ssh / "known_hosts").unlink()
     (ssh / "config").write_text(f"Host hpc\n  HostName 127.0.0.1\n  Port {sshd.port}\n")
-    settings = make_ssh_settings(ssh.parent, ssh=ssh, target_url=f"ssh://hpc{ssh.parent}/there")
+    settings = make_ssh_settings(ssh.parent, ssh=ssh, target=f"ssh://hpc{ssh.parent}/there")
     await asyncio.to_thread(verify_and_pin_host_key, settings, "hpc", fingerprint())
     async with create_provider(settings) as provider:
         await log_in(provider)
@@ -112,7 +112,7 @@ async def test_logins_are_throttled_after_repeated_disconnects(sshd: SshServer, 
 
 
 async def test_account_worker_logs_in_only_as_its_account(ssh: Path) -> None:
-    async with create_provider(make_ssh_settings(ssh.parent, target="hpc", account="no-such-user")) as provider:
+    async with create_provider(make_ssh_settings(ssh.parent, target_name="hpc", account="no-such-user")) as provider:
         with pytest.raises(UnavailableError, match="rejected the login as no-such-user"):
             await log_in(provider)
 

@@ -91,13 +91,13 @@ class EchoProvider(TargetProvider):
         return EchoTarget()
 
     async def check(self) -> Sequence[DoctorFinding]:
-        return [ok("cluster", f"{self.settings.target_url} responds")]
+        return [ok("cluster", f"{self.settings.target} responds")]
 
 
 @pytest.fixture
 def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Settings:
     register_plugin(monkeypatch, "warrener.targets", "echo", f"{__name__}:EchoProvider")
-    return Settings(state=tmp_path, target="cloud", target_url="echo://cluster")
+    return Settings(state=tmp_path, target_name="cloud", target="echo://cluster")
 
 
 def plan_job(target: Json, *argv: str) -> Json:
@@ -158,7 +158,7 @@ async def test_doctor_runs_checks_and_test_job_of_plugin(settings: Settings) -> 
 
 
 async def test_doctor_reports_missing_plugin(tmp_path: Path) -> None:
-    (finding,) = await check_target_host(Settings(state=tmp_path, target_url="missing://cluster"))
+    (finding,) = await check_target_host(Settings(state=tmp_path, target="missing://cluster"))
     assert finding.status is DoctorCheckStatus.FAULT
     assert "No target type named 'missing' is installed" in finding.message
 
@@ -172,5 +172,5 @@ async def test_example_in_documentation_runs_job(tmp_path: Path, monkeypatch: py
     exec(source, vars(module))
     register_plugin(monkeypatch, "warrener.targets", "nice", "warrener_nice:NiceProvider")
     spec = plan_job({"type": "nice", "config": {"niceness": 19}}, "nice")
-    _, stdout = await run_job(Settings(state=tmp_path, target_url="nice://"), spec)
+    _, stdout = await run_job(Settings(state=tmp_path, target="nice://"), spec)
     assert int(stdout) == min(os.nice(0) + 19, 19)  # `nice` adds to the niceness of the test process.

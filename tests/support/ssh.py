@@ -72,7 +72,7 @@ def make_remote_target(client: Path, port: int, overrides: Mapping[str, Any]) ->
 def make_ssh_settings(directory: Path, server: SshServer | None = None, **more: Any) -> Settings:
     """Return the settings for a worker that runs its jobs over SSH, in the subdirectory `there` of `directory`."""
     server = server or get_shared_sshd()
-    ssh_settings = {"ssh": server.client, "target_url": f"ssh://127.0.0.1:{server.port}{directory}/there"}
+    ssh_settings = {"ssh": server.client, "target": f"ssh://127.0.0.1:{server.port}{directory}/there"}
     return Settings(**{"state": directory, "target_python": sys.executable, **ssh_settings, **more})
 
 

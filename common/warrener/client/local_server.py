@@ -45,7 +45,7 @@ from warrener.client.state_directory import ControlConnection, ServerMode, Serve
 from warrener.config.config_file import Configuration, ConfiguredValue, get_user_config_path
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
 
-SHARED_SETTINGS = ("slots", "batch_system", "batch_options", "target_url")
+SHARED_SETTINGS = ("slots", "batch_options", "target")
 """The settings that decide where and how jobs run. A server tells its clients their values."""
 _SERVER_OPTIONS = ("-P", "-m", "warrener_services.cli.launch.embedded")
 """With -P, a file of the project, such as `queue.py`, cannot replace a module that the server imports."""

@@ -23,6 +23,7 @@ from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSett
 
 from warrener.config.base import PRESETS, ByteSize, CommaList, CommonSettings, OptionalName, OptionalPath, Retention
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
+from warrener.config.target_address import LOCAL_TYPE, TargetAddress, parse_target_address
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import is_valid_name
 from warrener.core.redaction import SECRET_NAME_PATTERN, SECRET_PREFIX, is_secret_reference
@@ -33,10 +34,6 @@ from warrener.plugins import PluginGroup
 from warrener.scheduling.placement import DEFAULT_PLACEMENT_STRATEGY
 from warrener.scheduling.retries import LeaseDuration, PositiveDuration
 
-_TARGET_URL = re.compile(
-    r"(?P<scheme>[a-z][a-z0-9+.-]*)://([A-Za-z0-9._-]+@)?(?P<host>[A-Za-z0-9._-]*)(:(?P<port>[0-9]{1,5}))?"
-    r"(?P<path>/(?!~)\S*)?"
-)
 _HOST_PATTERN = r"([A-Za-z0-9._-]+|\[[0-9A-Fa-f]*:[0-9A-Fa-f:]+\])"
 _UI_LISTEN_URL = re.compile(rf"http://{_HOST_PATTERN}:(?P<port>[0-9]{{1,5}})")
 _PUBLIC_URL = re.compile(
@@ -58,8 +55,8 @@ class WorkerSettings(CommonSettings):
 
     More slots use the host better when tasks spend their time waiting, but too many make the host swap.
     """
-    target: OptionalName = ""
-    """The target that this job worker serves.
+    target_name: OptionalName = ""
+    """The name of the target that this job worker serves.
 
     The worker runs only jobs that specify this target, such as `target: hpc`. By default, it runs the jobs that specify
     no target.
@@ -67,16 +64,16 @@ class WorkerSettings(CommonSettings):
     account: OptionalName = ""
     """The account that this worker uses on a target where each owner has a separate account.
 
-    The worker runs only that account's jobs. It logs in as that user, unless `WARRENER_TARGET_URL` specifies another.
+    The worker runs only that account's jobs. It logs in as that user, unless `WARRENER_TARGET` specifies another.
     """
-    target_url: str = ""
-    """The SSH host and directory in which this worker runs its jobs, such as `ssh://hpc.example.org/scratch/warrener`.
+    target: str = LOCAL_TYPE
+    """Where jobs run: `local`, `slurm`, `ssh://HOST`, `slurm+ssh://HOST`, or the name or URL scheme of a plug-in.
 
-    To specify a user and a port, write `ssh://ada@hpc.example.org:2222/…`. Plug-ins add other URL schemes. By
-    default, jobs run on the worker's host.
+    To specify a user, a port and a directory, write `ssh://ada@hpc.example.org:2222/scratch/warrener`. With Slurm,
+    `WARRENER_SLOTS` limits how many jobs may be queued or running there.
     """
     target_python: str = "python3"
-    """The name or path of Python 3.11 or newer on the host given by `WARRENER_TARGET_URL`."""
+    """The name or path of Python 3.11 or newer on the host given by `WARRENER_TARGET`."""
     other_sites: CommaList = ()
     """The SSH URLs through which this job worker reaches sites whose file system it does not share.
 
@@ -85,11 +82,6 @@ class WorkerSettings(CommonSettings):
     """
     other_sites_python: str = "python3"
     """The name or path of Python 3.11 or newer on the hosts given by `WARRENER_OTHER_SITES`."""
-    batch_system: OptionalName = ""
-    """The batch system that runs this worker's jobs: `slurm` or the name of a plug-in. The default is none.
-
-    With a batch system, `WARRENER_SLOTS` limits how many jobs may be queued or running there.
-    """
     batch_options: str = ""
     """Additional command-line options for every batch submission, such as `--partition=long --account=chemistry`."""
     inherit_env: bool = False
@@ -160,6 +152,11 @@ class WorkerSettings(CommonSettings):
     """
 
     @property
+    def target_address(self) -> TargetAddress:
+        """The parts of `target`."""
+        return parse_target_address(self.target)
+
+    @property
     def site_urls(self) -> dict[str, str]:
         """The SSH URLs of the other sites, by site name."""
         return dict(entry.split("=", 1) for entry in self.other_sites)
@@ -167,14 +164,17 @@ class WorkerSettings(CommonSettings):
     @field_validator("other_sites")
     @classmethod
     def _validate_other_sites(cls, entries: tuple[str, ...]) -> tuple[str, ...]:
-        urls = {name: _match_target_url(url) for name, _, url in (entry.partition("=") for entry in entries)}
+        try:
+            urls = {name: parse_target_address(url) for name, _, url in (entry.partition("=") for entry in entries)}
+        except ValueError:
+            urls = {}
         if len(urls) < len(entries) or not all(
-            is_valid_name(name) and url and url["host"] and (url["path"] or "/") != "/" for name, url in urls.items()
+            is_valid_name(name) and url.host and url.directory.startswith("/") for name, url in urls.items()
         ):
             raise ValueError(
                 "write SITE=ssh://USER@HOST/DIRECTORY once for each site, where DIRECTORY is its WARRENER_SITE_ROOT"
             )
-        if len({url["scheme"] for url in urls.values() if url}) > 1:
+        if len({url.type for url in urls.values()}) > 1:
             raise ValueError("use the same URL scheme for all sites")
         return entries
 
@@ -195,9 +195,9 @@ class WorkerSettings(CommonSettings):
             raise ValueError("list each device once, as in CUDA_VISIBLE_DEVICES: 0,1")
         return names
 
-    @field_validator("target")
+    @field_validator("target_name")
     @classmethod
-    def _validate_target(cls, text: str) -> str:
+    def _validate_target_name(cls, text: str) -> str:
         if text and not is_target_name(text):
             raise ValueError("a target name must not contain --; use WARRENER_ACCOUNT to select an account")
         return text
@@ -205,18 +205,17 @@ class WorkerSettings(CommonSettings):
     @field_validator("account")
     @classmethod
     def _validate_account(cls, text: str, info: ValidationInfo) -> str:
-        target = info.data.get("target", "")
+        target = info.data.get("target_name", "")
         if text and (target in ("", LOCAL_TARGET) or not is_valid_name(qualify_with_account(target, text))):
             raise ValueError(
-                "an account belongs to a target; set WARRENER_TARGET too, and use the names from the targets file"
+                "an account belongs to a target; set WARRENER_TARGET_NAME too, with the names from the targets file"
             )
         return text
 
-    @field_validator("target_url")
+    @field_validator("target")
     @classmethod
-    def _validate_target_url(cls, text: str) -> str:
-        if text and not _match_target_url(text):
-            raise ValueError("write a URL such as ssh://USER@HOST:PORT/DIRECTORY, with an absolute directory path")
+    def _validate_target(cls, text: str) -> str:
+        parse_target_address(text := text or LOCAL_TYPE)
         return text
 
     @field_validator("batch_options")
@@ -228,15 +227,6 @@ class WorkerSettings(CommonSettings):
                 f"{args[0]!r} is not an option; write options as on a command line, such as --partition=long"
             )
         return text
-
-
-def _match_target_url(url: str) -> re.Match[str] | None:
-    """Match a target's URL against the syntax that all target types share, or return `None` if it is invalid.
-
-    The URL must not contain a password, or a path relative to `~`.
-    """
-    found = _TARGET_URL.fullmatch(url)
-    return found if found and 0 < int(found["port"] or 1) < 2**16 else None
 
 
 def _parse_stage_roots(value: object) -> object:

@@ -21,7 +21,7 @@ from warrener.core.task_kinds import SITE_BOUND_KINDS, TaskKind
 
 TaskQueue = NewType("TaskQueue", str)
 
-LOCAL_TARGET = "here"
+LOCAL_TARGET = "local"
 """The target of jobs that do not specify one."""
 
 ACCOUNT_SEPARATOR = "--"
@@ -47,7 +47,7 @@ def get_app_queue(app: str) -> TaskQueue:
 
 
 def get_job_queue(target: str | None) -> TaskQueue:
-    """Return the task queue for a target's jobs. `None` and `here` both select the default job queue."""
+    """Return the task queue for a target's jobs. `None` and `local` both select the default job queue."""
     return TaskQueue(TaskKind.JOB.value if target in (None, LOCAL_TARGET) else f"{TaskKind.JOB}.{target}")
 
 

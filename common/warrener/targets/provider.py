@@ -13,7 +13,6 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path
 from typing import Any, ClassVar, Final, Protocol
-from urllib.parse import urlsplit
 
 from pydantic import BaseModel, ConfigDict
 
@@ -33,7 +32,6 @@ from warrener.targets.cgroups import find_cgroups
 from warrener.targets.host_checks import HostCommandResult, evaluate_host, get_base_env, inspect_host, run_command
 from warrener.targets.local import LocalTarget
 
-LOCAL_TYPE: Final = "local"
 HOST_SUBJECT: Final = "job host"
 """The subject of the finding that says whether the target can be reached."""
 CHECK_TIMEOUT_S: Final = 20.0
@@ -105,7 +103,7 @@ class TargetProvider(ABC, AsyncCloseable):
     connect to anything. It raises `InvalidSettingsError` if the settings do not suit this type of target.
 
     Attributes:
-        settings: The worker's settings. `settings.target_url` says where the target is.
+        settings: The worker's settings. `settings.target_address` says where the target is.
         worker: The worker's name. Workers with the same name are standbys for each other.
         site: The directories as the jobs see them. The default is the worker's own site.
     """
@@ -202,11 +200,6 @@ class TargetProvider(ABC, AsyncCloseable):
 
 
 TARGET_PROVIDERS: Final = PluginGroup[TargetProvider]("warrener.targets", "target type", TargetProvider)
-
-
-def get_target_type(settings: Settings) -> str:
-    """Return the name of a worker's target plug-in: the scheme of its target URL, or its batch system, or `local`."""
-    return urlsplit(settings.target_url).scheme or settings.batch_system or LOCAL_TYPE
 
 
 def format_command_error(result: HostCommandResult) -> str:

@@ -14,9 +14,9 @@ Users only refer to targets and applications by name.
     applications:
       gromacs:
         hpc: {modules: [gromacs/2024], argv: [gmx]}
-        here: {argv: [/opt/gmx]}
+        local: {argv: [/opt/gmx]}
 
-`here` is the target of jobs that do not name one. The file does not say how a worker connects to its target; that
+`local` is the target of jobs that do not name one. The file does not say how a worker connects to its target; that
 belongs in the worker's settings.
 
 This module also checks jobs against the file: the targets and applications that a job names must exist, and its
@@ -82,9 +82,7 @@ if TYPE_CHECKING:
 MAX_TARGETS_FILE_BYTES = 256 * 1024
 """The maximum size of the targets file as JSON."""
 
-_WORKER_SETTING_HINT = (
-    "belongs in the settings of this target's workers (WARRENER_TARGET_URL, WARRENER_BATCH_SYSTEM); remove it"
-)
+_WORKER_SETTING_HINT = "belongs in the settings of this target's workers (WARRENER_TARGET); remove it"
 _UNSUPPORTED_HINT = "is not supported yet; remove it"
 _MISPLACED_FIELD_HINTS = {
     **dict.fromkeys(
@@ -234,7 +232,7 @@ class TargetsConfig(SpecModel):
         return bool(self.targets or self.applications)
 
     def get_target(self, name: str) -> TargetSpec | None:
-        """Return the target with this name, or None if there is none. The target `here` always exists."""
+        """Return the target with this name, or None if there is none. The target `local` always exists."""
         return self.targets.get(name, TargetSpec() if name == LOCAL_TARGET or not self else None)
 
 
@@ -589,7 +587,7 @@ def _validate_options(
                 "targets file, and apply it with `warrener admin targets apply FILE`"
             )
             if not targets_config:
-                remedy += '. For your own cluster, set `batch_system = "slurm"` in warrener.toml instead'
+                remedy += '. For your own cluster, set `target = "slurm"` in warrener.toml instead'
             yield ValidationProblem(
                 option_path, f"jobs on {name}{_format_target_hint(name)} cannot set {option}; {offers}. {remedy}"
             )

@@ -1,4 +1,4 @@
-"""The target plug-ins `slurm`, for a worker on a login node, and `ssh`, for a host with or without Slurm."""
+"""The target plug-ins `slurm`, for a worker on a login node, and `ssh` and `slurm+ssh`, for a remote host."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from random import SystemRandom
 from typing import Any
-from urllib.parse import urlsplit
 
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding, ok, skipped, warning
@@ -44,7 +43,7 @@ class _HpcTargetProvider(TargetProvider):
 
     def __init__(self, settings: Settings, worker: WorkerName) -> None:
         super().__init__(settings, worker)
-        self.supports_batch_options = bool(settings.batch_system)
+        self.supports_batch_options = self._uses_slurm = settings.target_address.type.startswith("slurm")
         self._batch_options = shlex.split(settings.batch_options)
         self._orphan_after_s = None if settings.orphan_after == "never" else settings.orphan_after.total_seconds()
 
@@ -53,10 +52,10 @@ class _HpcTargetProvider(TargetProvider):
         """Return the object that runs diagnostic queries on the host that runs the jobs."""
 
     async def check(self) -> Sequence[DoctorFinding]:
-        probe, url = await self._get_probe(), self.settings.target_url
+        probe, url = await self._get_probe(), self.settings.target
         facts, started_s = await probe.get_host_facts(), time.time()
         record = await probe.read_active_record(self.worker)
-        where = f"{url} responds in {(time.time() - started_s) * 1000:.0f} ms" if url else "this host"
+        where = f"{url} responds in {(time.time() - started_s) * 1000:.0f} ms" if self.is_remote else "this host"
         findings = [ok(HOST_SUBJECT, f"{where}; jobs run as {facts.user}, under Python {facts.python}")]
         if probe.channel is not None and probe.channel.banner_bytes:
             message = (
@@ -66,12 +65,12 @@ class _HpcTargetProvider(TargetProvider):
             findings.append(warning("login shell", message, "make them print only in interactive shells"))
         findings += evaluate_host(facts, self.site.root, started_s)
         findings.append(_evaluate_active_worker(self.worker, record))
-        if self.settings.batch_system:
+        if self._uses_slurm:
             findings += [finding async for finding in check_slurm(probe, facts.uid, self.settings.slots)]
         return findings
 
     async def check_jobs(self, job: Job, options: Mapping[str, Sequence[str]]) -> Sequence[DoctorFinding]:
-        if not self.settings.batch_system:
+        if not self._uses_slurm:
             return []
         findings = check_slurm_options(await self._get_probe(), job, options, self._batch_options)
         return [finding async for finding in findings]
@@ -84,8 +83,10 @@ class SlurmTargetProvider(_HpcTargetProvider):
     """Submits jobs to Slurm from a login node, which shares the site's directory with the compute nodes."""
 
     def __init__(self, settings: Settings, worker: WorkerName) -> None:
-        if settings.target_url:
-            raise InvalidSettingsError("WARRENER_TARGET_URL: Slurm has no URL; set WARRENER_BATCH_SYSTEM=slurm instead")
+        if settings.target != "slurm":
+            raise InvalidSettingsError(
+                f"the target {settings.target} is invalid; write slurm on a login node, or slurm+ssh://HOST elsewhere"
+            )
         super().__init__(settings, worker)
         self._lease_dir = FailoverLeaseDirectory(self.site.failover_dir / worker, self._orphan_after_s)
 
@@ -110,19 +111,12 @@ class SshTargetProvider(_HpcTargetProvider):
     is_remote = True
 
     def __init__(self, settings: Settings, worker: WorkerName) -> None:
-        url = urlsplit(settings.target_url)
-        if not url.hostname or url.path in ("", "/"):
-            raise InvalidSettingsError(
-                "WARRENER_TARGET_URL: write ssh://HOST/DIRECTORY or ssh://USER@HOST:PORT/DIRECTORY, "
-                "with an absolute directory path"
-            )
-        if settings.batch_system not in ("", "slurm"):
-            raise InvalidSettingsError("WARRENER_BATCH_SYSTEM: only slurm can be used over SSH")
+        url = settings.target_address
+        if not url.host or not url.directory.startswith("/"):
+            raise InvalidSettingsError(f"the target {settings.target} is incomplete; write {url.type}://HOST/DIRECTORY")
         super().__init__(settings, worker)
-        self.site = SiteLayout(settings.site, Path(url.path))
-        self._pool = SshConnectionPool(
-            settings.ssh_dir, key=settings.ssh_key_file, user=url.username or settings.account
-        )
+        self.site = SiteLayout(settings.site, Path(url.directory))
+        self._pool = SshConnectionPool(settings.ssh_dir, key=settings.ssh_key_file, user=url.user or settings.account)
         self._probe: TargetProbe | None = None
 
     async def create_target(self) -> Target:
@@ -131,7 +125,7 @@ class SshTargetProvider(_HpcTargetProvider):
         connect = self.build_connector(
             worker=self.worker,
             orphan_after_s=self._orphan_after_s,
-            batch_system=self.settings.batch_system,
+            batch_system="slurm" if self._uses_slurm else "",
             options=self._batch_options,
             env={},
             timeouts={},
@@ -158,7 +152,7 @@ class SshTargetProvider(_HpcTargetProvider):
 
     def build_connector(self, **helper_options: Any) -> ChannelFactory:
         """Return a function that starts a Warrener helper process on the SSH host and opens an RPC channel to it."""
-        return build_url_connector(self._pool, self.settings.target_url, self.settings.target_python, **helper_options)
+        return build_url_connector(self._pool, self.settings.target, self.settings.target_python, **helper_options)
 
     async def _get_probe(self) -> TargetProbe:
         if self._probe is None:

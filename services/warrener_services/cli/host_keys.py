@@ -68,12 +68,12 @@ def verify_and_pin_host_key(settings: Settings, name: str, fingerprint: str, *, 
 
 
 def _resolve_host(settings: Settings, name: str) -> SshHost:
-    is_own = settings.target_url and name in ("", settings.target or LOCAL_TARGET)
-    url = settings.target_url if is_own else settings.site_urls.get(name)
+    is_own = settings.target_address.host and name in ("", settings.target_name or LOCAL_TARGET)
+    url = settings.target if is_own else settings.site_urls.get(name)
     found = _HOST_PATTERN.fullmatch((urlsplit(url).netloc if url else name).lower())
     if found is None or int(found[2] or 0) > _MAX_PORT:
         raise InvalidRequestError(
-            "specify a HOST, a HOST:PORT or a site from WARRENER_OTHER_SITES, or set WARRENER_TARGET_URL"
+            "specify a HOST, a HOST:PORT or a site from WARRENER_OTHER_SITES, or set WARRENER_TARGET"
         )
     return found[1], int(found[2]) if found[2] else None
 

@@ -12,7 +12,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import LOCAL_TARGET, qualify_with_account
 from warrener.targets.base import Target
 from warrener.targets.host_checks import get_base_env
-from warrener.targets.provider import TARGET_PROVIDERS, CrossSiteStager, TargetProvider, get_target_type
+from warrener.targets.provider import TARGET_PROVIDERS, CrossSiteStager, TargetProvider
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.startup import get_site, get_worker_name
 from warrener_services.job_submission.cache_attempts import CacheProber
@@ -23,7 +23,8 @@ from warrener_services.job_submission.file_stager import JobFileStager
 
 def get_served_targets(settings: Settings) -> tuple[str, ...]:
     """Return the name of the target whose jobs this worker accepts, or an empty tuple for the local target."""
-    return () if settings.target in ("", LOCAL_TARGET) else (qualify_with_account(settings.target, settings.account),)
+    name = settings.target_name
+    return () if name in ("", LOCAL_TARGET) else (qualify_with_account(name, settings.account),)
 
 
 def create_provider(settings: Settings) -> TargetProvider:
@@ -34,7 +35,7 @@ def create_provider(settings: Settings) -> TargetProvider:
         InvalidSettingsError: If the plug-in rejects the settings.
     """
     worker = get_worker_name(settings, TaskKind.JOB, get_served_targets(settings))
-    return TARGET_PROVIDERS.load(get_target_type(settings))(settings, worker)
+    return TARGET_PROVIDERS.load(settings.target_address.type)(settings, worker)
 
 
 def open_cross_site_stager(provider: TargetProvider) -> AbstractAsyncContextManager[CrossSiteStager | None]:

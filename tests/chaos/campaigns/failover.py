@@ -55,7 +55,7 @@ class FailoverGroup:
 
     def __init__(self, directory: Path, size: int = 3, slurm: SlurmServer | None = None, sites: int = 1) -> None:
         settings = {"WARRENER_LEASE": f"{LEASE_S:g}s", "WARRENER_SHARD_LEASE": "4s", "WARRENER_DISPATCH_TIMEOUT": "15s"}
-        settings["WARRENER_BATCH_SYSTEM"] = "slurm" if slurm else ""
+        self._scheme = "slurm+ssh" if slurm else "ssh"
         login: dict[str, Any] = {"SetEnv": f"SLURM_CONF={slurm.env['SLURM_CONF']}"} if slurm else {}
         self.remote_dir, self.size, self.sites = directory / "there", size, sites
         self.fleet = LocalInstallation(directory / "fleet", settings={**settings, "PYTHONPATH": _PATH})
@@ -101,10 +101,11 @@ class FailoverGroup:
             return
         self.fleet.run(
             name, [*_UNSHARE_PREFIX, sys.executable, "-m", "warrener_services.job_submission"],
-            WARRENER_WORKER=self.get_worker_name(n), WARRENER_TARGET="" if self.sites == 1 else self.get_worker_name(n),
+            WARRENER_WORKER=self.get_worker_name(n),
+            WARRENER_TARGET_NAME="" if self.sites == 1 else self.get_worker_name(n),
             WARRENER_HOST=f"host-{n}", WARRENER_SLOTS="50", WARRENER_INPUT_CACHE_SIZE="20MB",
             WARRENER_SSH=str(self.sshd.client), WARRENER_TARGET_PYTHON=sys.executable,
-            WARRENER_TARGET_URL=f"ssh://127.0.0.1:{self.proxies[n].port}{self.get_remote_dir(n)}",
+            WARRENER_TARGET=f"{self._scheme}://127.0.0.1:{self.proxies[n].port}{self.get_remote_dir(n)}",
         )  # fmt: skip
 
     def kill(self, n: int, *, wipe_disk: bool = False) -> None:

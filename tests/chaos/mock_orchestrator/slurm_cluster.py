@@ -31,7 +31,7 @@ async def start_faulty_cluster(directory: Path, rng: Random) -> AsyncIterator[Lo
     slurm = SlurmServer(directory / "slurm", cpus=64, extra_config={"MessageTimeout": 2})
     sshd = SshServer(directory / "sshd", SetEnv=f"SLURM_CONF={slurm.env['SLURM_CONF']}")
     settings = {
-        "WARRENER_BATCH_SYSTEM": "slurm", "WARRENER_TARGET_URL": f"ssh://{HOST}:{sshd.port}{directory}/there",
+        "WARRENER_TARGET": f"slurm+ssh://{HOST}:{sshd.port}{directory}/there",
         "WARRENER_TARGET_PYTHON": sys.executable, "WARRENER_SSH": str(sshd.client), "WARRENER_SLOTS": "50",
         "WARRENER_STAGE_ROOTS": str(directory),
     }  # fmt: skip

@@ -180,7 +180,7 @@ TARGETS = """
 targets:
   hpc: {max: {cpus: 8}, options: {partition: [batch, gpu]}}
 applications:
-  plot: {hpc: {argv: [plot]}, here: {argv: [plot]}}
+  plot: {hpc: {argv: [plot]}, local: {argv: [plot]}}
 """
 
 
@@ -193,10 +193,10 @@ async def test_targets_can_be_dry_run_applied_listed_and_shown(run_cli: CliInvok
     assert "Version 1 applies" in (await run_cli("admin", "targets", "apply", str(file))).stdout
     assert "No changes" in (await run_cli("admin", "targets", "apply", str(file))).stdout
     table = " ".join((await run_cli("admin", "targets", "list")).stdout.split())
-    assert "hpc cpus 8 partition batch, gpu plot here plot" in table
+    assert "hpc cpus 8 partition batch, gpu plot local plot" in table
     assert parse_json_output(await run_cli("admin", "targets", "list", "--json"))["version"] == 1
     assert "cpus: 8" in (await run_cli("admin", "targets", "show", "hpc")).stdout
-    assert parse_json_output(await run_cli("admin", "targets", "show", "here", "--json"))["applications"] == {
+    assert parse_json_output(await run_cli("admin", "targets", "show", "local", "--json"))["applications"] == {
         "plot": {"argv": ["plot"]}
     }
     assert "did you mean 'hpc'" in str((await run_cli("admin", "targets", "show", "hpcc")).exception)

@@ -200,13 +200,13 @@ def test_task_eventually_fails_if_only_it_reports_target_down(events_harness: Ev
 
 def test_manually_opened_circuit_stays_open_until_manually_closed(events_harness: EventsHarness) -> None:
     events_harness.add_workers(make_job_worker("j"))
-    events_harness.client.open_circuit("target:here")
+    events_harness.client.open_circuit("target:local")
     events_harness.advance_and_settle()
     run = events_harness.start_run({"a": job()})
     events_harness.advance_and_settle(hours=1)
     events_harness.advance_and_settle()
     assert events_harness.get_task(run).state == "ready"
-    events_harness.client.close_circuit("target:here")
+    events_harness.client.close_circuit("target:local")
     events_harness.advance_and_settle()
     assert events_harness.get_task(run).state == "dispatched"
 
@@ -255,7 +255,7 @@ def test_job_that_cannot_reach_its_host_opens_circuit_and_acts_as_probe(
         if n == 5:
             run = events_harness.start_run({"a": job()})
         heartbeat(message="refused", is_target_down=True)
-    assert "blocked: target:here down since" in events_harness.explain(run)
+    assert "blocked: target:local down since" in events_harness.explain(run)
     events_harness.deliver(worker.report(grant)) if by_report else heartbeat()
     events_harness.advance_and_settle()
     assert (events_harness.get_task(run).state, events_harness.client.list_circuits()) == ("dispatched", [])

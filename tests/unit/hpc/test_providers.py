@@ -15,9 +15,9 @@ from warrener_services.job_submission.factory import create_provider
     ("values", "expected"),
     [
         ({}, LocalTargetProvider),
-        ({"batch_system": "slurm"}, SlurmTargetProvider),
-        ({"target_url": "ssh://hpc/scratch"}, SshTargetProvider),
-        ({"target_url": "ssh://hpc/scratch", "batch_system": "slurm"}, SshTargetProvider),
+        ({"target": "slurm"}, SlurmTargetProvider),
+        ({"target": "ssh://hpc/scratch"}, SshTargetProvider),
+        ({"target": "slurm+ssh://hpc/scratch"}, SshTargetProvider),
     ],
 )
 def test_settings_select_provider(values: dict[str, str], expected: type) -> None:
@@ -25,15 +25,13 @@ def test_settings_select_provider(values: dict[str, str], expected: type) -> Non
 
 
 @pytest.mark.parametrize(
-    ("values", "variable"),
+    ("values", "advice"),
     [
-        ({"target_url": "ssh://hpc"}, "TARGET_URL"),
-        ({"target_url": "ssh:///scratch"}, "TARGET_URL"),
-        ({"target_url": "slurm://hpc"}, "TARGET_URL"),
-        ({"batch_system": "ssh"}, "TARGET_URL"),
-        ({"target_url": "ssh://hpc/scratch", "batch_system": "pbs"}, "BATCH_SYSTEM"),
+        ({"target": "ssh:///scratch"}, "ssh://HOST"),
+        ({"target": "slurm://hpc"}, "ssh://HOST"),
+        ({"target": "ssh"}, "ssh://HOST"),
     ],
 )
-def test_invalid_setting_is_named(values: dict[str, str], variable: str) -> None:
-    with pytest.raises(InvalidSettingsError, match=f"^WARRENER_{variable}: "):
+def test_invalid_target_is_explained(values: dict[str, str], advice: str) -> None:
+    with pytest.raises(InvalidSettingsError, match=advice):
         create_provider(Settings(**values))

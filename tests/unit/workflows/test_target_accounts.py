@@ -57,7 +57,7 @@ def test_job_cannot_select_account_through_target_name(config):
     ({"hpc": HPC | {"account": "service"}}, "requires `account: per owner`"),
     ({"hpc": HPC | {"accounts": {}}}, "needs the account of each owner"),
     ({"hpc": HPC | {"accounts": {"ada": "a.#"}}}, "is not a valid account name"),
-    ({"here": HPC}, "needs its own name"),
+    ({"local": HPC}, "needs its own name"),
     ({"hpc": HPC, "hpc--ada42": {}}, "is not a valid target name"),
 ])  # fmt: skip
 def test_invalid_account_configuration_is_rejected(targets, description):
@@ -69,5 +69,7 @@ def test_invalid_account_configuration_is_rejected(targets, description):
     ("target", "account", "faults"), [("hpc", "chem", 0), ("hpc", "", 1), ("plain", "", 0), ("plain", "chem", 1)]
 )
 def test_doctor_warns_of_trusted_owners_and_reports_mismatched_account(target, account, faults):
-    found = [finding.status for finding in evaluate_accounts(TARGETS_CONFIG, Settings(target=target, account=account))]
+    found = [
+        finding.status for finding in evaluate_accounts(TARGETS_CONFIG, Settings(target_name=target, account=account))
+    ]
     assert (found.count("warning"), found.count("fault")) == (1, faults)

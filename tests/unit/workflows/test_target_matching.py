@@ -35,7 +35,7 @@ TARGETS_CONFIG = parse_targets_config(
             "plain": {},
         },
         "applications": {
-            "gromacs": {"hpc": {"modules": ["gromacs/2024"], "argv": ["gmx"]}, "here": {"argv": ["/opt/gmx", "-q"]}}
+            "gromacs": {"hpc": {"modules": ["gromacs/2024"], "argv": ["gmx"]}, "local": {"argv": ["/opt/gmx", "-q"]}}
         },
     }
 )
@@ -63,7 +63,7 @@ def test_application_is_resolved_to_its_command_on_target():
     assert (spec.application, spec.args) == (None, ())
 
 
-@pytest.mark.parametrize("target", [{}, {"target": "here"}])
+@pytest.mark.parametrize("target", [{}, {"target": "local"}])
 def test_application_can_be_defined_for_default_target(target):
     task = planned({"application": "gromacs", **target})
     assert task.spec["argv"] == ["/opt/gmx", "-q"]
@@ -91,7 +91,7 @@ def test_plan_is_unchanged_without_targets_file():
 "did you mean 'hpc'?")),
         ({"application": "gromax"}, ("application: there is no application 'gromax' in this installation; "
 "did you mean 'gromacs'?")),
-        ({"application": "gromacs", "target": "plain"}, ("application: gromacs is available on here and hpc, "
+        ({"application": "gromacs", "target": "plain"}, ("application: gromacs is available on hpc and local, "
 "not on plain")),
         (
             {"argv": ["a"], "target": "hpc", "options": {"partition": "gpuu"}},
@@ -122,8 +122,8 @@ def test_any_option_is_accepted_only_where_that_is_allowed():
     task = planned(job, parse_targets_config({"allow_any_options": True}))
     assert JobSpec.model_validate(json.loads(task.spec_json)).options == {"partition": "main"}
     (problem,) = get_problems(job, EMPTY_TARGETS_CONFIG)
-    assert "`options: {partition: [main]}` under `targets: here:`" in problem
-    assert 'set `batch_system = "slurm"` in warrener.toml' in problem
+    assert "`options: {partition: [main]}` under `targets: local:`" in problem
+    assert 'set `target = "slurm"` in warrener.toml' in problem
 
 
 def test_timeout_over_time_limit_of_target_is_rejected():
@@ -295,8 +295,8 @@ PARALLEL = parse_targets_config({"targets": {"hpc": {"max": {"nodes": 4, "tasks"
 
 
 @pytest.mark.parametrize(("job", "description"), [
-    ({"resources": {"nodes": 2}}, "resources.nodes: 2 exceeds the maximum per job on here: 1"),
-    ({"resources": {"tasks": 2}}, "resources.tasks: 2 exceeds the maximum per job on here: 1"),
+    ({"resources": {"nodes": 2}}, "resources.nodes: 2 exceeds the maximum per job on local: 1"),
+    ({"resources": {"tasks": 2}}, "resources.tasks: 2 exceeds the maximum per job on local: 1"),
     ({"target": "hpc", "resources": {"nodes": 5}}, "5 exceeds the maximum per job on hpc: 4"),
     ({"target": "hpc", "resources": {"nodes": 3, "tasks": 2}}, "3 nodes need at least 3 tasks"),
     ({"target": "hpc", "options": {"gpu": "a100"}}, "a GPU type is set, but no GPUs are requested"),
@@ -315,5 +315,5 @@ def test_parallel_job_is_accepted_within_limits_or_without_targets_file(config):
 
 @pytest.mark.parametrize(("resources", "description"), [({"tasks": 8}, "1 per node"), ({"tasks": 1}, "2 nodes need")])
 def test_task_count_of_job_is_checked_against_default_nodes(resources, description):
-    config = parse_targets_config({"targets": {"here": {"defaults": {"nodes": 2}, "max": {"nodes": 8}}}})
+    config = parse_targets_config({"targets": {"local": {"defaults": {"nodes": 2}, "max": {"nodes": 8}}}})
     assert description in get_problems({"argv": ["x"], "resources": resources}, config)[0]

@@ -13,7 +13,7 @@ HPC = {
     "options": {"partition": ["batch", "gpu"], "account": ["chem1"]},
     "init": ["source /etc/profile.d/modules.sh"],
 }
-GROMACS = {"hpc": {"modules": ["gromacs/2024"], "argv": ["gmx"]}, "here": {"argv": ["/opt/gmx"]}}
+GROMACS = {"hpc": {"modules": ["gromacs/2024"], "argv": ["gmx"]}, "local": {"argv": ["/opt/gmx"]}}
 
 
 def get_problems(value):
@@ -30,7 +30,7 @@ def test_valid_file_is_parsed():
     found = parse_targets_config({"targets": {"hpc": HPC}, "applications": {"gromacs": GROMACS}})
     assert found.targets["hpc"].options["partition"] == ("batch", "gpu")
     assert found.targets["hpc"].default_resources == {"cpus": 1, "memory": 2 * 1024**3}
-    assert found.applications["gromacs"]["here"].argv == ("/opt/gmx",)
+    assert found.applications["gromacs"]["local"].argv == ("/opt/gmx",)
 
 
 @pytest.mark.parametrize("value", [None, {}, {"targets": {}}])
@@ -73,9 +73,9 @@ def test_only_known_options_can_be_offered():
 
 @pytest.mark.parametrize("module", ["a; rm -rf ~", "-f", "a b", "a'b", "$(id)", "a\nb", "a//b", "/a", "a/", "a:b", ""])
 def test_module_name_cannot_contain_shell_syntax(module):
-    programs = {"p": {"here": {"argv": ["p"], "modules": [module]}}}
+    programs = {"p": {"local": {"argv": ["p"], "modules": [module]}}}
     (description,) = get_problems({"applications": programs})
-    assert description.startswith("applications.p.here.modules")
+    assert description.startswith("applications.p.local.modules")
 
 
 @pytest.mark.parametrize("line", ["a\nb", "a\rb", "a\x1b[2Jb", "", " ", "x" * 501])
@@ -91,7 +91,7 @@ def test_unimplemented_fields_are_rejected_by_name(token):
 
 def test_connection_field_error_points_to_worker_setting():
     (description,) = hpc(reach={"ssh": "login.example.org"})
-    assert "WARRENER_TARGET_URL" in description
+    assert "WARRENER_TARGET" in description
 
 
 def test_maximum_requires_default_that_does_not_exceed_it():

@@ -6,8 +6,8 @@ import shlex
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
-from urllib.parse import urlsplit
 
+from warrener.config.target_address import parse_target_address
 from warrener.core.errors import UnavailableError, describe_error, explain_connection_error
 from warrener.ssh.connections import SshConnectionPool, SshHost
 from warrener_plugins.hpc.remote.bootstrap import BOOTSTRAP_SCRIPT
@@ -19,8 +19,8 @@ _COMMAND = '-I -u -c "import sys; exec(sys.stdin.buffer.read(int(sys.stdin.buffe
 
 def build_url_connector(hosts: SshConnectionPool, url: str, python: str, **options: Any) -> ChannelFactory:
     """Return a function that opens a channel to the host and directory of a URL (`ssh://host/directory`)."""
-    parts = urlsplit(url)
-    return build_ssh_connector(hosts, (parts.hostname or "", parts.port), python, {"root": parts.path, **options})
+    parts = parse_target_address(url)
+    return build_ssh_connector(hosts, (parts.host, parts.port), python, {"root": parts.directory, **options})
 
 
 def build_ssh_connector(

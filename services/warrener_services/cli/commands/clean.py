@@ -89,7 +89,7 @@ def clean_site(
         raise InvalidRequestError("cannot ask for confirmation here: use --yes to delete, or --dry-run to preview")
     provider = create_provider(settings) if on_target else None
     remote = provider if provider is not None and provider.is_remote else None
-    where = settings.target_url if remote else str(settings.site_dir)
+    where = settings.target if remote else str(settings.site_dir)
     with _open_cleaner(settings, remote) as cleaner:
         try:
             free_bytes = cleaner.get_free_bytes()
@@ -143,7 +143,7 @@ def _open_cleaner(settings: Settings, remote: TargetProvider | None) -> Iterator
             try:
                 cleaner = wait(stack.enter_async_context(remote.open_cleaner(get_statuses, wait)))
                 if cleaner is None:
-                    raise InvalidRequestError(f"{settings.target_url} keeps no files, so there is nothing to clean")
+                    raise InvalidRequestError(f"{settings.target} keeps no files, so there is nothing to clean")
                 yield cleaner
             finally:
                 wait(stack.aclose())

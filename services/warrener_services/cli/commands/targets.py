@@ -56,7 +56,7 @@ Workflows refer to the entries of the targets file: [bold]{application: gromacs,
 targets = create_group("Manage the machines and clusters that run jobs.", _EPILOG)
 
 
-TargetArgument = Annotated[str, typer.Argument(metavar="NAME", help="A target, or `here` for jobs without a target.")]
+TargetArgument = Annotated[str, typer.Argument(metavar="NAME", help="A target, or `local` for jobs without a target.")]
 OwnTargetArgument = Annotated[
     str | None, typer.Argument(metavar="NAME", help="Default: the target in this worker's settings.")
 ]
@@ -236,9 +236,9 @@ def _load_target_settings(name: str | None) -> Settings:
 
     configure_logs("error")
     settings = read_settings(Settings)
-    if name not in (None, own := settings.target or LOCAL_TARGET):
+    if name not in (None, own := settings.target_name or LOCAL_TARGET):
         raise InvalidRequestError(
             f"the current settings are for the target {own}, not {format_name(name or '')}; run this on the "
-            "host of that target's worker, with its WARRENER_TARGET, WARRENER_TARGET_URL and WARRENER_BATCH_SYSTEM"
+            "host of that target's worker, with its WARRENER_TARGET_NAME and WARRENER_TARGET"
         )
     return settings

@@ -108,8 +108,8 @@ async def check_executables(settings: Settings) -> list[DoctorFinding]:
 
 async def check_resource_limits(settings: Settings) -> list[DoctorFinding]:
     """Check which of the resources that jobs request, such as memory and cores, this host can enforce."""
-    if settings.batch_system:
-        return [skipped("resources", "the batch system enforces the jobs' resource limits")]
+    if not settings.target_address.is_local:
+        return [skipped("resources", "the target enforces the jobs' resource limits")]
     return [await asyncio.to_thread(_inspect_cgroups, settings.cgroup)]
 
 

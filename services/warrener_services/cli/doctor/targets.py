@@ -25,7 +25,7 @@ from warrener.core.task_queues import LOCAL_TARGET
 from warrener.plugins import PluginError
 from warrener.scheduling.alerts import to_single_line
 from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobPostponed, Target
-from warrener.targets.provider import HOST_SUBJECT, LOCAL_TYPE, TargetProvider, format_command_error, get_target_type
+from warrener.targets.provider import HOST_SUBJECT, TargetProvider, format_command_error
 from warrener.workflows.spec.task_kinds import TargetSetupSpec
 from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig, TargetSpec, parse_targets_config
 from warrener_services.cli.formatting.terminal import print_stderr
@@ -46,7 +46,7 @@ def evaluate_accounts(targets_config: TargetsConfig, settings: Settings) -> Iter
             )
         else:
             yield ok(subject, f"all jobs on target {name} run under one account, and can read one another's files")
-        if name == settings.target and settings.account not in (target.accounts.values() or ("",)):
+        if name == settings.target_name and settings.account not in (target.accounts.values() or ("",)):
             remedy = "set WARRENER_ACCOUNT to one of its `accounts`" if target.accounts else "unset WARRENER_ACCOUNT"
             yield fault(subject, f"a worker with these settings would receive no jobs for {name}", remedy)
 
@@ -157,7 +157,7 @@ async def _evaluate_test_job(
 
 async def check_target_host(settings: Settings) -> list[DoctorFinding]:
     """Check the host on which this worker's jobs run, and its access to other sites, skipping the slow checks."""
-    if get_target_type(settings) == LOCAL_TYPE:  # The checks of this host cover the local target.
+    if settings.target_address.is_local:  # The checks of this host cover the local target.
         return [
             skipped(HOST_SUBJECT, "jobs run on their worker's host, without a batch system"),
             *await _check_other_sites(create_provider(settings)),
@@ -187,7 +187,7 @@ async def check_target(
     try:
         provider = create_provider(settings)
     except (InvalidSettingsError, PluginError) as error:
-        yield fault(HOST_SUBJECT, str(error), "check WARRENER_TARGET_URL and WARRENER_BATCH_SYSTEM")
+        yield fault(HOST_SUBJECT, str(error), "check WARRENER_TARGET")
         return
     async with provider:
         for finding in await _check_other_sites(provider):
@@ -218,7 +218,7 @@ async def _check_against_targets_file(
     provider: TargetProvider, job_timeout_s: float | None
 ) -> AsyncIterator[DoctorFinding]:
     settings = provider.settings
-    name, targets_config = settings.target or LOCAL_TARGET, EMPTY_TARGETS_CONFIG
+    name, targets_config = settings.target_name or LOCAL_TARGET, EMPTY_TARGETS_CONFIG
     try:
         targets_config = await _fetch_targets_config(settings)
     except WarrenerError as error:
@@ -249,14 +249,14 @@ async def _check_against_targets_file(
 
 def _evaluate_target_type(provider: TargetProvider, name: str, target: TargetSpec) -> Iterator[DoctorFinding]:
     """Yield a fault for each part of a target's definition that this worker cannot honour, such as batch options."""
-    if target.type not in (None, own_type := get_target_type(provider.settings)):
+    if target.type not in (None, own_type := provider.settings.target_address.type):
         message = f"the type of {name} is {target.type}, but this worker's target has the type {own_type}"
-        yield fault("targets file", message, "correct WARRENER_TARGET_URL, WARRENER_BATCH_SYSTEM or the file")
+        yield fault("targets file", message, "correct WARRENER_TARGET or the file")
     if not provider.supports_batch_options and (
         target.options or max(target.max.nodes or 1, target.max.tasks or 1) > 1
     ):
         message = f"it allows options, or several nodes or tasks, on {name}, but this worker has no batch system"
-        yield fault("targets file", message, "set WARRENER_BATCH_SYSTEM, or remove them from the file")
+        yield fault("targets file", message, "set WARRENER_TARGET to a batch system, or remove them from the file")
 
 
 async def _fetch_targets_config(settings: Settings) -> TargetsConfig:

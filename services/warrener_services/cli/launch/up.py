@@ -19,7 +19,6 @@ from importlib.metadata import version
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, NamedTuple
-from urllib.parse import urlsplit
 
 from warrener.broker.factory import open_broker
 from warrener.client import state_directory as states
@@ -167,7 +166,7 @@ def run_embedded(claim: ServerClaim, control: ControlServer, state: Path, projec
     if claim.record.mode == "read-only":
         return _run(settings, claim, control, (), ())
     exit_code = _run(settings, claim, control, (), _load_plugin_workers(settings, ()))
-    if not (settings.batch_system or settings.target_url):
+    if settings.target_address.is_local:
         from warrener.targets.local import stop_all_jobs
 
         asyncio.run(stop_all_jobs(SiteLayout(settings.site, settings.site_dir).attempts_dir))
@@ -411,7 +410,7 @@ async def _open_database(settings: Settings, mode: states.ServerMode) -> AsyncIt
             hint = f"To start afresh, without the earlier runs and the cache, delete {settings.state}"
             raise InvalidSettingsError(f"{str(error).rstrip('.')}. {hint}") from error
         # The user's own batch system decides what the user may request there.
-        defaults = {"allow_any_options": True} if settings.batch_system else None
+        defaults = None if settings.target_address.is_local else {"allow_any_options": True}
         if mode != "read-only" or defaults:  # A dry run needs them too.
             await store.transact(lambda tx: tx.targets.set_default(defaults, datetime.now(UTC)))
         yield store
@@ -549,12 +548,9 @@ def format_banner(
 
 
 def _describe_job_target(settings: Settings) -> str:
-    url = urlsplit(settings.target_url)
-    host = f"on {url.hostname} over SSH" if url.scheme == "ssh" else f"on {settings.target_url or 'this machine'}"
-    if not settings.batch_system:
-        return f"run {host}"
-    options = f", with {settings.batch_options}" if settings.batch_options else ""
-    return f"are submitted to {settings.batch_system.capitalize()} {host}{options}"
+    if settings.target_address.is_local:
+        return "run on this machine"
+    return f"run on {settings.target}" + (f", with {settings.batch_options}" if settings.batch_options else "")
 
 
 def _format_functions(app: Worker) -> str:

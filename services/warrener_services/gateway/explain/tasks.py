@@ -543,7 +543,7 @@ def _suggest_resume(workers: Sequence[WorkerView]) -> str:
 def _suggest_worker_start(task: TaskRow) -> str:
     _, _, app = task.task_queue.partition(".")
     if app and task.kind == TaskKind.JOB:
-        settings = f"WARRENER_TARGET={app.replace(ACCOUNT_SEPARATOR, ' WARRENER_ACCOUNT=', 1)}"
+        settings = f"WARRENER_TARGET_NAME={app.replace(ACCOUNT_SEPARATOR, ' WARRENER_ACCOUNT=', 1)}"
         return f"start `warrener serve {SERVICE_BY_KIND[task.kind]}`, or `warrener up`, with {settings}"
     spec = task.parse_spec()
     if app and spec.get("template", spec).get("function") == f"{app}.{LAUNCH_FUNCTION}":

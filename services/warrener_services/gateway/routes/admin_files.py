@@ -60,7 +60,7 @@ async def get_targets(gateway: GatewayDep) -> TargetsFileView:
 
 
 def _build_target_views(file: Mapping[str, Json]) -> list[TargetView]:
-    """Summarize the targets of an applied file, including `here` if an application is defined for it."""
+    """Summarize the targets of an applied file, including `local` if an application is defined for it."""
     config = targets_config.parse_targets_config(file, is_applied=True)
     views = []
     for name in dict.fromkeys([*config.targets, *(name for places in config.applications.values() for name in places)]):

@@ -70,7 +70,7 @@ def test_paused_target_gets_no_jobs_until_resumed(harness: SchedulerHarness, wor
 
 
 def test_pausing_default_target_stops_jobs_without_target(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    harness.drain("target", "here")
+    harness.drain("target", "local")
     harness.advance(seconds=1)
     assert worker.slot_limits == [0]
     assert harness.get_task(harness.submit({"a": job()})).state == TaskState.READY

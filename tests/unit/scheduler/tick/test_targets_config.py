@@ -97,7 +97,7 @@ def test_new_targets_file_does_not_change_existing_jobs_of_revised_run(
 ) -> None:
     tasks = {"a": job(), "b": job(needs=["a"])}
     run = submit_run(harness, tasks)
-    apply(harness, 1, targets={"here": HPC})
+    apply(harness, 1, targets={"local": HPC})
     more = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks | {"c": job(needs=["b"])}})
     harness.transact(
         lambda tx: tx.write(ChangeSet(runs=RunChanges(definitions=[build_definition_row(more, harness.now)])))
@@ -110,14 +110,14 @@ def test_new_targets_file_does_not_change_existing_jobs_of_revised_run(
 def test_rerun_task_fails_with_reason_if_its_application_was_removed(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:
-    apply(harness, 1, targets={"here": HPC}, applications={"sim": {"here": {"argv": ["sim"]}}})
+    apply(harness, 1, targets={"local": HPC}, applications={"sim": {"local": {"argv": ["sim"]}}})
     run = harness.submit(
         {"a": job(), "b": {"job": {"application": "sim", "args": ["{{ tasks.a.output.n }}"]}, "needs": ["a"]}}
     )
     complete_job(harness, worker, "a", {"n": 1})
     assert harness.last_dispatch("b").body["argv"] == ["sim", "1"]
     complete_job(harness, worker, "b")
-    apply(harness, 2, targets={"here": HPC})
+    apply(harness, 2, targets={"local": HPC})
     assert send_command(harness, run, "rerun", tasks=["a"]) is None
     complete_job(harness, worker, "a", {"n": 2})
     harness.advance(seconds=1)

@@ -1,0 +1,59 @@
+"""Parses the setting `target`, which says where jobs run. This module imports only the standard library."""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+from urllib.parse import unquote
+
+LOCAL_TYPE = "local"
+TARGET_FORMS = "local, slurm, ssh://HOST or slurm+ssh://HOST, where HOST can also be USER@HOST:PORT/DIRECTORY"
+_PATTERN = re.compile(
+    r"(?P<type>[a-z][a-z0-9+.-]*)"
+    r"(://((?P<user>\w[\w.@-]*)@)?(?P<host>\w[\w.-]*|\[[0-9A-Fa-f:]+\])?(:(?P<port>[0-9]{1,5}))?(?P<path>/.*)?)?",
+    re.ASCII,
+)
+
+
+class TargetAddress(NamedTuple):
+    """The parts of a target such as `slurm` or `slurm+ssh://ada@hpc:2222/scratch/ada`.
+
+    Attributes:
+        type: The name of the target's plug-in, which is the scheme of a URL.
+        user: The login name, or an empty string.
+        host: The host name or SSH alias in its original case, or an empty string.
+        port: The port, if there is one.
+        directory: An absolute path, a path that starts with `~`, or an empty string. Percent escapes are decoded.
+    """
+
+    type: str
+    user: str = ""
+    host: str = ""
+    port: int | None = None
+    directory: str = ""
+
+    @property
+    def is_local(self) -> bool:
+        """Whether jobs are processes on the worker's host."""
+        return self.type == LOCAL_TYPE
+
+
+def parse_target_address(text: str) -> TargetAddress:
+    """Split a target into its parts. Whether its plug-in exists is not checked.
+
+    Raises:
+        ValueError: If the syntax is invalid. The message omits the text, which may contain a password.
+    """
+    found = _PATTERN.fullmatch(text)
+    if found is None or not 0 < int(found["port"] or 1) < 2**16:
+        raise ValueError(f"write {TARGET_FORMS}")
+    directory = unquote(found["path"] or "").rstrip("/")
+    if not directory.isprintable():
+        raise ValueError("the directory must not contain control characters")
+    return TargetAddress(
+        found["type"],
+        found["user"] or "",
+        (found["host"] or "").strip("[]"),
+        int(found["port"]) if found["port"] else None,
+        directory[1:] if directory.startswith("/~") else directory,
+    )
