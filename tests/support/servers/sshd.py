@@ -24,8 +24,12 @@ _PACKAGES = "openssh-server"
 class SshServer:
     """An SSH server that accepts the current user. The `client` directory holds `known_hosts`, `config` and a key."""
 
-    def __init__(self, directory: Path, *, with_sftp: bool = True, **extra_config: str) -> None:
-        """Prepare a server. `extra_config` holds additional settings for sshd_config."""
+    def __init__(self, directory: Path, *, with_sftp: bool = True, user: str = "", **extra_config: str) -> None:
+        """Prepare a server. `extra_config` holds additional settings for sshd_config.
+
+        Clients log in as `user`, who must be able to read `directory`, or else as the current user.
+        """
+        self._user = user or getpass.getuser()
         self.directory, self.client, self.port = directory, directory / "client", find_free_port()
         extra_config = {"Subsystem": "sftp internal-sftp", **extra_config} if with_sftp else extra_config
         self._extra_config = "".join(f"{name} {value}\n" for name, value in extra_config.items())
@@ -63,7 +67,7 @@ class SshServer:
         (self.directory / "authorized_keys").write_text((self.client / "id_ed25519.pub").read_text())
         host_key = (self.directory / "host_key.pub").read_text()
         (self.client / "known_hosts").write_text(f"[{HOST}]:{self.port} {host_key}")
-        (self.client / "config").write_text(f"Host *\n  User {getpass.getuser()}\n")
+        (self.client / "config").write_text(f"Host *\n  User {self._user}\n")
         (self.directory / "sshd_config").write_text(
             f"ListenAddress {HOST}\nPort {self.port}\nHostKey {self.directory}/host_key\nPidFile none\nUsePAM no\n"
             f"StrictModes no\nPermitRootLogin yes\nPasswordAuthentication no\n"
