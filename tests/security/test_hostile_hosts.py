@@ -46,7 +46,7 @@ def file(name: str, kind: str = "file", mode: int = 0o777, link: str = "") -> li
 async def fetch(worker: JobExecutorHarness, *files: list[Any]) -> None:
     """Download the job output `out` from a host that offers these files."""
     carried = JobFileStager(
-        target(cache_outputs=lambda: list(files), fetch=lambda: ""), worker.site, SiteLayout("there", Path("/there"))
+        target(cache_outputs=lambda: list(files), fetch=lambda: b""), worker.site, SiteLayout("there", Path("/there"))
     )
     await carried.download_outputs(worker.make_assignment(outputs=["out"]).dispatch, ["out"])
 

@@ -1,10 +1,16 @@
-"""Encodes jobs and their states as JSON, and JSON messages as frames. Both sides run the same version of this code."""
+"""Encodes jobs and their states as JSON, and messages as frames. Both sides run the same version of this code.
+
+A frame is a length followed by that many bytes of JSON. If the message contains `bytes` values, the JSON is followed by
+a line with a random key, and then by those values, unencoded and in order. In the JSON, `{KEY: LENGTH}` stands for each
+of them. The key is random so that no mapping from a workflow can be mistaken for such a value.
+"""
 
 from __future__ import annotations
 
+import io
 import json
+import os
 import struct
-from base64 import b64encode
 from dataclasses import fields
 from pathlib import Path
 from typing import Any
@@ -15,7 +21,6 @@ from warrener.targets.base import (
     BeforeCommand,
     CheckpointConfig,
     Job,
-    JobOutputChunk,
     JobResources,
     JobStatus,
 )
@@ -29,9 +34,39 @@ _PARTS = {"before": BeforeCommand, "after": AfterCommand, "checkpoint": Checkpoi
 
 
 def encode_frame(payload: object) -> bytes:
-    """Encode a message as JSON with a length prefix."""
-    data = json.dumps(payload).encode()
-    return FRAME_LENGTH.pack(len(data)) + data
+    """Encode JSON-compatible data, which may also contain `bytes`, as a frame with its length prefix."""
+    key, attachments = os.urandom(8).hex(), list[bytes]()
+
+    def attach(value: object) -> dict[str, int]:
+        attachments.append(require_bytes(value))
+        return {key: len(attachments[-1])}
+
+    parts = [json.dumps(payload, default=attach).encode()]
+    if attachments:
+        parts += [f"\n{key}\n".encode(), *attachments]
+    return b"".join([FRAME_LENGTH.pack(sum(map(len, parts))), *parts])
+
+
+def decode_frame(frame: bytes) -> Any:
+    """Decode a frame without its length prefix. Raises `ValueError` or `TypeError` if it is malformed."""
+    stream = io.BytesIO(frame)
+    text, key = stream.readline(), stream.readline().decode().strip()
+
+    def restore(value: dict[str, Any]) -> object:
+        if key not in value:
+            return value
+        if len(data := stream.read(value[key])) != value[key]:
+            raise ValueError("the frame is shorter than its binary values")
+        return data
+
+    return json.loads(text, object_hook=restore if key else None)
+
+
+def require_bytes(value: object) -> bytes:
+    """Return a value if it is `bytes`, and raise `TypeError` otherwise."""
+    if not isinstance(value, bytes):
+        raise TypeError(f"expected bytes, not {type(value).__name__}")
+    return value
 
 
 def encode_job(job: Job) -> dict[str, Any]:
@@ -54,11 +89,6 @@ def encode_state(state: JobStatus) -> list[Any]:
     """Convert a job status to its class name and its fields."""
     payload = state if isinstance(state, tuple) else {field.name: getattr(state, field.name) for field in fields(state)}
     return [type(state).__name__, payload]
-
-
-def encode_chunks(chunks: list[JobOutputChunk]) -> list[Any]:
-    """Convert output chunks to JSON-compatible data, using base64 because they may be binary."""
-    return [(chunk.stream, b64encode(chunk.data).decode(), chunk.missing_bytes) for chunk in chunks]
 
 
 def decode_ref(payload: list[Any]) -> AttemptRef:

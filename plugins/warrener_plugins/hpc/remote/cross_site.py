@@ -10,7 +10,6 @@ import asyncio
 import re
 import shutil
 import time
-from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -39,6 +38,7 @@ from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import DiskFullError
 from warrener.targets.provider import CrossSiteStager
+from warrener_plugins.hpc.remote.codec import require_bytes
 from warrener_plugins.hpc.remote.file_cache import DEFAULT_CACHE_BYTES, JobFileCache, read_file_chunk
 from warrener_plugins.hpc.remote.rpc_channel import translate_protocol_errors
 from warrener_plugins.hpc.remote.site_client import (
@@ -216,7 +216,7 @@ class SshCrossSiteStager(CrossSiteStager):
                 async with site.chunk_semaphore:
                     response = await site.run_step("read", job, file.name, at, length)
                     with translate_protocol_errors():
-                        chunk = b64decode(response)[:length]
+                        chunk = require_bytes(response)[:length]
                     await self._run_in_pool(self._cache.write, directory, file.sha256, at, chunk)
                 if len(chunk) < length:
                     break
@@ -253,7 +253,7 @@ class SshCrossSiteStager(CrossSiteStager):
         for at in _get_chunk_offsets(arrived[file], file):
             async with site.chunk_semaphore:
                 chunk = await self._run_in_pool(read_file_chunk, directory, file.name, at, _CHUNK_BYTES)
-                await site.run_step("write", job, file, at, b64encode(chunk).decode())
+                await site.run_step("write", job, file, at, chunk)
             progress.update(file, at + len(chunk))
 
 

@@ -155,7 +155,7 @@ class RemoteHelperRpcChannel:
                 (length,) = codec.FRAME_LENGTH.unpack(await self._reader.readexactly(codec.FRAME_LENGTH.size))
                 if length > codec.MAX_FRAME_BYTES:
                     break
-                self._resolve_response(json.loads(await self._reader.readexactly(length)))
+                self._resolve_response(codec.decode_frame(await self._reader.readexactly(length)))
         except Exception as error:  # noqa: BLE001 - every transport has its own exception types
             log.info("connection to a remote host lost", reason=describe_error(error))
         finally:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import sys
 from collections.abc import Awaitable, Callable
@@ -35,7 +34,7 @@ async def _serve(handler: object, response_fd: int) -> None:
     while True:
         try:
             (length,) = codec.FRAME_LENGTH.unpack(await reader.readexactly(codec.FRAME_LENGTH.size))
-            request = json.loads(await reader.readexactly(length))
+            request = codec.decode_frame(await reader.readexactly(length))
         except asyncio.IncompleteReadError:
             break
         request_id = request["id"]

@@ -17,7 +17,6 @@ import hashlib
 import os
 import shutil
 import time
-from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -136,12 +135,12 @@ class _CrossSiteAttemptFiles:
         )
         return list(hashed)
 
-    def read(self, name: str, at: int, max_bytes: int) -> str:
+    def read(self, name: str, at: int, max_bytes: int) -> bytes:
         directory = self._run_dir
         with suppress(FileNotFoundError):
             source = self._get_source_link(name).readlink()
             directory, name = source.parent, source.name
-        return b64encode(read_file_chunk(directory, name, at, max_bytes)).decode()
+        return read_file_chunk(directory, name, at, max_bytes)
 
     def _get_source_link(self, name: str) -> Path:
         return self._work_dir.directory / f"{hashlib.sha256(os.fsencode(name)).hexdigest()}.source"
@@ -165,9 +164,9 @@ class _CrossSiteAttemptFiles:
             raise DiskFullError(f"{free} free at site {self._site.name}, {format_binary_size(incoming_bytes)} needed")
         return {file.name: at for file, at in missing.items()}
 
-    def write(self, raw_file: list[Any], at: int, data: str) -> None:
+    def write(self, raw_file: list[Any], at: int, chunk: bytes) -> None:
         """Write a chunk of an output. After the last chunk, keep the file if its digest matches, or else delete it."""
-        file, chunk = JobFile(*raw_file), b64decode(data)
+        file = JobFile(*raw_file)
         part = _get_partial_file(file)
         with self._lock_work_dir() as directory:
             try:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-from base64 import b64decode, b64encode
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -175,7 +174,7 @@ class RemoteTarget:
                 for at in offsets:
                     async with self._chunk_semaphore:
                         chunk = await asyncio.to_thread(os.pread, source, _CHUNK_BYTES, at)
-                        await change("write", at=at, data=b64encode(chunk).decode())
+                        await change("write", at=at, data=chunk)
                     on_progress(at + len(chunk))
                 if await change("finish"):
                     return
@@ -188,7 +187,9 @@ class RemoteTarget:
                 payload = await self._call_with_retry(
                     "fetch", directory=str(directory), name=file.name, at=at, max_bytes=_CHUNK_BYTES
                 )
-            if not (chunk := b64decode(payload)):
+            with translate_protocol_errors():
+                chunk = codec.require_bytes(payload)
+            if not chunk:
                 return  # The file has shrunk. The caller's verification detects that.
             at += len(chunk)
             yield chunk
@@ -253,7 +254,9 @@ class RemoteOutputReader:
     def read(self, max_bytes: int) -> Sequence[JobOutputChunk]:
         chunks, self._position = self._call_blocking("read", position=self._position, max_bytes=max_bytes)
         return [
-            JobOutputChunk("stderr" if stream == "stderr" else "stdout", b64decode(data)[:max_bytes], int(missing))
+            JobOutputChunk(
+                "stderr" if stream == "stderr" else "stdout", codec.require_bytes(data)[:max_bytes], int(missing)
+            )
             for stream, data, missing in chunks
         ]
 
@@ -261,8 +264,8 @@ class RemoteOutputReader:
         self._position = self._call_blocking("skip_to_tail", position=self._position, tail_bytes=tail_bytes)
 
     def read_result(self, max_bytes: int) -> bytes | None:
-        payload: str | None = self._call_blocking("read_result", max_bytes=max_bytes)
-        return None if payload is None else payload.encode("latin-1")
+        payload = self._call_blocking("read_result", max_bytes=max_bytes)
+        return None if payload is None else codec.require_bytes(payload)
 
     def read_progress(self) -> str:
         return str(self._call_blocking("read_progress"))[:_MAX_PROGRESS_CHARS]

@@ -6,7 +6,6 @@ The jobs keep running after that, because runners and batch systems need neither
 from __future__ import annotations
 
 import asyncio
-from base64 import b64decode, b64encode
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -71,7 +70,7 @@ class _TargetRpcHandler:
     async def write_active_record(self, payload: str) -> Any:
         return await self._lease_dir.write_active_record(payload)
 
-    async def start(self, ref: list[Any], job: dict[str, Any], metadata: str) -> Any:
+    async def start(self, ref: list[Any], job: dict[str, Any], metadata: bytes) -> Any:
         parsed_job = codec.decode_job(job)
         parsed_job = replace(parsed_job, env={**get_base_env(), **parsed_job.env})
         result = await self._target.start(codec.decode_ref(ref), parsed_job, metadata=metadata)
@@ -111,7 +110,7 @@ class _TargetRpcHandler:
     async def read(self, ref: list[Any], position: list[Any] | None, max_bytes: int) -> Any:
         reader = self._create_reader(ref, position)
         pieces = await asyncio.to_thread(reader.read, max_bytes)
-        return codec.encode_chunks(list(pieces)), reader.position
+        return [(piece.stream, piece.data, piece.missing_bytes) for piece in pieces], reader.position
 
     async def skip_to_tail(self, ref: list[Any], position: list[Any] | None, tail_bytes: int) -> Any:
         reader = self._create_reader(ref, position)
@@ -119,8 +118,7 @@ class _TargetRpcHandler:
         return reader.position
 
     async def read_result(self, ref: list[Any], max_bytes: int) -> Any:
-        found = await asyncio.to_thread(self._create_reader(ref, None).read_result, max_bytes)
-        return None if found is None else found.decode("latin-1")
+        return await asyncio.to_thread(self._create_reader(ref, None).read_result, max_bytes)
 
     async def read_progress(self, ref: list[Any]) -> str:
         return await asyncio.to_thread(self._create_reader(ref, None).read_progress)
@@ -135,13 +133,13 @@ class _TargetRpcHandler:
         return await self._apply_fenced(self._files.get_received_bytes, directory, sha256)
 
     async def write(self, directory: str, sha256: str, at: int, data: str) -> None:
-        await self._apply_fenced(self._files.write, directory, sha256, at, b64decode(data))
+        await self._apply_fenced(self._files.write, directory, sha256, at, data)
 
     async def finish(self, directory: str, sha256: str) -> Any:
         return await self._apply_fenced(self._files.finish, directory, sha256)
 
-    async def fetch(self, directory: str, name: str, at: int, max_bytes: int) -> str:
-        return b64encode(await asyncio.to_thread(read_file_chunk, Path(directory), name, at, max_bytes)).decode()
+    async def fetch(self, directory: str, name: str, at: int, max_bytes: int) -> bytes:
+        return await asyncio.to_thread(read_file_chunk, Path(directory), name, at, max_bytes)
 
     async def _apply_fenced(self, change: Callable[..., Any], directory: str, *args: Any) -> Any:
         """Run a file operation in a thread. Raise `FencedError` instead if a standby worker has replaced the caller."""
