@@ -15,6 +15,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 from itertools import islice
 from typing import Literal, NamedTuple, TextIO, TypeVar
 
@@ -42,8 +43,8 @@ STREAMS: tuple[Literal["stdout"], Literal["stderr"]] = ("stdout", "stderr")
 
 _POLL_S = 1.0
 """The longest time between two updates. New output does not end a long poll, so it is fetched this often."""
-_FIRST_PAUSE_S, _PAUSE_S = 0.005, 0.1
-"""The pause between polls starts short, so that it does not delay the end of a short run."""
+_MIN_PAUSE_S, _PAUSE_PER_LISTED_TASK_S = 0.1, 0.003
+"""An update takes about 0.3 ms of CPU time per listed task. The pause keeps that to a tenth of one core."""
 _EXPLAIN_AFTER_S, _EXPLAIN_EVERY_S = 3.0, 5.0
 _MAX_EXPLAINED = 5
 _COUNTS_EVERY_S = 10.0
@@ -205,12 +206,12 @@ class RunFollower:
                 self._on_progress(RunProgress(detail, notices, lines, waits.reasons, waits.needs, problem, waits.stuck))
             return detail
 
-        pause_s = _FIRST_PAUSE_S
         while not (detail := self.retry(poll)).is_finished:
             etag = detail.etag
             # A large run changes constantly, and counting its tasks takes the server longer.
-            time.sleep(pause_s + min(detail.task_count / 25_000, 4))
-            pause_s = min(2 * pause_s, _PAUSE_S)
+            counting_pause_s = min(detail.task_count / 25_000, 4)
+            pause_s = _MIN_PAUSE_S + _PAUSE_PER_LISTED_TASK_S * len(detail.tasks) + counting_pause_s
+            self.retry(partial(self.client.has_finished, run, wait_s=pause_s))
         return detail
 
 

@@ -161,6 +161,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     dry_run = blocking(_CombinedClientApi.dry_run)
     get_run = blocking(_CombinedClientApi.get_run)
     list_runs = blocking(_CombinedClientApi.list_runs)
+    has_finished = blocking(_CombinedClientApi.has_finished)
     get_status = blocking(_CombinedClientApi.get_status)
     get_archived_run = blocking(_CombinedClientApi.get_archived_run)
     get_outputs = blocking(_CombinedClientApi.get_outputs)

@@ -14,7 +14,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Literal
 
 from warrener.client.endpoints.base import ClientApiBase
-from warrener.client.requests import TIMEOUT_S, HttpRequest, as_list, build_path
+from warrener.client.requests import TIMEOUT_S, HttpRequest, as_list, build_path, build_results_request
 from warrener.client.responses import parse_view
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json, dump_json
@@ -96,6 +96,10 @@ class RunQueryApi(ClientApiBase):
             found, before = [*found, *page.runs], page.next
             if before is None or len(found) >= limit:
                 return self._parse("runs.RunPage", {"runs": found, "next": before, "searched_until": None})
+
+    async def has_finished(self, run: str, *, wait_s: float = 0) -> bool:
+        """Return whether a run has finished, after waiting up to `wait_s` seconds for that. Its tasks are not read."""
+        return bool(await self._connection.send(build_results_request([run], wait_s, outputs=False)))
 
     async def get_status(
         self,
