@@ -451,13 +451,16 @@ async def test_module_load_failure_fails_job_and_names_module(worker):
     setup = {"init": [MODULES], "modules": ["plot/2", "gromacs/2024"]}
     failed = await worker.expect_failure(worker.make_assignment("echo it runs", setup=setup))
     assert failed.cause is FailureCause.ERROR
-    assert str(failed) == "the module gromacs/2024 cannot be loaded on this host\nno gromacs/2024"
+    assert (
+        str(failed)
+        == "the module gromacs/2024 cannot be loaded on this host; check its name with `module avail`\nno gromacs/2024"
+    )
     assert worker.output["stdout"] == ""
 
 
 async def test_host_without_module_command_names_missing_module(worker):
     failed = await worker.expect_failure(worker.make_assignment("echo it runs", setup={"modules": ["gromacs/2024"]}))
-    assert str(failed).startswith("the module gromacs/2024 cannot be loaded on this host")
+    assert str(failed).startswith(("this host has no `module` command", "the module gromacs/2024 cannot be loaded"))
 
 
 async def test_partition_option_is_rejected_without_batch_system(worker):

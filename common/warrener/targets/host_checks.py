@@ -20,7 +20,10 @@ from typing import Final, NamedTuple
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, warning
 from warrener.core.sizes import format_size
 
-INHERITED_ENV_VARS: Final = ("PATH", "HOME", "LANG", "TMPDIR")
+INHERITED_ENV_VARS: Final = (
+    *("PATH", "HOME", "LANG", "TMPDIR", "MODULEPATH", "MODULESHOME", "XDG_RUNTIME_DIR"),
+    *("DOCKER_HOST", "DOCKER_CONTEXT", "DOCKER_CONFIG", "CONTAINERS_CONF", "CONTAINERS_STORAGE_CONF"),
+)
 """The only variables that a job inherits from its host. Other variables may contain passwords."""
 _SHELL_ENV_VARS: Final = ("PWD", "OLDPWD", "SHLVL", "_")
 """The variables that describe the shell from which the worker was started, and would be wrong in a job."""

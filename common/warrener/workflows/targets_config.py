@@ -63,6 +63,7 @@ from warrener.core.validation_messages import (
 from warrener.plugins import PluginError
 from warrener.scheduling.retries import format_duration
 from warrener.scheduling.task_policy import TaskPolicy
+from warrener.targets.shell_setup import validate_module_name
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import MAX_PLAN_BYTES, RunPlan, TaskPlan
 from warrener.workflows.planning.target_settings import (
@@ -95,7 +96,6 @@ _APPLICATION_NAME_RULE = NameSyntaxRule(
     re.compile(APPLICATION_NAME_REGEX.strip("^$")),
     "an application name must have 1 to 64 letters, digits, ., _, + and -",
 )
-_MODULE_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]*(/[A-Za-z0-9_][A-Za-z0-9_.+-]*)*")
 _MAX_LINE_LENGTH = 500
 _MAX_ACCOUNT_LENGTH, _MAX_ACCOUNT_TARGET_LENGTH = 32, 20
 """The maximum lengths of an account's name and its target's name. Both become part of the worker's name."""
@@ -105,15 +105,6 @@ def _validate_line(value: str) -> str:
     """Validate a single line of text, without control characters that could affect a terminal or end a command."""
     if not value.strip() or len(value) > _MAX_LINE_LENGTH or not value.isprintable():
         raise ValueError(f"{format_name(value)!r} must be one line of 1 to {_MAX_LINE_LENGTH} visible characters")
-    return value
-
-
-def _validate_module(value: str) -> str:
-    if len(value) > _MAX_LINE_LENGTH or not _MODULE_PATTERN.fullmatch(value):
-        raise ValueError(
-            f"{format_name(value)!r} is not a valid module name such as gromacs/2024: use letters, digits, ., "
-            "_, +, - and /"
-        )
     return value
 
 
@@ -211,7 +202,7 @@ class InstalledApplicationSpec(SpecModel):
 
     argv: tuple[SingleLine, ...] = Field(min_length=1, max_length=100)
     """The start of the command. The job's arguments are appended to it."""
-    modules: tuple[Annotated[str, AfterValidator(_validate_module)], ...] = Field(default=(), max_length=20)
+    modules: tuple[Annotated[str, AfterValidator(validate_module_name)], ...] = Field(default=(), max_length=20)
 
 
 class TargetsConfig(SpecModel):

@@ -1,9 +1,4 @@
-"""Builds a `Job` from a job spec: its directory, its environment variables and its commands.
-
-A job may have a setup, which consists of shell lines to run and modules to load before each of its commands. Only
-administrators write the setup. A user's command is passed to the shell as arguments, and never becomes part of the
-script.
-"""
+"""Builds a `Job` from a job spec: its directory, its environment variables and its commands."""
 
 from __future__ import annotations
 
@@ -19,39 +14,17 @@ from warrener.fs.secrets import read_secret
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
 from warrener.targets.base import AfterCommand, BeforeCommand, CheckpointConfig, Job, JobFinished
+from warrener.targets.shell_setup import SETUP_ERROR_PREFIX, SETUP_FAILED_EXIT_CODE, wrap_with_setup
 from warrener.workflows.spec.task_kinds import JobSpec, TargetSetupSpec
 
 CHECKPOINTS_DIR = ".checkpoints"
 """The subdirectory of the run directory in which jobs save their state, under `<task number>/<first attempt>`."""
-_SETUP_FAILED_EXIT_CODE = 126
-_SETUP_ERROR_PREFIX = "warrener: "
 
 
-def wrap_with_setup(setup: TargetSetupSpec | None, argv: Sequence[str]) -> Sequence[str]:
-    """Return a command that runs the target's `init` shell lines, loads its modules, and then executes `argv`."""
-    argv = add_shell_fallback(argv)
-    if setup is None or not (setup.init or setup.modules):
-        return argv
-    # Each line is checked separately: `-e` would also apply inside sourced profiles, which are not written for it.
-    init = [line for number, text in enumerate(setup.init, 1) for line in (text, _build_init_check(number))]
-    loaded = [line for module in setup.modules for line in (f"module load {module}", _build_module_check(module))]
-    return ("bash", "-c", "\n".join(["set -o pipefail", *init, *loaded, 'exec "$@"']), "bash", *argv)
-
-
-def _build_init_check(number: int) -> str:
-    """Return the shell line that ends the job if the preceding `init` line has failed."""
-    message = f"{_SETUP_ERROR_PREFIX}init line {number} has failed; an administrator can correct it in the targets file"
-    return f"[ $? = 0 ] || {{ echo '{message}' >&2; exit {_SETUP_FAILED_EXIT_CODE}; }}"
-
-
-def _build_module_check(module: str) -> str:
-    """Return a shell line that ends the job unless an environment module is loaded.
-
-    The exit code of `module load` is not enough, because it can be 0 although nothing was loaded.
-    """
-    message = f"{_SETUP_ERROR_PREFIX}the module {module} cannot be loaded on this host"
-    fail = f"echo '{message}' >&2; exit {_SETUP_FAILED_EXIT_CODE}"
-    return f'case ":$LOADEDMODULES:" in *:{module}:*|*:{module}/*) ;; *) {fail};; esac'
+def _wrap_command(spec: JobSpec, argv: Sequence[str]) -> Sequence[str]:
+    """Return one of a job's commands with the shell setup that it needs."""
+    setup = spec.setup or TargetSetupSpec()
+    return wrap_with_setup(add_shell_fallback(argv), setup.init, setup.modules)
 
 
 def extract_setup_error(ended: JobFinished, stderr_tail: str) -> tuple[JobFinished, str]:
@@ -60,9 +33,9 @@ def extract_setup_error(ended: JobFinished, stderr_tail: str) -> tuple[JobFinish
     Both are returned unchanged if the job's setup did not fail.
     """
     others, _, last = stderr_tail.rpartition("\n")
-    if ended.exit_code != _SETUP_FAILED_EXIT_CODE or not last.startswith(_SETUP_ERROR_PREFIX):
+    if ended.exit_code != SETUP_FAILED_EXIT_CODE or not last.startswith(SETUP_ERROR_PREFIX):
         return ended, stderr_tail
-    return replace(ended, error=last.removeprefix(_SETUP_ERROR_PREFIX)), others
+    return replace(ended, error=last.removeprefix(SETUP_ERROR_PREFIX)), others
 
 
 def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[str, str], secrets: Path) -> Job:
@@ -89,16 +62,14 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
         task_env[CHECKPOINT_ENV_VAR] = str(directory / CHECKPOINTS_DIR / str(dispatch.n) / str(dispatch.first_attempt))
     secret = spec.secrets.keys() - task_env.keys() - {"WARRENER_OUTPUT", "WARRENER_PROGRESS"}
     return Job(
-        argv=wrap_with_setup(spec.setup, spec.argv),
+        argv=_wrap_command(spec, spec.argv),
         directory=directory,
         files=spec.files,
         subdirectories=_get_output_dirs(spec.outputs),
         env=env | task_env,
         secrets={name: read_secret(spec.secrets[name], secrets) for name in sorted(secret)},
         timeout_s=dispatch.timeout_s,
-        before=BeforeCommand(wrap_with_setup(spec.setup, spec.before.argv), spec.before.skip_exit)
-        if spec.before
-        else None,
+        before=BeforeCommand(_wrap_command(spec, spec.before.argv), spec.before.skip_exit) if spec.before else None,
         after=_build_after_command(spec),
         checkpoint=_build_checkpoint_config(spec),
         resources=spec.resources.to_resources(),
@@ -118,7 +89,7 @@ def _build_after_command(spec: JobSpec) -> AfterCommand | None:
     after = spec.after
     if after is None:
         return None
-    return AfterCommand(wrap_with_setup(spec.setup, after.argv), after.timeout.total_seconds(), after.always)
+    return AfterCommand(_wrap_command(spec, after.argv), after.timeout.total_seconds(), after.always)
 
 
 def _build_checkpoint_config(spec: JobSpec) -> CheckpointConfig | None:

@@ -11,7 +11,7 @@ from warrener.core.ids import InstanceId
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.targets.host_checks import get_base_env
+from warrener.targets.host_checks import INHERITED_ENV_VARS, get_base_env
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec
@@ -80,7 +80,7 @@ def test_secret_cannot_override_warrener_variables(tmp_path):
 
 def test_jobs_inherit_only_allowlisted_variables_from_worker(monkeypatch):
     monkeypatch.setenv("WARRENER_BROKER", "amqp://user:canary@host")
-    assert get_base_env().keys() <= {"PATH", "HOME", "LANG", "TMPDIR"}
+    assert get_base_env().keys() <= set(INHERITED_ENV_VARS)
 
 
 def test_invalid_job_spec_is_rejected_with_location():

@@ -26,11 +26,10 @@ from warrener.plugins import PluginError
 from warrener.scheduling.alerts import to_single_line
 from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobPostponed, Target
 from warrener.targets.provider import HOST_SUBJECT, TargetProvider, format_command_error
-from warrener.workflows.spec.task_kinds import TargetSetupSpec
+from warrener.targets.shell_setup import wrap_with_setup
 from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig, TargetSpec, parse_targets_config
 from warrener_services.cli.formatting.terminal import print_stderr
 from warrener_services.job_submission.factory import create_provider, open_cross_site_stager
-from warrener_services.job_submission.job_builder import wrap_with_setup
 
 _COMMAND_EXISTS_SCRIPT: Final = 'test -x "$(type -P "$0")" || { echo "there is no command $0" >&2; exit 1; }'
 
@@ -56,7 +55,7 @@ async def check_applications(
 ) -> AsyncIterator[DoctorFinding]:
     """Check that a target's `init` shell lines succeed, and that each of its applications is installed there."""
     if target.init:
-        result = await provider.run_command(wrap_with_setup(TargetSetupSpec(init=target.init), ["true"]))
+        result = await provider.run_command(wrap_with_setup(["true"], target.init))
         if result is None:
             return
         remedy = f"correct targets.{name}.init in the targets file"
@@ -67,9 +66,10 @@ async def check_applications(
         )
     for application, places in targets_config.applications.items():
         if (installed := places.get(name)) is not None:
-            setup = TargetSetupSpec(init=target.init, modules=installed.modules)
             result = await provider.run_command(
-                wrap_with_setup(setup, ["bash", "-c", _COMMAND_EXISTS_SCRIPT, installed.argv[0]])
+                wrap_with_setup(
+                    ["bash", "-c", _COMMAND_EXISTS_SCRIPT, installed.argv[0]], target.init, installed.modules
+                )
             )
             if result is None:
                 return
@@ -80,8 +80,6 @@ async def check_applications(
                     f"correct applications.{application}.{name} in the targets file, "
                     "unless it is installed only on the compute nodes"
                 )
-                if "module: command not found" in result.stderr:
-                    remedy = f"jobs have no login shell: add `source /etc/profile` to targets.{name}.init"
                 yield fault("application", f"{application}: {format_command_error(result)}", remedy)
 
 
