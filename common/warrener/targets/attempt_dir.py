@@ -284,6 +284,9 @@ def _encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
     if job.after is not None:
         records += [*(f"after={argument}" for argument in job.after.argv), f"after_timeout_s={job.after.timeout_s}"]
         records += ["after_always="] if job.after.always else []
+    if job.container is not None:
+        container = job.container._asdict() | job.container.resources._asdict() | {"secret_names": [*job.secrets]}
+        records.append(f"container={json.dumps(container)}")
     records += [f"cgroup={group}" for group in groups]
     if job.resources.memory_bytes is not None and not groups:
         records.append(f"max_memory_bytes={job.resources.memory_bytes}")

@@ -82,6 +82,41 @@ class JobResources(NamedTuple):
 DEFAULT_RESOURCES = JobResources()
 
 
+class ContainerMount(NamedTuple):
+    """A file or directory that a container sees at `path`.
+
+    `source` is its path on the host. If that is empty, the container gets an empty directory for the time of one step.
+    A read-only mount at its own path may contain `*`.
+    """
+
+    path: str
+    source: str
+    is_writable: bool = False
+
+
+class JobContainer(NamedTuple):
+    """The container in which all commands of a job run.
+
+    Attributes:
+        image: A reference with a digest, the ID of a local image, or the path of a SIF file on the target.
+        engine: `docker`, `docker-rootless`, `podman`, `apptainer` or `singularity`.
+        env: The variables of the job's commands. They also get `Job.secrets`, and the `WARRENER_` variables of
+            `Job.env`. The rest of `Job.env` is for the engine's client, and must not come from a workflow.
+        mounts: What the job sees of the host, besides its directory and its result and progress files.
+        resources: The limits for the engine to enforce. A batch system cannot limit the children of a daemon.
+        launcher: A command prefix for the client, which runs `init` lines and loads modules.
+        run_dir: A directory that earlier containers could write to. No mount follows a link out of it.
+    """
+
+    image: str
+    engine: str
+    env: Mapping[str, str] = {}
+    mounts: Sequence[ContainerMount] = ()
+    resources: JobResources = DEFAULT_RESOURCES
+    launcher: Sequence[str] = ()
+    run_dir: str = "/"
+
+
 class JobResourceUsage(NamedTuple):
     """The resources used by all processes of a job. `None` means that the target cannot measure the value."""
 
@@ -125,6 +160,8 @@ class Job:
     """The `before` command shares the timeout of the main command."""
     after: AfterCommand | None = None
     checkpoint: CheckpointConfig | None = None
+    container: JobContainer | None = None
+    """The image to run in. A target that cannot run containers must reject a job that has one."""
     resources: JobResources = DEFAULT_RESOURCES
     """The resources that the job may use. The target enforces the limits that it supports."""
     options: Mapping[str, str] = field(default_factory=dict)
@@ -212,8 +249,11 @@ class JobFinished:
     exit_code: int
     duration_s: float
     """How long the job ran, without the time that it was queued or suspended."""
-    stop_reason: Literal["timeout", "lease", "orphaned", "cancelled", "revoked", "rejected"] | None = None
-    """`rejected` means that the target will never run the job as specified. `error` explains what to change."""
+    stop_reason: Literal["timeout", "lease", "orphaned", "cancelled", "revoked", "rejected", "engine"] | None = None
+    """`rejected` means that the target will never run the job as specified. `error` explains what to change.
+
+    `engine` means that the container engine failed while the command was running.
+    """
     error: str | None = None
     """Why the command could not be started, for example because it does not exist or is not executable."""
     parts: Sequence[JobStepResult] = ()

@@ -12,7 +12,7 @@ waits for another attempt, or exits. The server and idle runners exit when the w
 
 A runner takes another attempt only if the last one cannot affect it. It exits instead if
 
-* the job had secrets or a large spec, which would stay in the runner's memory;
+* the job had secrets, a container or a large spec, which would stay in the runner's memory;
 * one of the job's processes could not be killed;
 * a setting that commands inherit from the runner has changed, for example through `renice $PPID`; or
 * it has received a signal other than SIGCHLD. `attempt_dir.pin_runner` relies on this.
@@ -109,14 +109,15 @@ def run_attempt(directory: bytes, secrets_fd: int, wakeup: int) -> str | None:
             return None
         runner.notify_worker(WORKER_FD, record)
         spec = runner.read_spec()
-        job = runner.JobRunner(spec, secrets, wakeup)
+        job = runner.create_runner(spec, secrets, wakeup)
         report = job.run()
     except BaseException:
         os.dup2(os.open(directory + b"/runner.log", LOG_OPEN_FLAGS, 0o600), 2)
         sys.excepthook(*sys.exc_info())
         raise
     spec_bytes = sum(len(value) for values in spec.values() for value in values)
-    return None if job.has_processes or secrets or spec_bytes > MAX_REUSABLE_SPEC_BYTES else report
+    has_grown = "container" in spec or spec_bytes > MAX_REUSABLE_SPEC_BYTES
+    return None if job.has_processes or secrets or has_grown else report
 
 
 def read_inherited_settings() -> list[object]:

@@ -38,6 +38,8 @@ are killed.
 **Resources.** Limits are enforced by cgroups, if the worker has created them, and by per-process resource limits. The
 runner stays outside the cgroups so that it survives to report what happened to the command.
 
+**Containers.** A subclass in `container_runner.py` runs the jobs that have an image.
+
 **Leases.** A job that runs on another host than its worker has no lease. Instead, its runner periodically checks that a
 worker is still responsible for it (see `OrphanedJobDetector`).
 
@@ -189,6 +191,7 @@ class ResourceUsageMonitor:
         self._started = self._next = time.monotonic()
         self._peak_bytes = self._read_bytes = self._written_bytes = 0
         self._cpu_s = 0.0
+        self._oom_kills = 0
 
     def add_process(self, used: resource.struct_rusage) -> None:
         """Count the usage of a process that has exited, which includes that of the children that it waited for."""
@@ -215,11 +218,15 @@ class ResourceUsageMonitor:
         """Return the time until the next sample is due."""
         return max(0.0, self._next - now) if self._groups else MAX_POLL_S
 
+    def check_out_of_memory(self) -> bool:
+        """Return whether the OOM killer has killed a process in the cgroups."""
+        for name in ("memory.events", "memory.oom_control"):
+            self._oom_kills = self._oom_kills or self._sum_counters(name, (b"oom_kill",))
+        return self._oom_kills > 0
+
     def close(self) -> str:
         """Remove the cgroups and return the usage fields of the exit report as JSON. All processes must have exited."""
-        killed = self._sum_counters("memory.events", (b"oom_kill",)) + self._sum_counters(
-            "memory.oom_control", (b"oom_kill",)
-        )
+        killed = self.check_out_of_memory()
         for group in self._groups:
             try:
                 os.rmdir(group)
@@ -475,17 +482,19 @@ class JobRunner:
             chunk = os.read(pipe, CHUNK_BYTES)
         except BlockingIOError:
             return True
-        assert self._recorder is not None
-        self._recorder.append(self._pipes.index(pipe), chunk)
+        self._record(self._pipes.index(pipe), chunk)
         return bool(chunk)
+
+    def _record(self, stream: int, chunk: bytes) -> None:
+        assert self._recorder is not None
+        self._recorder.append(stream, chunk)
 
     def _drain(self, pipe: int) -> None:
         """Log the output that is left in a pipe after a command has exited, without waiting for the pipe to close."""
-        assert self._recorder is not None
         end = time.monotonic() + 1.0
         try:
             while time.monotonic() < end and (chunk := os.read(pipe, CHUNK_BYTES)):
-                self._recorder.append(self._pipes.index(pipe), chunk)
+                self._record(self._pipes.index(pipe), chunk)
         except BlockingIOError:
             pass
 
@@ -497,7 +506,7 @@ class JobRunner:
             return
         if self._checkpoint_at is not None and self._checkpoint_interval_s is not None and now >= self._checkpoint_at:
             self._checkpoint_at = now + self._checkpoint_interval_s
-            send_signal(self._command, self._checkpoint_signal)
+            self._request_checkpoint()
         if self._orphan_detector is not None and self._orphan_detector.is_orphaned(now):
             self._terminate("orphaned", self._grace_s)
             return
@@ -511,9 +520,12 @@ class JobRunner:
         elif self._timeout_s is not None and now >= self._started + self._timeout_s:
             if self._checkpoint_signal and self._command:
                 self._stop_reason, self._end_at = "timeout", now + self._checkpoint_grace_s
-                send_signal(self._command, self._checkpoint_signal)
+                self._request_checkpoint()
             else:
                 self._terminate("timeout", self._grace_s)
+
+    def _request_checkpoint(self) -> None:
+        send_signal(self._command, self._checkpoint_signal)
 
     def _get_poll_timeout_ms(self) -> int:
         pause = min(
@@ -846,12 +858,12 @@ def write_reserved(file: int, name: str, text: str, *, sync: bool) -> bool:
     return True
 
 
-def list_descendants() -> list[int]:
-    """List the descendants of this process, parents first.
+def list_descendants(ancestor: int = 0) -> list[int]:
+    """List the descendants of a process, by default of this one, parents first.
 
     Processes that start or exit during the scan may be missed, so call this repeatedly.
     """
-    found = [os.getpid()]
+    found = [ancestor or os.getpid()]
     for pid in found:
         try:
             for thread in os.listdir(f"/proc/{pid}/task"):
@@ -1005,6 +1017,14 @@ def notify_worker(file: int, text: str) -> None:
         pass  # The worker has already exited. After a restart it reads the file.
 
 
+def create_runner(spec: dict[str, list[bytes]], secrets: list[bytes], wakeup: int) -> JobRunner:
+    """Return the runner for the attempt in the current directory."""
+    if "container" not in spec:
+        return JobRunner(spec, secrets, wakeup)
+    runner_class: type[JobRunner] = __import__("container_runner").ContainerJobRunner
+    return runner_class(spec, secrets, wakeup)
+
+
 def main(directory: str) -> None:
     """Run the attempt in a directory, unless another runner has claimed it."""
     os.chdir(directory)
@@ -1014,10 +1034,12 @@ def main(directory: str) -> None:
     if record := claim_attempt():
         notify_worker(1, record)
         redirect_to_null(0, 1)
-        JobRunner(read_spec(), secrets, wakeup).run()
+        create_runner(read_spec(), secrets, wakeup).run()
 
 
 BOOT_ID = read_text("/proc/sys/kernel/random/boot_id")
 
 if __name__ == "__main__":
+    sys.path.append(os.path.dirname(__file__))
+    sys.modules["runner"] = sys.modules[__name__]
     main(sys.argv[1])

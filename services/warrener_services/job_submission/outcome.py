@@ -31,6 +31,7 @@ from warrener_services.job_submission.redaction import SecretRedactor
 _LOST_MESSAGES: Final = {
     "lease": "the job was stopped because its lease expired: the worker got no response from a scheduler",
     "orphaned": "the job was stopped because no worker supervised it for longer than WARRENER_ORPHAN_AFTER",
+    "engine": "the job's container or its engine was stopped from outside; check the engine's log on the job's host",
     # An earlier worker process stopped the job, but exited before it could clean up.
     "revoked": "the job was stopped because its lease was about to expire, "
     "or the attempt no longer belongs to this worker",

@@ -79,7 +79,7 @@ class JobArrayFileStore:
         # The name is short and starts with a letter, so that every batch system accepts it.
         name = "wr" + "".join(secrets.choice(_ALPHABET) for _ in range(12))
         description = {
-            "runner": str(self._install_script(Path(str(runner.__file__)))),
+            "runner": str(self._install_script(Path(str(runner.__file__)), "container_runner.py")),
             "member": str(self._install_script(Path(str(compute_node_script.__file__)))),
             "resource_options": attempts[0].resource_options,
             "members": [(str(attempt.directory), attempt.has_secrets) for attempt in attempts],
@@ -178,15 +178,16 @@ class JobArrayFileStore:
             JobArray(name, directory, len(members), command, tuple(description["resource_options"])), members, number
         )
 
-    def _install_script(self, source: Path) -> Path:
-        """Copy a script to the shared `bin` directory if it is not there yet, and return its path."""
-        text = source.read_bytes()
-        path = self._directory / "bin" / f"{source.stem}-{sha256(text).hexdigest()[:16]}.py"
-        if not path.exists():
-            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            with open_directory(path.parent) as dir_fd:
-                write_atomically(dir_fd, path.name, text, sync=True)
-        return path
+    def _install_script(self, source: Path, *modules: str) -> Path:
+        """Copy a script and the named modules beside it to the shared `bin` directory, and return the script's path."""
+        texts = {name: source.with_name(name).read_bytes() for name in (source.name, *modules)}
+        directory = self._directory / "bin" / sha256(b"".join(texts.values())).hexdigest()[:16]
+        for name, text in texts.items():
+            if not (directory / name).exists():
+                directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+                with open_directory(directory) as dir_fd:
+                    write_atomically(dir_fd, name, text, sync=True)
+        return directory / source.name
 
 
 def _read_description(directory: int) -> Any:

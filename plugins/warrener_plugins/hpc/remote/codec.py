@@ -20,7 +20,9 @@ from warrener.targets.base import (
     AfterCommand,
     BeforeCommand,
     CheckpointConfig,
+    ContainerMount,
     Job,
+    JobContainer,
     JobResources,
     JobStatus,
 )
@@ -82,6 +84,10 @@ def encode_job(job: Job) -> dict[str, Any]:
 def decode_job(payload: dict[str, Any]) -> Job:
     """Restore a job from the output of `encode_job`."""
     parts = {name: None if payload[name] is None else kind(*payload[name]) for name, kind in _PARTS.items()}
+    if payload["container"] is not None:
+        container = JobContainer(*payload["container"])
+        mounts = tuple(map(ContainerMount._make, container.mounts))
+        parts["container"] = container._replace(mounts=mounts, resources=JobResources(*container.resources))
     return Job(**{**payload, **parts, "directory": Path(payload["directory"])})
 
 

@@ -1,0 +1,587 @@
+"""The runner of jobs in containers, with the command-line clients of Docker, Podman and Apptainer.
+
+Like `runner.py`, which imports it for such jobs only, this module imports nothing from warrener.
+
+**The engine starts only a shell.** Each step of a job gets a container whose first process is `/bin/sh`, which reads
+its script from the runner through standard input. The job's command, variables and secrets are in that script. They
+never reach the client's arguments or environment, or the engine's records, so they can neither steer the engine nor
+leak from it. The shell reports back with marked lines on standard error:
+
+    ready     the container runs; everything before this line came from the engine
+    missing   the image does not have the command
+    <code>    the command has exited; the shell stays until the runner has read the container's resource usage
+
+The client's exit code is never taken for the command's. Without `ready`, nothing has run, so the start can be repeated.
+With `ready` but without a code, the engine has failed under the job, and the attempt is lost.
+
+**A container does not outlive its runner.** The processes of Docker and Podman are not the runner's descendants, but
+they belong to the same user. Before it sends the command, the runner finds the shell in `/proc` and attaches a kill
+pipe to it. From then on the kernel ends the container when the runner dies, and the runner signals the job directly,
+even if the daemon is dead. A detached cleanup shell waits for the end of the step or of the runner, and removes the
+engine's record and the temporary files. If the engine runs in a virtual machine, its processes are not visible, and
+this shell is what stops the container.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import glob
+import json
+import os
+import re
+import select
+import shlex
+import signal
+import subprocess
+import tempfile
+import time
+from contextlib import suppress
+from pathlib import Path
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    import resource
+    from collections.abc import Iterator, Sequence
+if TYPE_CHECKING or __package__:
+    from warrener.targets import runner
+else:
+    import runner
+
+ENGINE_TIMEOUT_S = 30.0
+"""How long a job waits for a daemon that may be restarting, and for the client to exit after the command."""
+CLEANUP_TIMEOUT_S = 10.0
+MAX_QUOTED_BYTES = 1500
+MAX_MOUNTS = 200
+"""With more mounts than this, the directories of input files are mounted instead of each file."""
+DAEMON_DOWN_PATTERN = re.compile(
+    r"(?i)cannot connect to|failed to connect to the docker|error during connect|daemon running"
+)
+TEMP_DIRS = ("/tmp", "/var/tmp")  # noqa: S108 - these are inside the container
+GPU_VARIABLES = (b"CUDA_VISIBLE_DEVICES", b"ROCR_VISIBLE_DEVICES")
+FORWARDED_PREFIXES = (b"WARRENER_", b"SLURM_", b"CUDA_DEVICE_ORDER", b"OMP_NUM_THREADS")
+"""The variables of the host that describe the job. The others describe the host, and would be wrong in the image."""
+
+# The arguments are the temporary directory and the command that removes the container. The last line of standard input
+# says how far the container got. The daemon may still be creating one that has not started, so that is removed again.
+CLEANUP_SCRIPT = """
+exec 3<&0
+{
+  trap '' HUP INT TERM
+  while read -r line <&3; do state=$line; done
+  [ "$state" = removed ] || "$@" >/dev/null
+  rm -rf "$0" || { chmod -R u+rwx "$0"; rm -rf "$0"; }
+  exec >/dev/null
+  [ -n "$state" ] || for delay in 1 5; do sleep $delay; "$@"; done
+} &
+"""
+
+
+class ContainerUsageMonitor(runner.ResourceUsageMonitor):
+    """Measures the processes in a container instead of the engine's client."""
+
+    def __init__(self, groups: list[bytes]) -> None:
+        super().__init__(groups)
+        self._own_groups = self._groups
+        self._shell = 0
+
+    def attach(self, shell: int) -> bool:
+        """Start to measure the container of a shell, and return whether the engine has given it a memory cgroup."""
+        self._shell, self._started = shell, time.monotonic()
+        self._next = self._started
+        group = find_memory_cgroup(shell)
+        if not re.search(r"[0-9a-f]{64}", group) or group == find_memory_cgroup(os.getpid()):
+            return False
+        self._groups = [group]
+        return True
+
+    def detach(self) -> None:
+        """Read the container's final counters, which disappear with its shell."""
+        self.check_out_of_memory()
+        with suppress(OSError, LookupError):
+            ticks = runner.read_text(f"/proc/{self._shell}/stat").rpartition(")")[2].split()[11:15]
+            self._cpu_s += sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
+        self._read_bytes += read_process_counter(self._shell, "io", "read_bytes")
+        self._written_bytes += read_process_counter(self._shell, "io", "write_bytes")
+        self._shell, self._groups = 0, self._own_groups
+
+    def add_process(self, used: resource.struct_rusage) -> None:
+        """Ignore the client."""
+
+    def sample(self, now: float) -> None:
+        if self._shell and now >= self._next:
+            for pid in [self._shell, *runner.list_descendants(self._shell)]:
+                self._peak_bytes = max(self._peak_bytes, read_process_counter(pid, "status", "VmHWM") * 1024)
+            super().sample(now)
+            self._next = now + max(runner.MIN_SAMPLE_INTERVAL_S, (now - self._started) / 10)
+
+    def get_next_sample_delay_s(self, now: float) -> float:
+        return max(0.0, self._next - now) if self._shell else runner.MAX_POLL_S
+
+    def _sum_counters(self, name: str, keys: tuple[bytes, ...]) -> int:
+        try:
+            return super()._sum_counters(name, keys)
+        except OSError:
+            return 0  # The engine has just removed the cgroup.
+
+
+class Engine:
+    """Builds the command lines of a container engine, from the `container` record of a spec. See `JobContainer`."""
+
+    def __init__(self, record: bytes) -> None:
+        self.container = json.loads(record)
+        self.program: str = self.container["engine"].removesuffix("-rootless")
+        self.is_apptainer = self.program in ("apptainer", "singularity")
+        self.launcher: list[str] = self.container["launcher"]
+        self._unpacks = False
+        self._keeps_id = self.program == "podman" and os.getuid() != 0
+        self._cpus = self.container["cpus"]
+
+    def adapt_to(self, error: str) -> None:
+        """Do without a feature that the host lacks, according to the error of a failed start."""
+        self._unpacks = self._unpacks or bool(re.search(r"(?i)\b(squash)?fuse|loop device", error))
+        self._keeps_id = False  # This needs a range in /etc/subuid, and fails with various messages.
+        if re.search(r"controller .cpu. is not available|cpu\.max", error):
+            self._cpus = None  # Older versions of systemd do not delegate this controller to users.
+
+    def build_run_command(self, name: str, mounts: Sequence[tuple[str, str, bool]], gpus: str) -> list[str]:
+        """Return the command that starts the shell of a container. `gpus` lists the job's devices, if it has any."""
+        options = [
+            f"--mount=type=bind,{quote_csv(f'source={source}')},{quote_csv(f'destination={path}')}"
+            + ("" if is_writable else ",readonly")
+            for path, source, is_writable in mounts
+        ]
+        image = self.container["image"]
+        if self.is_apptainer:
+            options += self._iter_apptainer_options()
+            return [self.program, "--quiet", "exec", *options, image, "/bin/sh", "-s", name]
+        options += [f"--name={name}", *self._iter_docker_options(gpus)]
+        return [self.program, "run", *options, "--entrypoint=/bin/sh", "--", image, "-s", name]
+
+    def build_remove_command(self, name: str) -> list[str]:
+        """Return the command that kills and removes a container."""
+        return ["true"] if self.is_apptainer else [*self.launcher, self.program, "rm", "--force", "--volumes", name]
+
+    def _iter_apptainer_options(self) -> Iterator[str]:
+        yield from ("--containall", "--no-init", "--no-mount=home,tmp,cwd,hostfs", "--pwd=/")
+        if os.getuid() == 0:
+            yield "--no-privs"
+        if self._unpacks:
+            yield "--unsquash"
+        if self.container["gpus"]:
+            yield "--rocm" if Path("/dev/kfd").exists() and not Path("/dev/nvidiactl").exists() else "--nv"
+
+    def _iter_docker_options(self, gpus: str) -> Iterator[str]:
+        yield from ("--rm", "--interactive", "--sig-proxy=false", "--stop-timeout=0", "--label=warrener", "--workdir=/")
+        yield from ("--log-driver=none", "--no-healthcheck", "--read-only", "--cap-drop=ALL")
+        # With SELinux labels, the user's files would have to be relabelled before a job could read them.
+        yield from ("--security-opt=no-new-privileges", "--security-opt=label=disable")
+        if self.container["engine"] == "docker" or self._keeps_id:
+            yield f"--user={os.getuid()}:{os.getgid()}"
+        else:
+            yield "--user=0:0"  # A rootless engine maps this ID to the user.
+        if self.container["engine"] == "docker":
+            yield from (f"--group-add={group}" for group in os.getgroups())
+        if self.program == "podman":
+            yield from ("--detach-keys=", "--group-add=keep-groups")
+            yield f"--userns={'keep-id' if self._keeps_id else 'host'}"
+        if memory := self.container["memory_bytes"]:
+            yield from (f"--{option}={memory}" for option in ("memory", "memory-swap", "shm-size"))
+        if self._cpus:
+            yield f"--cpus={max(0.01, min(self._cpus, os.cpu_count() or 1)):.2f}"
+        if count := self.container["gpus"]:
+            devices = gpus or ",".join(map(str, range(count)))
+            if self.program == "podman":
+                yield from (f"--device=nvidia.com/gpu={device}" for device in devices.split(","))
+            else:
+                yield f"--gpus={quote_csv(f'device={devices}')}"
+
+
+class Container:
+    """The container of one step: its pipes, its temporary files, and what its shell has reported.
+
+    Raises:
+        OSError: If the temporary directory or the cleanup shell cannot be created.
+    """
+
+    def __init__(self, engine: Engine, env: dict[bytes, bytes]) -> None:
+        self.name = f"warrener-{Path.cwd().name}-{os.urandom(4).hex()}"
+        self.is_ready = False
+        self.exit_code: int | None = None
+        self.engine_output = b""
+        self.unsent = b""
+        self.shell = 0  # The PID of the container's shell, if it is visible on this host.
+        self._shell_start_time = ""
+        self._kill_pipe: tuple[int, ...] = ()
+        self._marker, self._held = b"\x1e" + self.name.encode() + b" ", b""
+        parent = os.fsdecode(env.get(b"TMPDIR", b""))
+        self.temp_dir = tempfile.mkdtemp(prefix="warrener-", dir=parent if os.access(parent, os.W_OK) else None)
+        self._cleanup = subprocess.Popen(  # noqa: S603 - the script is a constant
+            ["/bin/sh", "-c", CLEANUP_SCRIPT, self.temp_dir, *engine.build_remove_command(self.name)],
+            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,
+            bufsize=0, cwd="/", env=env, start_new_session=True,
+        )  # fmt: skip
+        self._cleanup.wait()
+        self.client_stdin, self.stdin = os.pipe()
+        os.write(self.stdin, f"trap : HUP INT TERM USR1 USR2; {self.format_report('ready')}\n".encode())
+        os.set_blocking(self.stdin, False)
+
+    def format_report(self, word: str) -> str:
+        """Return the shell command that sends a report to the runner."""
+        return f'echo "{self._marker.decode()}{word}" >&2'
+
+    def split_reports(self, chunk: bytes) -> list[bytes]:
+        """Split standard error into output and reports, alternately. An incomplete report is kept for the next call."""
+        pieces = re.split(re.escape(self._marker) + rb"(ready|missing|\d{1,3})\n", self._held + chunk)
+        output, separator, rest = pieces[-1].rpartition(self._marker[:1])
+        tail, length = separator + rest, len(self._marker)
+        if chunk and separator and self._marker.startswith(tail[:length]) and len(tail) <= length + len("missing"):
+            pieces[-1], self._held = output, tail
+        else:
+            self._held = b""
+        return pieces
+
+    def attach(self) -> None:
+        """Find the container's shell, and make the kernel kill it when this process dies."""
+        self.is_ready = True
+        self._tell_cleanup(b"started\n")
+        for pid in filter(str.isdecimal, os.listdir("/proc")):  # noqa: PTH208
+            with suppress(OSError, IndexError):
+                is_shell = runner.read_bytes(f"/proc/{pid}/cmdline", 200) == f"/bin/sh\0-s\0{self.name}\0".encode()
+                if is_shell and read_process_counter(int(pid), "status", "Uid") == os.getuid():
+                    self.shell, self._shell_start_time = int(pid), runner.read_start_time(int(pid))
+                    self._kill_pipe = runner.open_kill_pipe()
+                    for end in self._kill_pipe:
+                        fcntl.fcntl(end, fcntl.F_SETOWN, self.shell)
+                    return
+
+    def list_processes(self) -> list[int]:
+        """List the job's processes, beginning with its command."""
+        return runner.list_descendants(self.shell) if self._is_alive() else []
+
+    def close_stdin(self) -> None:
+        """End the script, which makes the shell exit."""
+        if self.stdin >= 0:
+            os.close(self.stdin)
+        self.stdin = -1
+
+    def kill(self) -> None:
+        """Kill the shell, and with it all processes of its PID namespace, and wait until they have exited."""
+        for end in self._kill_pipe:
+            os.close(end)
+        self._kill_pipe = ()
+        deadline = time.monotonic() + runner.KILL_TIMEOUT_S
+        while self._is_alive() and time.monotonic() < deadline:
+            runner.send_signal(self.shell, signal.SIGKILL)
+            time.sleep(0.01)
+
+    def clean_up(self, *, is_removed: bool) -> None:
+        """Remove the temporary files, and the container unless the engine has done so. The wait for it is limited."""
+        assert self._cleanup.stdin is not None
+        self.close_stdin()
+        if is_removed:
+            self._tell_cleanup(b"removed\n")
+        with self._cleanup:
+            self._cleanup.stdin.close()
+            select.select([self._cleanup.stdout], [], [], CLEANUP_TIMEOUT_S)
+
+    def _tell_cleanup(self, line: bytes) -> None:
+        assert self._cleanup.stdin is not None
+        with suppress(OSError):
+            self._cleanup.stdin.write(line)
+
+    def _is_alive(self) -> bool:
+        with suppress(OSError, IndexError):
+            fields = runner.read_text(f"/proc/{self.shell}/stat").rpartition(")")[2].split()
+            return fields[19] == self._shell_start_time and fields[0] not in "ZX"
+        return False
+
+
+class ContainerJobRunner(runner.JobRunner):
+    """Runs each step of an attempt in a container. To the base class, the command is the engine's client."""
+
+    _usage: ContainerUsageMonitor
+
+    def __init__(self, spec: dict[str, list[bytes]], secrets: list[bytes], wakeup: int) -> None:
+        self._engine = Engine(spec["container"][0])
+        self._job_env = {os.fsencode(name): os.fsencode(text) for name, text in self._engine.container["env"].items()}
+        host_records = []
+        for record in secrets:
+            name, _, value = record.partition(b"=")
+            if name.decode() in self._engine.container["secret_names"]:
+                self._job_env[name] = value
+            else:
+                host_records.append(record)
+        super().__init__(spec, host_records, wakeup)
+        self._usage = ContainerUsageMonitor(spec.get("cgroup", []))
+        self._has_cgroups = "cgroup" in spec
+        # These limits apply to each process, and would break the client. The container's shell sets them instead.
+        self._limits = []
+        self._ulimits = {name: int(spec[name][0]) for name in runner.LIMITS if name in spec}
+        self._container: Container | None = None
+        self._start_error: str | None = None
+        self._start_delay_s = 0
+
+    def _get_client_env(self) -> dict[bytes, bytes]:
+        return {name: value for name, value in self._env.items() if not name.startswith(b"WARRENER_")}
+
+    def _create_process(self, out: int, err: int) -> None:
+        # The cleanup shell has to outlive the step. So do Podman's helpers, one of which all containers share.
+        set_subreaper(enabled=False)
+        try:
+            self._container = container = Container(self._engine, self._get_client_env())
+        except OSError as error:
+            self._error = f"cannot create the container's temporary directory: {error}; free space there, or set TMPDIR"
+            return
+        set_subreaper(enabled=self._engine.is_apptainer)
+        try:
+            gpus = os.fsdecode(self._env.get(GPU_VARIABLES[0], b""))
+            mounts = prepare_mounts(self._list_mounts(), container.temp_dir)
+            self._client_argv = self._engine.build_run_command(container.name, mounts, gpus)
+        except OSError as error:
+            self._error = f"cannot mount the job's files in the container: {error}"
+        else:
+            super()._create_process(out, err)
+        finally:
+            os.close(container.client_stdin)
+
+    def _list_mounts(self) -> list[tuple[str, str, bool]]:
+        own = [self._directory, self._env[b"WARRENER_OUTPUT"].rpartition(b"/")[0]]
+        mounts = [(path, path, True) for path in map(os.fsdecode, own)] + [(path, "", True) for path in TEMP_DIRS]
+        run_dir = Path(self._engine.container["run_dir"])
+        for path, source, is_writable in self._engine.container["mounts"]:
+            # An earlier container may have put a link into the run directory, to get at other files of the host.
+            if Path(source).is_relative_to(run_dir) and not Path(source).resolve().is_relative_to(run_dir.resolve()):
+                raise OSError(f"{source} is a symbolic link that leaves the run directory")
+            if "*" in source and path == source and not is_writable:
+                pattern = "*".join(map(glob.escape, source.split("*")))
+                mounts += [(match, match, False) for match in glob.glob(pattern)]  # noqa: PTH207
+            else:
+                mounts.append((path, source, is_writable))
+        return mounts
+
+    def _exec_command(self, runner: int, out: int, err: int, error_write_fd: int) -> None:
+        assert self._container is not None
+        os.dup2(self._container.client_stdin, 0)
+        script = f'sleep {self._start_delay_s}; exec "$@"' if self._start_delay_s else 'exec "$@"'
+        self._argv = [*map(os.fsencode, (*self._engine.launcher, "/bin/sh", "-c", script, "sh", *self._client_argv))]
+        self._env, self._directory = self._get_client_env(), b"/"
+        if self._engine.is_apptainer:
+            self._env[f"{self._engine.program.upper()}_TMPDIR".encode()] = os.fsencode(self._container.temp_dir)
+        else:  # The engine's helpers must not count as processes of the job.
+            self._marker, self._usage = 0, ContainerUsageMonitor([])
+        super()._exec_command(runner, out, err, error_write_fd)
+
+    def _supervise(self) -> None:
+        """Supervise a step. A failed start is repeated once, or for a while if the daemon does not answer."""
+        deadline, retries, self._start_delay_s = time.monotonic() + ENGINE_TIMEOUT_S, 1, 0
+        while True:
+            self._start_error = None
+            super()._supervise()
+            self._close()
+            if self._start_error is None:
+                return
+            if DAEMON_DOWN_PATTERN.search(self._start_error) and time.monotonic() < deadline:
+                if not self._start_delay_s:
+                    super()._record(1, f"note: waiting for {self._engine.program}: {self._start_error}\n".encode())
+                self._start_delay_s, retries = 2, 1
+            elif retries:
+                self._engine.adapt_to(self._start_error)
+                retries -= 1
+            else:
+                self._error = explain_start_error(self._engine.program, self._start_error)
+                return
+            self._status = self._kill_at = None
+            self._start()
+            self._check_stop(signalled=False)
+
+    def _pump(self, pipe: int) -> bool:
+        container = self._container
+        if container is None or pipe in self._pipes:
+            return super()._pump(pipe)
+        try:
+            container.unsent = container.unsent[os.write(pipe, container.unsent) :]
+        except BlockingIOError:
+            pass
+        except OSError:
+            container.unsent = b""  # The client has exited.
+        return bool(container.unsent)
+
+    def _record(self, stream: int, chunk: bytes) -> None:
+        container = self._container
+        if container is None or stream == 0:
+            super()._record(stream, chunk)
+            return
+        for index, piece in enumerate(container.split_reports(chunk)):
+            if index % 2:
+                self._handle_report(container, piece)
+            elif container.is_ready:
+                super()._record(stream, piece)
+            else:
+                container.engine_output = (container.engine_output + piece)[-MAX_QUOTED_BYTES:]
+
+    def _handle_report(self, container: Container, report: bytes) -> None:
+        if not container.is_ready:
+            if self._stop_reason is None and self._status is None:
+                container.attach()
+                is_limited = not container.shell or self._usage.attach(container.shell)
+                container.unsent = self._build_script(container, has_engine_limit=is_limited)
+                self._poll.register(container.stdin, select.POLLOUT)
+        elif report == b"missing":
+            self._error = (
+                f"the image has no command {self._argv[0].decode(errors='replace')[:200]}; "
+                "check its name, or choose an image that contains it"
+            )
+        elif report.isdigit() and container.exit_code is None:
+            container.exit_code = int(report) % 256
+            if container.list_processes():
+                time.sleep(runner.LEFTOVER_GRACE_S)
+            self._usage.detach()
+            container.close_stdin()
+            self._end_at, self._kill_at = None, self._kill_at or time.monotonic() + ENGINE_TIMEOUT_S
+
+    def _build_script(self, container: Container, *, has_engine_limit: bool) -> bytes:
+        """Return the script that runs the step. It is one compound command, so no part of a truncated script runs."""
+        # Docker and Podman show a container only its own GPUs, with new numbers.
+        prefixes = FORWARDED_PREFIXES + (GPU_VARIABLES if self._engine.is_apptainer else ())
+        temp = TEMP_DIRS[0].encode()
+        env = {b"HOME": temp, b"TMPDIR": temp, b"USER": self._env.get(b"USER", b"user")}
+        env |= {name: value for name, value in self._env.items() if name.startswith(prefixes)} | self._job_env
+        argv = [*map(os.fsdecode, self._argv)]
+        lines = [
+            "{ echo 1000 >/proc/self/oom_score_adj; } 2>/dev/null",  # The shell has to survive to report the end.
+            f"cd {shlex.quote(os.fsdecode(self._directory))} || exit",
+            *(f"command export {shlex.quote(os.fsdecode(name + b'=' + value))}" for name, value in env.items()),
+            f"command -v -- {shlex.quote(argv[0])} >/dev/null || {{ {container.format_report('missing')}; exit 127; }}",
+        ]
+        memory = self._ulimits.get("max_memory_bytes")
+        if self._has_cgroups and not self._engine.is_apptainer:
+            memory = self._engine.container["memory_bytes"]
+        if memory and not has_engine_limit:
+            lines.append(f"ulimit -d {memory // 1024}")
+        if "max_file_bytes" in self._ulimits:
+            lines.append(f"ulimit -f {self._ulimits['max_file_bytes'] // 512}")
+        end = f") </dev/null; {container.format_report('$?')}\n"
+        return os.fsencode("\n".join(["(", *lines, f"exec {shlex.join(argv)}", end]))
+
+    def _check_deadlines(self, now: float) -> None:
+        if self._container is None or self._container.exit_code is None:
+            super()._check_deadlines(now)
+
+    def _terminate(self, reason: str, grace_s: float) -> None:
+        container = self._container
+        if container is not None and container.exit_code is not None:
+            return
+        processes = container.list_processes() if container else []
+        self._stop_reason, self._kill_at = reason, time.monotonic() + (grace_s if processes else 0)
+        for pid in processes:
+            runner.send_signal(pid, signal.SIGTERM)
+            runner.send_signal(pid, signal.SIGCONT)
+
+    def _request_checkpoint(self) -> None:
+        for pid in self._container.list_processes()[:1] if self._container else []:
+            runner.send_signal(pid, self._checkpoint_signal)
+
+    def _close(self) -> None:
+        container = self._container
+        if container is None:
+            super()._close()
+            return
+        self._usage.detach()
+        container.kill()
+        super()._close()
+        self._container, client_code = None, self._get_exit_code()
+        if container.unsent:
+            with suppress(KeyError, ValueError):
+                self._poll.unregister(container.stdin)
+        container.clean_up(
+            is_removed=self._engine.is_apptainer or (client_code == 0 and container.exit_code is not None)
+        )
+        if container.exit_code is not None:
+            self._status = container.exit_code << 8
+            return
+        self._status = signal.SIGKILL
+        if self._stop_reason is not None or self._error is not None or self._usage.check_out_of_memory():
+            return
+        if container.is_ready:
+            self._stop_reason = "engine"
+        else:
+            self._start_error = container.engine_output.decode(errors="replace").strip() or f"exit code {client_code}"
+
+
+def prepare_mounts(mounts: Sequence[tuple[str, str, bool]], temp_dir: str) -> list[tuple[str, str, bool]]:
+    """Return mounts with parents first and without redundant ones, and create the directories that they need.
+
+    Args:
+        mounts: See `ContainerMount`. The first one for a path wins. A read-only one whose source is missing is dropped.
+        temp_dir: Where to create the empty directories.
+
+    Raises:
+        OSError: If a directory cannot be created.
+    """
+    wanted: dict[Path, tuple[str, bool]] = {}
+    for name, source, is_writable in mounts:
+        path = Path(name)
+        is_merged = len(mounts) > MAX_MOUNTS and name == source and path.is_file() and path.parent not in wanted
+        if is_merged and len(path.parents) > 2:  # noqa: PLR2004 - top-level directories belong to the image
+            wanted[path.parent] = (str(path.parent), is_writable)
+        elif is_writable or Path(source).exists():
+            wanted.setdefault(path, (source, is_writable))
+    prepared: dict[Path, tuple[Path, bool]] = {}
+    for path, (source, is_writable) in sorted(wanted.items()):
+        origin = Path(source or f"{temp_dir}/{len(prepared)}")
+        if is_writable:
+            origin.mkdir(parents=True, exist_ok=True)
+        if parent := next((parent for parent in path.parents if parent in prepared), None):
+            mount_point = prepared[parent][0] / path.relative_to(parent)
+            if mount_point == origin and prepared[parent][1] >= is_writable:
+                continue
+            if mount_point.is_relative_to(
+                temp_dir
+            ):  # Docker would create it as root, and the user could not remove it.
+                mount_point.parent.mkdir(parents=True, exist_ok=True)
+                (mount_point.mkdir if origin.is_dir() else mount_point.touch)(exist_ok=True)
+        prepared[path] = (origin, is_writable)
+    return [(str(path), str(origin), is_writable) for path, (origin, is_writable) in prepared.items()]
+
+
+def explain_start_error(program: str, output: str) -> str:
+    """Return the message for a container that did not start, with the engine's output and what to do about it."""
+    remedies = {
+        DAEMON_DOWN_PATTERN.pattern: "start the daemon on the job's host, for example with `systemctl start docker`",
+        rf"{program}: (command )?not found": f"install {program} on the job's host, or add its module to `modules`",
+        r"(?i)/bin/sh.*(no such file|not found)": "choose an image that contains /bin/sh",
+        r"(?i)\[\[gpu\]\]|CDI device": "install the NVIDIA Container Toolkit on the job's host",
+        r"(?i)no space left|quota exceeded": "free disk space on the job's host, or set TMPDIR to a larger disk",
+        r"(?i)no such image|image not known|could not open image": "the image was removed, so run the workflow again",
+    }
+    default = f"check that {program} can run this image on the job's host"
+    remedy = next((text for pattern, text in remedies.items() if re.search(pattern, output)), default)
+    return f"{program} cannot start the container; {remedy}:\n{output}"
+
+
+def find_memory_cgroup(pid: int) -> str:
+    """Return the directory of a process's memory cgroup, or an empty string."""
+    with suppress(OSError):
+        for line in runner.read_text(f"/proc/{pid}/cgroup").splitlines():
+            _, controller, path = line.split(":", 2)
+            if controller in ("", "memory") and Path(f"/sys/fs/cgroup/{controller}{path}/memory.stat").exists():
+                return f"/sys/fs/cgroup/{controller}{path}"
+    return ""
+
+
+def read_process_counter(pid: int, file: str, name: str) -> int:
+    """Return a number from a process's file in `/proc`, or 0 if it cannot be read."""
+    with suppress(OSError):
+        if found := re.search(rf"(?m)^{name}:\s*(\d+)", runner.read_text(f"/proc/{pid}/{file}")):
+            return int(found[1])
+    return 0
+
+
+def quote_csv(field: str) -> str:
+    """Quote a field of an option, so that a comma in a path cannot start another field."""
+    return '"' + field.replace('"', '""') + '"'
+
+
+def set_subreaper(*, enabled: bool) -> None:
+    """Choose whether orphaned descendants become children of this process."""
+    runner.LIBC.prctl(runner.PR_SET_CHILD_SUBREAPER, int(enabled), 0, 0, 0)
