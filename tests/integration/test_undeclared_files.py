@@ -134,13 +134,22 @@ async def test_result_that_depends_on_an_undeclared_file_is_not_cached(
     assert assignment.is_uncacheable == ("products.csv" in assignment.warning) == (not is_declared)
 
 
-async def test_files_of_failed_attempt_are_kept_until_the_next_attempt(worker, project: Path) -> None:
+@pytest.mark.parametrize("is_remote", [False, True])
+async def test_files_of_failed_attempt_are_kept_until_the_next_attempt(
+    worker,
+    remote_worker,  # noqa: F811
+    project: Path,
+    is_remote: bool,
+) -> None:
+    worker = remote_worker if is_remote else worker
     worker.write_secret("token", "hunter2hunter2")
     script = "echo part > out; (echo bad $TOKEN >&2; exit 1) 2> logs/a.log"
     fields = {"inputs": ["genome.fa"], "outputs": ["out", "logs/a.log"], "directory": str(project)}
     await worker.expect_failure(failed := worker.make_assignment(script, secrets={"TOKEN": "secret://token"}, **fields))
     await worker.executor.clean_up(failed.ref)
     directory = failed.partial_output_dir
+    assert directory.is_relative_to(worker.site.root) != is_remote
+    assert not (worker.site.get_run_dir(failed.ref.run) / "out").exists()
     assert {str(path.relative_to(directory)) for path in directory.rglob("*")} == {"out", "logs", "logs/a.log"}
     assert worker.output["stderr"].startswith("note: the end of logs/a.log:\nbad ")
     assert "hunter2" not in worker.output["stderr"]

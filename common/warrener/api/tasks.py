@@ -105,8 +105,9 @@ class TaskView(ResponseModel):
     excused: bool | None = Field(default=None, description="Whether the task's failure was allowed or handled.")
     exit_code: Int64 | None = None
     partial_output_dir: LongString | None = Field(
-        default=None, description="The directory at the worker's site with the files that the failed task wrote."
+        default=None, description="The directory with the files that the failed task wrote."
     )
+    partial_output_host: LongString | None = Field(default=None, description="The host that has this directory.")
     child_run: LongString | None = Field(default=None, description="The latest child run of a `workflow` task.")
     items: MapItemsView | None = Field(default=None, description="The task's items, if it has `for_each`.")
     progress: ProgressSnapshot | None = Field(
@@ -118,6 +119,11 @@ class TaskView(ResponseModel):
     wait_reason: TaskExplanationView | None = Field(
         default=None, description="Why the task is waiting, briefly. It is set only in a list with `wait_reason`."
     )
+
+    @property
+    def partial_output_location(self) -> str:
+        """Where the files of the failed task are kept, as `DIRECTORY on HOST`, or an empty string."""
+        return " on ".join(filter(None, (self.partial_output_dir, self.partial_output_host)))
 
     def _get_cells(self) -> dict[str, object]:
         started_at = self.items.started_at if self.items else self.started_at

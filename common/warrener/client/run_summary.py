@@ -52,7 +52,7 @@ class TaskFailure:
         reason: The first line of its error message.
         log_tail: The last lines of its log, or the rest of its error message if it printed nothing.
         has_log: Whether the task printed anything.
-        partial_output_dir: The directory with the files that it wrote, on its worker's host, or an empty string.
+        partial_output_location: The directory with the files that it wrote and its host, or an empty string.
     """
 
     run: str
@@ -61,13 +61,13 @@ class TaskFailure:
     reason: str
     log_tail: Sequence[str]
     has_log: bool
-    partial_output_dir: str = ""
+    partial_output_location: str = ""
 
     def format_lines(self, *, with_commands: bool = True) -> list[str]:
         """Return the lines that describe the failure, by default with the command that shows the full log."""
         attempts = f" after {self.task.tries} attempts" if self.task.tries > 1 else ""
         lines = [f"Task {self.label} failed{attempts}: {self.reason}", *(f"  | {line}" for line in self.log_tail)]
-        lines += [f"Files that it wrote: {self.partial_output_dir}"] if self.partial_output_dir else []
+        lines += [f"Files that it wrote: {self.partial_output_location}"] if self.partial_output_location else []
         hint = f"Full log: {format_logs_command(self.run, self.task.name)}"
         return [*lines, hint] if self.has_log and with_commands else lines
 
@@ -199,7 +199,7 @@ def _read_failure(client: Client, run: RunDetailView) -> TaskFailure | None:
         reason,
         shorten_log(tail or details),
         has_log=bool(tail),
-        partial_output_dir=clean_output_line(task.partial_output_dir or ""),
+        partial_output_location=clean_output_line(task.partial_output_location),
     )
 
 

@@ -308,6 +308,7 @@ _TASK_CHANGES = (
     "cache_attempts",
     "cache_miss",
     "partial_output_dir",
+    "partial_output_host",
 )
 _WORKER_COLUMNS = ("worker", "instance_id")
 _RESULT_COLUMNS = ("started_at", "finished_at", "output")
@@ -373,7 +374,7 @@ _TASK_EDITS = (
             _BRANCH_COLUMNS,
             _FLAG_COLUMNS,
             _WAIT_COLUMNS,
-            ("partial_output_dir",),
+            ("partial_output_dir", "partial_output_host"),
             ("parent",),
         ),
     ),
@@ -394,7 +395,7 @@ _TASK_EDITS = (
             _BRANCH_COLUMNS,
             _FLAG_COLUMNS,
             _WAIT_COLUMNS,
-            ("partial_output_dir",),
+            ("partial_output_dir", "partial_output_host"),
             _SPEC_COLUMNS,
         ),
     ),

@@ -421,9 +421,8 @@ tasks = Table(
     Column("child_run", Text),  # The child run for which a deferred task is waiting.
     Column("cache_attempts", Integer),  # How many of its attempts only hashed or restored files. NULL means none.
     Column("cache_miss", Text),  # Why the task got no cached result.
-    Column(
-        "partial_output_dir", Text
-    ),  # The directory at the worker's site with the files that the failed attempt wrote.
+    Column("partial_output_dir", Text),  # The directory with the files that the failed attempt wrote.
+    Column("partial_output_host", Text),
     Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
     Column("owner", Text, nullable=False),  # Copied from the run.
     PrimaryKeyConstraint("run", "n"),

@@ -28,7 +28,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from warrener.core.ids import DEFAULT_PROJECT, RunId, WorkerName
+from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, RunId, WorkerName
 
 SITE_ID_FILE = "site-id"
 REPLACED_DIR_NAME = "replaced"
@@ -63,6 +63,9 @@ class SiteLayout:
     @property
     def failed_dir(self) -> Path:
         return self.root / "failed"
+
+    def get_failed_dir(self, ref: AttemptRef) -> Path:
+        return self.failed_dir / ref.run / str(ref.n)
 
     @property
     def removed_runs_dir(self) -> Path:

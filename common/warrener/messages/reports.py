@@ -82,7 +82,9 @@ class AttemptReport(AttemptScopedModel):
     has_warning: bool = False
     """Whether the message of a successful attempt is a warning for the user."""
     partial_output_dir: Annotated[str, Field(max_length=MAX_PARTIAL_OUTPUT_DIR_CHARS), SanitizeForStorage] | None = None
-    """The directory at the worker's site with the files that a failed attempt wrote."""
+    """The directory with the files that a failed attempt wrote."""
+    partial_output_host: Annotated[str, Field(max_length=255), SanitizeForStorage] | None = None
+    """The host that has this directory."""
     started: bool = True
     """Whether the attempt started. It is false if the grant arrived too late, so that the attempt had no effect."""
 

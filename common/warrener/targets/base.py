@@ -435,6 +435,14 @@ class TargetFileStore(Protocol):
         """
         ...
 
+    async def keep_written_files(self, ref: AttemptRef, inline_files: Collection[str]) -> bool:
+        """Keep the files that a failed job has written, as `warrener.fs.written_files` describes.
+
+        Returns:
+            Whether any file was kept.
+        """
+        ...
+
     async def cache_outputs(self, directory: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
         """Add the files in a directory that match the names to the cache, and return their entries.
 

@@ -200,7 +200,9 @@ def _finalize(attempt: ActiveAttempt) -> None:
         if assignment.warning:
             attempt.result = results.add_warning(attempt.result, assignment.warning)
         if assignment.partial_output_dir is not None:
-            attempt.result = results.add_partial_output_dir(attempt.result, str(assignment.partial_output_dir))
+            attempt.result = results.add_partial_output_dir(
+                attempt.result, str(assignment.partial_output_dir), assignment.partial_output_host
+            )
         if assignment.redact is not None:
             attempt.result = results.redact_result(attempt.result, assignment.redact)
     attempt.finished = True

@@ -83,6 +83,7 @@ class AssignedAttempt:
     """Something that the user should know although the attempt has succeeded. It is reported only then."""
     partial_output_dir: Path | None = None
     """Where the files that a failed attempt has written are kept."""
+    partial_output_host: str = ""
     is_uncacheable: bool = False
     """Whether the result must not be cached, although the dispatch asks for that."""
     usage: ResourceUsage | None = None

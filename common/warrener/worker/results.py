@@ -53,13 +53,14 @@ class AttemptResult(NamedTuple):
     is_uncacheable: bool = False
     has_warning: bool = False
     partial_output_dir: str | None = None
+    partial_output_host: str | None = None
 
     def to_report(self, ref: AttemptRef, token: str) -> AttemptReport:
         report = AttemptReport(
             run=ref.run, n=ref.n, attempt=ref.attempt, token=token, outcome=self.outcome, cause=self.cause,
             message=self.message, output=self.output, exit_code=self.exit_code, seconds=self.seconds,
             blames_host=self.blames_host, is_uncacheable=self.is_uncacheable, has_warning=self.has_warning,
-            partial_output_dir=self.partial_output_dir,
+            partial_output_dir=self.partial_output_dir, partial_output_host=self.partial_output_host,
         )  # fmt: skip
         if self.usage is None and self.progress is None:
             return report
@@ -240,11 +241,15 @@ def add_warning(result: AttemptResult, warning: str) -> AttemptResult:
     return result._replace(message=message, has_warning=True, size_bytes=result.size_bytes + 6 * len(message))
 
 
-def add_partial_output_dir(result: AttemptResult, directory: str) -> AttemptResult:
+def add_partial_output_dir(result: AttemptResult, directory: str, host: str) -> AttemptResult:
     """Record in a failure where its files are kept. Other results are returned unchanged."""
     if result.outcome is not AttemptOutcome.FAILED or len(directory) > MAX_PARTIAL_OUTPUT_DIR_CHARS:
         return result
-    return result._replace(partial_output_dir=directory, size_bytes=result.size_bytes + 6 * len(directory))
+    return result._replace(
+        partial_output_dir=directory,
+        partial_output_host=host or None,
+        size_bytes=result.size_bytes + 6 * len(directory + host),
+    )
 
 
 def redact_result(result: AttemptResult, redact: Callable[[str], str]) -> AttemptResult:

@@ -38,6 +38,7 @@ from warrener.targets.base import (
     JobPostponed,
     LeaseEnforcingTarget,
     Target,
+    TargetFileStore,
     TargetUnreachable,
 )
 from warrener.targets.host_checks import get_base_env
@@ -98,6 +99,7 @@ class JobExecutor:
         stager: Transfers the jobs' files. It is required if jobs or their runs have their directories outside this
             site.
         get_log_retention: Returns how long full logs are kept.
+        host: The name by which users reach the host that has the jobs' files.
         remote_python: The interpreter for function jobs on a remote target.
         inherit_env: Whether jobs that share this worker's files inherit its whole environment.
     """
@@ -113,10 +115,11 @@ class JobExecutor:
         worker: WorkerName,
         stager: JobFileStager | None = None,
         get_log_retention: Callable[[], timedelta] = lambda: timedelta(days=1),
+        host: str = "",
         remote_python: str = "python3",
         inherit_env: bool = False,
     ) -> None:
-        self._target = target
+        self._target, self._host = target, host
         self.enforces_lease = isinstance(target, LeaseEnforcingTarget)
         self._poller = JobStatusPoller(target)
         self._stager = stager or JobFileStager(target, site)
@@ -204,7 +207,10 @@ class JobExecutor:
     async def _keep_written_files(self, assignment: AssignedAttempt, redactor: SecretRedactor, errors: str) -> None:
         """Keep what a failed job has written. If its errors went to a file, add the end of that file to its log."""
         spec = assignment.parse_spec(JobSpec)
+        site, assignment.partial_output_host = self._remote_site or self._site, self._host
         if not spec.has_private_dir:
+            if self._remote_site is not None:  # This is not the run directory that the user knows.
+                assignment.partial_output_dir = site.get_run_dir(assignment.dispatch.run, assignment.dispatch.project)
             return
         written = WrittenFiles(self._site, assignment.ref, spec)
         targets = [] if errors else list_stderr_targets(spec.argv, spec.env)
@@ -217,7 +223,13 @@ class JobExecutor:
         for name in targets:
             if lines := redactor.redact_text(await run_in_thread(written.read_end, name)).strip().splitlines():
                 assignment.log("stderr", "\n".join([f"note: the end of {name}:", *lines[-_ERROR_FILE_LINES:], ""]))
-        assignment.partial_output_dir = await run_in_thread(written.keep)
+        with contextlib.suppress(OSError):  # The job's own failure is what must be reported.
+            if await (
+                self._target.keep_written_files(assignment.ref, spec.files)
+                if isinstance(self._target, TargetFileStore)
+                else run_in_thread(written.keep)
+            ):
+                assignment.partial_output_dir = site.get_failed_dir(assignment.ref).absolute()
 
     async def _check_undeclared(self, assignment: AssignedAttempt, spec: JobSpec, found: UndeclaredFiles) -> bool:
         """Report the files that a successful job has used without declaring them. Return whether it can be cached.

@@ -75,6 +75,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
                 target, site, remote_site, cross_site, settings.gateway_url, access=LocalAccess.from_settings(settings)
             ),
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
+            host=settings.target_address.host if provider.is_remote else settings.host,
             remote_python=settings.target_python,
             inherit_env=settings.inherit_env,
         )

@@ -6,14 +6,12 @@ Only declared outputs reach the run directory. What happens to the other files d
     success otherwise                                         a warning for a function, and a log line for a command
     failure                                                   the files are kept in `<site>/failed/<run>/<n>/`
 
-Kept files are hard links, so the attempt's own directory stays as it is, and a restarted worker reaches the same
-outcome. All functions of this module block on disk I/O.
+All functions of this module block on disk I/O.
 """
 
 from __future__ import annotations
 
 import filecmp
-import json
 import os
 from collections.abc import Collection, Sequence
 from contextlib import suppress
@@ -21,54 +19,31 @@ from pathlib import Path, PurePosixPath
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
-from warrener.fs.job_files import open_file, open_parent
-from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
+from warrener.fs.job_files import open_file
 from warrener.fs.site_layout import SiteLayout
-from warrener.fs.tree_removal import generate_trash_name
-from warrener.fs.work_directory import AttemptWorkDirectory
-from warrener.sdk.file_access import is_declared, list_file_versions, list_written_files
+from warrener.fs.written_files import WrittenFileTracker
+from warrener.sdk.file_access import is_declared
 from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.input_links import get_job_dir
 
-_RECORD_NAME = "placed"
-_MAX_RECORD_BYTES = 128 * 1024 * 1024
 _MAX_NAMED_FILES = 3
 _TAIL_BYTES = 64 * 1024
 _BY_PRODUCT_SUFFIXES = frozenset({".log", ".bai", ".crai", ".csi", ".dict", ".fai", ".idx", ".tbi"})
 
 
-class WrittenFiles:
+class WrittenFiles(WrittenFileTracker):
     """The files that one attempt has written in its private directory at this site."""
 
     def __init__(self, site: SiteLayout, ref: AttemptRef, spec: JobSpec) -> None:
-        self._site, self._spec = site, spec
-        self._work_dir = AttemptWorkDirectory(site.work_dir, ref)
-        self._partial_output_dir = site.failed_dir / ref.run / str(ref.n)
+        super().__init__(site, ref, spec.files)
+        self._spec = spec
 
     @property
-    def _job_dir(self) -> Path:
+    def job_dir(self) -> Path:
         """The job's directory, which is renamed to `files` before the outputs are committed."""
-        job_dir = get_job_dir(self._work_dir.files_dir, self._spec)
-        return job_dir if job_dir.exists() else self._work_dir.files_dir
-
-    def start(self) -> None:
-        """Record the inputs that have been placed, and discard what an earlier attempt of the task has left."""
-        self._discard_partial_output()
-        if versions := list_file_versions(str(self._job_dir)):
-            with open_directory(self._work_dir.directory) as dir_fd:
-                write_atomically(dir_fd, _RECORD_NAME, json.dumps(versions).encode())
-
-    def _read_placed(self) -> dict[str, str]:
-        try:
-            return dict(json.loads(read_regular_file(self._work_dir.directory / _RECORD_NAME, _MAX_RECORD_BYTES)))
-        except (OSError, ValueError, TypeError, RecursionError):
-            return {}
-
-    def list_all(self) -> list[str]:
-        """Return the files that the job has created or modified."""
-        written = list_written_files(str(self._job_dir), self._read_placed())
-        return [name for name in written if name not in self._spec.files]
+        job_dir = get_job_dir(super().job_dir, self._spec)
+        return job_dir if job_dir.exists() else super().job_dir
 
     def list_undeclared(self) -> list[str]:
         """Return the files that the job has created or modified, except for its outputs."""
@@ -93,38 +68,17 @@ class WrittenFiles:
     def _differs_from_source(self, name: str, access: LocalAccess) -> bool:
         with suppress(TaskFailedError, OSError, ValueError):
             directory = access.resolve_workflow_directory(self._spec.directory, self._spec.directory_inode)
-            source, written = access.resolve(directory / name), self._job_dir / name
+            source, written = access.resolve(directory / name), self.job_dir / name
             return source.is_file() and not (written.is_file() and filecmp.cmp(source, written, shallow=False))
         return False
 
-    def keep(self) -> Path | None:
-        """Keep what a failed attempt has written, and return where. Return None if it wrote no data."""
-        job_dir, has_data = self._job_dir, False
-        with suppress(OSError):
-            self._discard_partial_output()
-            names = self.list_all()
-            has_data = any((job_dir / name).lstat().st_size for name in names)
-            for name in names if has_data else ():
-                base = PurePosixPath(name).name
-                with (
-                    open_parent(job_dir, name) as source,
-                    open_parent(self._partial_output_dir, name, create=True) as target,
-                ):
-                    os.link(base, base, src_dir_fd=source, dst_dir_fd=target, follow_symlinks=False)
-            return self._partial_output_dir.absolute() if has_data else None
-        return None
-
     def read_end(self, name: str) -> str:
         """Return the last whole lines of a file, or an empty string if it cannot be read."""
-        with suppress(OSError), open_file(self._job_dir, name) as file:
+        with suppress(OSError), open_file(self.job_dir, name) as file:
             start = file.seek(max(0, os.fstat(file.fileno()).st_size - _TAIL_BYTES))
             text = file.read(_TAIL_BYTES).decode("utf-8", "replace")
             return text.partition("\n")[2] if start else text
         return ""
-
-    def _discard_partial_output(self) -> None:
-        with suppress(FileNotFoundError):  # The trash is emptied when the attempt's directory is removed.
-            self._partial_output_dir.rename(self._site.work_dir / generate_trash_name())
 
 
 def _is_by_product(name: str, inputs: Collection[str]) -> bool:

@@ -39,6 +39,9 @@ class HostileHost:
     async def upload(self, *_: Any) -> None:
         raise AssertionError
 
+    async def keep_written_files(self, *_: Any) -> bool:
+        return False
+
     async def cache_outputs(self, *_: Any) -> tuple[JobFile, ...]:
         return self.files
 

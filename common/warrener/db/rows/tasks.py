@@ -89,6 +89,7 @@ class TaskRow:
     cache_attempts: int | None = None
     cache_miss: str | None = None
     partial_output_dir: str | None = None
+    partial_output_host: str | None = None
     message: str | None = None
     output: str | None = None
     ref: TaskRef = field(init=False, repr=False)

@@ -33,6 +33,8 @@ _SHIPPED_MODULES = {
         "fs/*.py",
         "maintenance/__init__.py",
         "maintenance/site_cleanup.py",
+        "sdk/__init__.py",
+        "sdk/file_access.py",
         "targets/*.py",
         "transfers/__init__.py",
         "transfers/confined_paths.py",

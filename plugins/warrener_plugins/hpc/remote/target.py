@@ -158,6 +158,9 @@ class RemoteTarget:
         with translate_protocol_errors():
             return {digest for digest in missing if isinstance(digest, str)}
 
+    async def keep_written_files(self, ref: AttemptRef, inline_files: Collection[str]) -> bool:
+        return bool(await self._call_fenced("keep_written_files", ref=ref, inline_files=list(inline_files)))
+
     async def cache_outputs(self, directory: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
         payload = await self._call_fenced("cache_outputs", directory=str(directory), names=list(names))
         with translate_protocol_errors():

@@ -6,12 +6,16 @@ The jobs keep running after that, because runners and batch systems need neither
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import JobFile
+from warrener.fs.site_layout import SiteLayout
+from warrener.fs.written_files import WrittenFileTracker
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import JobHandle, JobPostponed
 from warrener.targets.host_checks import get_base_env
@@ -73,8 +77,22 @@ class _TargetRpcHandler:
     async def start(self, ref: list[Any], job: dict[str, Any], metadata: bytes) -> Any:
         parsed_job = codec.decode_job(job)
         parsed_job = replace(parsed_job, env={**get_base_env(), **parsed_job.env})
+        if parsed_job.directory == self._create_tracker(codec.decode_ref(ref)).job_dir:
+            await asyncio.to_thread(self._record_inputs, codec.decode_ref(ref))
         result = await self._target.start(codec.decode_ref(ref), parsed_job, metadata=metadata)
         return list(result) if isinstance(result, JobPostponed) else None
+
+    def _record_inputs(self, ref: AttemptRef) -> None:
+        with suppress(OSError):  # Without the record, a failed job's inputs are kept too.
+            if not self._target.get_attempt_dir(ref).exists():  # A repeated request may find the job running.
+                self._create_tracker(ref).start()
+
+    async def keep_written_files(self, ref: list[Any], inline_files: list[str]) -> bool:
+        await asyncio.to_thread(self._lease_dir.raise_if_fenced)
+        return await asyncio.to_thread(self._create_tracker(codec.decode_ref(ref), inline_files).keep)
+
+    def _create_tracker(self, ref: AttemptRef, inline_files: Collection[str] = ()) -> WrittenFileTracker:
+        return WrittenFileTracker(SiteLayout("remote", self._target.get_attempt_dir(ref).parents[1]), ref, inline_files)
 
     async def poll(self, jobs: list[Any], timeout_s: float) -> Any:
         handles = [JobHandle(codec.decode_ref(ref), "") for ref in jobs]

@@ -254,9 +254,8 @@ def print_summary(
         )
         return 0 if summary.has_succeeded else EXIT_RUN_FAILED
     if failure is not None:
-        failure = replace(
-            failure, partial_output_dir=failure.partial_output_dir and _shorten_path(Path(failure.partial_output_dir))
-        )
+        if (kept := failure.task.partial_output_dir) and os.path.isdir(kept):  # noqa: PTH112 - it must not raise
+            failure = replace(failure, partial_output_location=_shorten_path(Path(kept)))
         print_line("\n".join(["", *failure.format_lines(), ""]))
     style = "bold green" if summary.has_succeeded else "bold red"
     create_console().print(Text(summary.format_headline(), style=style), soft_wrap=True)

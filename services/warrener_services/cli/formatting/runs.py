@@ -225,7 +225,7 @@ def suggest_next_commands(run: RunDetailView) -> list[str]:
     """Return lines that suggest which commands to run next, if a task has failed or the run has made no progress."""
     failed = [task for task in run.tasks if task.state == TaskState.FAILED]
     if failed:
-        partial_outputs = [(task.name, task.partial_output_dir) for task in failed if task.partial_output_dir]
+        partial_outputs = [(task.name, task.partial_output_location) for task in failed if task.partial_output_dir]
         files = [
             format_one_line(f"Files that {name} wrote: {directory}", 1_000) for name, directory in partial_outputs[:3]
         ]
@@ -332,7 +332,7 @@ def _list_task_fields(task: TaskDetailView) -> list[tuple[str, str]]:
             else "",
         ),
         ("code", str(task.exit_code or "")),
-        ("files", format_one_line(task.partial_output_dir or "", 1_000)),
+        ("files", format_one_line(task.partial_output_location, 1_000)),
         (
             "output",
             f"{task.output_length:,} characters in total; see the individual items" if task.output_length else "",

@@ -132,8 +132,8 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
         # The attempt did not crash any worker, so this is an ordinary failure.
         report = report.model_copy(update={"cause": FailureCause.EXIT})
     record_attempt_failure(tick, row, reporter, report)
-    # A retry clears this field, because the next attempt removes the directory.
-    row.partial_output_dir = report.partial_output_dir
+    # A retry clears these fields, because the next attempt removes the directory.
+    row.partial_output_dir, row.partial_output_host = report.partial_output_dir, report.partial_output_host
     fail_attempt(
         tick, row, report.cause or FailureCause.ERROR, report.message, report.exit_code, worker=worker, no_retry=aborts
     )

@@ -655,6 +655,7 @@ _INITIAL_FIELDS = dict.fromkeys(
         "message",
         "exit_code",
         "partial_output_dir",
+        "partial_output_host",
         "output",
         "worker",
         "instance_id",

@@ -54,7 +54,17 @@ MAX_CHANGED_TASKS = 5_000
 MAX_PLANNING_COST = 500_000_000
 """A tick also postpones further work when its planning cost reaches this value, which is about half a second."""
 _ATTEMPT_FIELDS = dict.fromkeys(
-    ("worker", "instance_id", "dispatched_at", "started_at", "cause", "message", "exit_code", "partial_output_dir")
+    (
+        "worker",
+        "instance_id",
+        "dispatched_at",
+        "started_at",
+        "cause",
+        "message",
+        "exit_code",
+        "partial_output_dir",
+        "partial_output_host",
+    )
 )
 _LAST_ATTEMPT_STATES = FINAL_TASK_STATES | {TaskState.DEFERRED}
 """The states that end an attempt without `record_attempt`, which is called whenever another attempt will follow."""
