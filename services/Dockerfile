@@ -30,7 +30,7 @@ RUN python -m pip --python /opt/warrener/bin/python install -q --no-deps --no-bu
 FROM ${BASE}
 # tini runs as PID 1. It forwards signals and reaps the orphaned processes of jobs.
 RUN apt-get update -q \
- && apt-get install -q -y --no-install-recommends serf tini \
+ && apt-get install -q -y --no-install-recommends openssh-client serf tini \
  && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/cache/debconf/* /var/cache/ldconfig/aux-cache \
     /var/log/apt /var/log/dpkg.log /var/log/alternatives.log \
  && groupadd --gid 10001 warrener \

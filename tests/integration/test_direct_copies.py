@@ -123,8 +123,7 @@ async def test_temporary_key_can_read_only_its_file_and_is_removed_if_worker_die
         assert (await impostor.run("echo mine", encoding=None)).stdout[-len(DATA) :] == DATA
         with pytest.raises(asyncssh.ChannelOpenError):
             await impostor.open_connection("127.0.0.1", pair.to.port)
-    for connection in pair.hosts._connections.values():
-        connection.abort()
+    await pair.hosts.close()
     copying.cancel()
     await asyncio.gather(copying, return_exceptions=True)
     gate.unlink()

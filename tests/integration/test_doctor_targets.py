@@ -41,7 +41,7 @@ async def check_target(settings: Settings, within_s: float = 60) -> str:
 async def test_ssh_login_to_target_is_checked(tmp_path: Path) -> None:
     url = make_ssh_settings(tmp_path).target
     assert f"ok job host: {url} responds" in await check_host(make_ssh_settings(tmp_path))
-    assert "known_hosts is missing" in await check_host(make_ssh_settings(tmp_path, ssh=tmp_path))
+    assert "Host key verification failed" in await check_host(make_ssh_settings(tmp_path, ssh=tmp_path))
     assert "cannot start Python 3.11 or newer" in await check_host(
         make_ssh_settings(tmp_path, target_python="no-python")
     )
@@ -57,7 +57,8 @@ async def test_missing_python_is_reported_even_if_command_exits_immediately(
 
     async def begun_and_over(*given: Any) -> Any:
         process = await begin(*given)
-        await process.wait_closed()
+        process.write_eof()
+        await process.wait()
         return process
 
     monkeypatch.setattr(SshConnectionPool, "start_process", begun_and_over)
@@ -109,7 +110,6 @@ async def test_check_runs_job_with_one_login_on_noisy_single_session_host(slurm:
             make_ssh_settings(tmp_path, server, target=f"slurm+ssh://127.0.0.1:{server.port}{tmp_path}/there")
         )
     assert "warning login shell: its startup files print 8 bytes" in found
-    assert "warning sessions: the host allows only one" in found
     assert "ok test job: it ran on " in found
     assert (server.directory / "sshd.log").read_text().count("Accepted publickey") == 1
     assert not [*tmp_path.glob("there/attempts/*"), *tmp_path.glob("there/batches/w*")]

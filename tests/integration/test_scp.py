@@ -110,7 +110,7 @@ async def test_disconnect_keeps_old_file_and_leaves_no_partial_file(testbed: Scp
     async def pieces(_start: int) -> AsyncIterator[bytes]:
         yield b"half"
         await wait_until(lambda: any(part.stat().st_size for part in testbed.archive.glob(".*.part")))
-        (await testbed.hosts.get_connection(("127.0.0.1", testbed.server.port))).abort()
+        await testbed.hosts.close()
 
     with pytest.raises(TaskFailedError):
         await testbed.transfer.store(TransferSourceFile("data", pieces), f"{testbed.url}/a")

@@ -16,6 +16,7 @@ import pytest
 
 from tests.support.servers.process import list_descendants
 from tests.support.servers.sshd import SshServer
+from tests.support.ssh import cut_connections
 from tests.support.transfers import deliver_file, fetch_file
 from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -67,11 +68,7 @@ async def test_transfers_to_one_host_share_one_connection(testbed: SftpTestbed) 
 
 async def test_lost_connection_is_reopened(sshd: SshServer, testbed: SftpTestbed) -> None:
     assert await testbed.fetch_text() == "there"
-    server = sshd.process
-    (connection,) = testbed.transfer._hosts._connections.values()
-    for pid in list_descendants(server.pid):
-        os.kill(pid, signal.SIGKILL)
-    await connection.wait_closed()
+    await cut_connections(testbed.hosts)
     assert await testbed.fetch_text() == "there"
 
 
@@ -116,10 +113,10 @@ async def test_login_is_refused_if_host_key_changed(sshd: SshServer, tmp_path: P
     key = (client / "id_ed25519.pub").read_text()  # Any key other than the host's will do.
     (client / "known_hosts").write_text(f"[127.0.0.1]:{sshd.port} {key}")
     place = SftpTestbed(tmp_path, sshd, client)
-    with pytest.raises(TaskFailedError, match="its host key is missing from"):
+    with pytest.raises(TaskFailedError, match=r"has changed.*targets trust"):
         await place.fetch_text()
     (client / "known_hosts").unlink()
-    with pytest.raises(TaskFailedError, match="known_hosts is missing"):
+    with pytest.raises(TaskFailedError, match=r"host key is known.*targets trust"):
         await place.fetch_text()
 
 
@@ -128,7 +125,7 @@ async def test_failed_login_is_not_retried_immediately(sshd: SshServer, tmp_path
     shutil.copytree(sshd.client, client)
     (client / "id_ed25519").unlink()
     place = SftpTestbed(tmp_path, sshd, client)
-    with pytest.raises(TaskFailedError, match="rejected the login"):
+    with pytest.raises(TaskFailedError, match="Permission denied"):
         await place.fetch_text()
     with pytest.raises(TaskFailedError, match="To avoid a ban"):
         await place.fetch_text()
@@ -142,7 +139,7 @@ async def test_key_with_passphrase_is_skipped(sshd: SshServer, tmp_path: Path) -
     assert await place.fetch_text() == "there"
     await place.hosts.close()
     (client / "id_ed25519").unlink()
-    with pytest.raises(TaskFailedError, match="has a passphrase"):
+    with pytest.raises(TaskFailedError, match="targets login"):
         await SftpTestbed(tmp_path, sshd, client).fetch_text()
 
 
@@ -179,7 +176,7 @@ async def test_transfer_times_out_if_host_hangs(
     assert await testbed.fetch_text() == "there"
     session, *_ = list_descendants(sshd.process.pid)
     os.kill(session, signal.SIGSTOP)
-    monkeypatch.setattr("warrener.ssh.connections._SFTP_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("warrener.ssh.sftp._REQUEST_TIMEOUT_S", 0.5)
     with pytest.raises(TaskFailedError, match="too slow"):
         await testbed.fetch_text()
     monkeypatch.undo()
@@ -190,9 +187,8 @@ async def test_transfer_times_out_if_host_hangs(
 async def test_sftp_session_is_reopened_after_other_caller_reconnects(sshd: SshServer) -> None:
     hosts, host = SshConnectionPool(sshd.client), ("127.0.0.1", sshd.port)
     await hosts.get_sftp(host)
-    async with await hosts.get_connection(host):
-        pass
-    await hosts.get_connection(host)
+    await cut_connections(hosts)
+    await hosts.start_process(host, "true")
     assert await (await hosts.get_sftp(host)).isdir("/")
     await hosts.close()
 

@@ -83,8 +83,8 @@ async def test_secret_key_is_used_exclusively_and_can_be_rotated_without_restart
     key.parent.mkdir(parents=True)
     async with create_provider(make_ssh_settings(ssh.parent, ssh=ssh, ssh_key="secret://hpc/key")) as provider:
         for data, mode, description in (
-            (b"canary", 0o644, "chmod 600"), (b"canary", 0o600, "is not a private key"),
-            (OTHER_KEY.export_private_key(), 0o600, f"rejected the login; renew {key}"),
+            (b"canary", 0o644, "chmod 600"), (b"canary", 0o600, "Load key"),
+            (OTHER_KEY.export_private_key(), 0o600, f"Permission denied.*renew the key in {key}"),
         ):  # fmt: skip
             key.write_bytes(data)
             key.chmod(mode)
@@ -105,15 +105,17 @@ def test_key_path_accessible_to_jobs_is_rejected(key: str) -> None:
 async def test_logins_are_throttled_after_repeated_disconnects(sshd: SshServer, ssh: Path) -> None:
     hosts, host = SshConnectionPool(ssh), ("127.0.0.1", sshd.port)
     for _ in range(10):
-        await hosts.get_connection(host)
+        await hosts.start_process(host, "true")
         await hosts.close()
     with pytest.raises(UnavailableError, match="keeps closing the connection"):
-        await hosts.get_connection(host)
+        await hosts.start_process(host, "true")
 
 
 async def test_account_worker_logs_in_only_as_its_account(ssh: Path) -> None:
-    async with create_provider(make_ssh_settings(ssh.parent, target_name="hpc", account="no-such-user")) as provider:
-        with pytest.raises(UnavailableError, match="rejected the login as no-such-user"):
+    async with create_provider(
+        make_ssh_settings(ssh.parent, target_name="hpc", account="no-such-user", ssh=ssh)
+    ) as provider:
+        with pytest.raises(UnavailableError, match="cannot log in to no-such-user@"):
             await log_in(provider)
 
 
@@ -126,10 +128,10 @@ async def test_logins_are_throttled_after_repeated_connection_resets(ssh: Path) 
         hosts = SshConnectionPool(ssh)
         for description in ["cannot be reached"] * 10 + ["keeps closing the connection"]:
             with pytest.raises(UnavailableError, match=description):
-                await hosts.get_connection(server.sockets[0].getsockname())
+                await hosts.start_process(server.sockets[0].getsockname(), "true")
 
 
 def test_other_hosts_on_same_known_hosts_line_stay_pinned(tmp_path: Path) -> None:
     (tmp_path / "known_hosts").write_text("login1,dtn ssh-ed25519 old\n")
-    pin_host_key(tmp_path, OfferedHostKey("login1", "ssh-ed25519 new", "", ()))
+    pin_host_key(OfferedHostKey("login1", "ssh-ed25519 new", "", (), tmp_path / "known_hosts"))
     assert (tmp_path / "known_hosts").read_text() == "dtn ssh-ed25519 old\nlogin1 ssh-ed25519 new\n"

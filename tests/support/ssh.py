@@ -14,6 +14,7 @@ from typing import Any
 
 from tests.support.servers.sshd import SshServer
 from warrener.config.settings import Settings
+from warrener.ssh.client import run_program
 from warrener.ssh.connections import SshConnectionPool
 from warrener_plugins.hpc.remote.ssh import build_ssh_connector
 from warrener_plugins.hpc.remote.target import RemoteTarget
@@ -80,3 +81,11 @@ async def close_hosts() -> None:
     """Close the SSH connections of all targets that `make_remote_target` created."""
     while _opened:
         await _opened.pop().close()
+
+
+async def cut_connections(hosts: SshConnectionPool) -> None:
+    """End the connections that a pool has opened, as a network failure would, and wait until its sessions notice."""
+    for path in hosts._own_sockets:
+        await run_program(["ssh", "-F", "/dev/null", "-S", str(path), "-O", "exit", "unused"])
+    for session in hosts._sessions:
+        await session.wait()

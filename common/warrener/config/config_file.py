@@ -333,6 +333,8 @@ def _format_value(key: str, value: object, base: Path) -> str:
         prefix = prefix if path.startswith(prefix) else ""
         return path and prefix + os.path.normpath(base / Path(path.removeprefix(prefix)).expanduser())
 
+    if key == "target_init":
+        return "\n".join(texts)
     if key == "stage_roots":
         return ":".join(resolve(root, "ro:") for text in texts for root in re.findall(r"(?:ro:)?[^:\s][^:]*", text))
     text = ",".join(texts)

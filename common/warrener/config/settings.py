@@ -73,7 +73,15 @@ class WorkerSettings(CommonSettings):
     `WARRENER_SLOTS` limits how many jobs may be queued or running there.
     """
     target_python: str = "python3"
-    """The name or path of Python 3.11 or newer on the host given by `WARRENER_TARGET`."""
+    """The name or path of Python 3.11 or newer on the host given by `WARRENER_TARGET`.
+
+    If `python3` is too old, a program such as `python3.12` is used, from the PATH or from `~/.local/bin`.
+    """
+    target_init: str = ""
+    """Bash lines that run on the SSH host of `WARRENER_TARGET` before Python starts, such as `module load python`.
+
+    They run in the environment of a login shell. If a line fails, the worker does not use the host.
+    """
     other_sites: CommaList = ()
     """The SSH URLs through which this job worker reaches sites whose file system it does not share.
 
@@ -271,7 +279,9 @@ class SiteSettings(CommonSettings):
     stage_sftp: CommaList = ()
     """A comma-separated list of directories on SSH hosts that `sftp:` and `scp:` sources and destinations may refer to.
 
-    Write `data.example.org/archive`, or `ro:data.example.org/archive` for read-only access. The default is none.
+    Write `data.example.org/archive`, or `ro:data.example.org/archive` for read-only access. Workflows use the worker's
+    SSH keys there. The default is none, except that a single user's server allows its target, the hosts in
+    `WARRENER_STAGE_HOSTS`, and all hosts with a public address.
     """
     stage_direct: CommaList = ()
     """A comma-separated list of SSH hosts that may copy large files directly from one another.
@@ -283,7 +293,7 @@ class SiteSettings(CommonSettings):
     """The directory that contains the worker's SSH files in OpenSSH format.
 
     These are `known_hosts`, private keys such as `id_ed25519`, and `config` if hosts need different users or ports. The
-    default is `<state>/ssh`.
+    default is `<state>/ssh`, except that a single user's server uses `~/.ssh` and the user's agent, as `ssh` does.
     """
     ssh_key: Annotated[str, AfterValidator(_validate_ssh_key_reference)] = ""
     """The private key for the worker's SSH logins, used instead of the keys in its SSH directory.

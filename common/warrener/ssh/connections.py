@@ -1,257 +1,265 @@
-"""A pool of SSH connections, with one shared connection per host.
+"""Starts sessions on SSH hosts, with as few logins as possible.
 
-The administrator keeps the OpenSSH files in one directory: `known_hosts`, the keys, and optionally a `config` file that
-sets users or ports. Unknown hosts are never trusted on first use, and no SSH agent is used. Many hosts ban clients that
-keep retrying, so a rejected login starts a cooldown. For the same reason, logins to a host that keeps disconnecting are
-limited to one per minute.
+Every session runs on a shared connection (an OpenSSH ControlMaster), and can never log in by itself. It takes the first
+of these that accepts it:
+
+1. The connection at the `ControlPath` of the user's configuration. Warrener never opens or closes it.
+2. A connection that a person has opened with `warrener admin targets login`, for example with a second factor.
+3. A connection that any Warrener process of this user has opened unattended.
+
+If there is none, or the host's `MaxSessions` is used up on each, the pool logs in unattended, within the limits of
+`login_limiter`. Such a connection closes soon after its last session. A session ends when its streams close, so nothing
+outlives a killed worker for long.
 """
 
 from __future__ import annotations
 
 import asyncio
-import hashlib
+import os
+import pwd
+import re
+import secrets
+import socket
 import time
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
-from inspect import iscoroutinefunction
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Final, Self, cast
 
-from warrener.core.errors import UnavailableError, describe_error, explain_connection_error
+from warrener.config.settings import Settings, SiteSettings
+from warrener.core.errors import UnavailableError, describe_error
+from warrener.ssh.client import SshClient, SshDestination, SshHost, get_control_dir, quote_output, run_program
+from warrener.ssh.login_limiter import FailedLogin, FailedLoginFile, get_next_login_s
+from warrener.ssh.session import SshSession
 
 if TYPE_CHECKING:
     import asyncssh
 
-_CIPHERS = (
-    "aes128-gcm@openssh.com", "aes256-gcm@openssh.com", "chacha20-poly1305@openssh.com", "aes256-ctr", "aes128-ctr",
-)  # fmt: skip
-"""The ciphers in order of preference. The first ones are the fastest on processors with AES instructions."""
-DEFAULT_SSH_PORT = 22
-CONNECT_TIMEOUT_S = 15.0
-CHECKSUM_TIMEOUT_S = 3_600.0
+    from warrener.ssh.sftp import SftpSession
+
+CHECKSUM_TIMEOUT_S: Final = 3_600.0
 """The timeout for a remote command that computes the checksum of one file."""
-MAX_BANNER_BYTES = 64 * 1024
+MAX_BANNER_BYTES: Final = 64 * 1024
 """The maximum amount of output from a remote account's shell startup files."""
-_LOGIN_TIMEOUT_S = 30.0
-_KEEPALIVE_S = 15.0
-_SFTP_TIMEOUT_S = 300.0
-"""The timeout for one SFTP request. A host's disk may hang while its connection stays alive."""
-_AUTH_FAILURE_COOLDOWN_S = 600.0
-"""How long to wait before trying again after a login was rejected."""
-_LOGIN_INTERVAL_S = 60.0
-_LOGIN_BURST = 10
+INTERACTIVE_IDLE_HOURS: Final = 12
+"""How long a connection that a person has opened stays open without a session."""
+_UNATTENDED_IDLE_S = 30
+_MAX_CONNECTIONS: Final = 8
+_SESSION_RELEASE_S: Final = 0.5
+"""How long a host may take to notice that a session has ended."""
+_LOGIN_INTERVAL_S: Final = 60.0
+_LOGIN_BURST: Final = 10
 """The number of logins that are allowed in quick succession after an idle period."""
 
-SshHost = tuple[str, int | None]
-"""A host name, and a port or `None` for the default port."""
+_HOST_KEY_ERROR: Final = re.compile(r"Host key verification failed|continue connecting")
+_REJECTION: Final = re.compile(
+    rf"Permission denied \(|Too many authentication failures|Cannot answer the prompt|{_HOST_KEY_ERROR.pattern}"
+)
+_NETWORK_ERROR: Final = re.compile(r"ssh: connect to host (?!.*reset)|ssh: Could not resolve")
+_AUTHENTICATION_STARTED: Final = "SSH2_MSG_SERVICE_ACCEPT received"
+_AUTHENTICATED: Final = "\nAuthenticated to "
 
 
-class _LoginCooldown(NamedTuple):
-    """Blocks logins to a host until a deadline, or until one of the local SSH files changes."""
-
-    until_s: float
-    reason: str
-    files: Sequence[object]
-
-
-class _TimeoutSftpClient:
-    """Wraps an SFTP client so that a request that takes too long calls `on_timeout` and raises `TimeoutError`."""
-
-    def __init__(self, session: asyncssh.SFTPClient, on_timeout: Callable[[], object]) -> None:
-        self._session, self._on_timeout = session, on_timeout
-
-    def __getattr__(self, name: str) -> Any:
-        attribute = getattr(self._session, name)
-        if not iscoroutinefunction(attribute):
-            return attribute
-
-        async def call_with_timeout(*args: Any, **kwargs: Any) -> Any:
-            try:
-                async with asyncio.timeout(_SFTP_TIMEOUT_S):
-                    return await attribute(*args, **kwargs)
-            except TimeoutError:
-                self._on_timeout()
-                raise
-
-        return call_with_timeout
+class LoginRequiredError(UnavailableError):
+    """A host has rejected an unattended login. The message names the command with which a person can log in."""
 
 
 class SshConnectionPool:
-    """Opens and shares connections to the SSH hosts that are configured in a directory.
+    """Starts sessions on SSH hosts. The configuration and the keys can be changed without a restart.
 
-    Methods raise `UnavailableError` with a user-facing message if a host cannot be reached. The files are read again at
-    every login, so they can be replaced without a restart.
-
-    Args:
-        directory: The directory with `known_hosts`, the keys and the optional `config` file.
-        key: A private key to use instead of those in the directory.
-        user: A user name that overrides the one in `config`.
+    Methods raise `UnavailableError`, with the message of `ssh` and a remedy, if a host cannot be used. The arguments
+    are those of `SshClient`.
     """
 
-    def __init__(self, directory: Path, *, key: Path | None = None, user: str = "") -> None:
-        self._directory, self._key, self._user = directory, key, user
-        self._connections: dict[SshHost, asyncssh.SSHClientConnection] = {}
-        self._sessions: dict[SshHost, _TimeoutSftpClient] = {}
+    def __init__(
+        self, directory: Path | None, *, key: Path | None = None, user: str = "", is_single_user: bool = False
+    ) -> None:
+        self.client = SshClient(directory, key, user, is_single_user)
+        self._sessions: list[SshSession] = []
+        self._sftp: dict[SshHost, SftpSession] = {}
+        self._own_sockets: list[Path] = []
         self._locks: defaultdict[SshHost, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._cooldowns: dict[SshHost, _LoginCooldown] = {}
         self._next_login_s: dict[SshHost, float] = {}
         """For each host, when the next login would be due if all logins had been spaced one minute apart."""
+        self._last_errors: dict[SshHost, str] = {}
 
-    async def get_connection(self, host: SshHost) -> asyncssh.SSHClientConnection:
-        """Return the connection to a host, connecting first if necessary."""
+    @classmethod
+    def from_settings(cls, settings: SiteSettings, *, user: str = "") -> Self:
+        """Return a pool that uses the user's own SSH files on a single user's server, and otherwise the worker's."""
+        is_single_user = uses_own_credentials(settings)
+        directory: Path | None = settings.ssh_dir.expanduser().absolute()
+        with suppress(KeyError):  # `ssh` takes the home directory from the password database, not from HOME.
+            if is_single_user and (settings.ssh is None or directory == Path(pwd.getpwuid(os.getuid()).pw_dir, ".ssh")):
+                directory = None
+        return cls(directory, key=settings.ssh_key_file, user=user, is_single_user=is_single_user)
+
+    async def resolve(self, host: SshHost) -> SshDestination:
+        """Return the configuration with which this pool connects to a host."""
+        return await self.client.resolve(host)
+
+    async def start_process(self, host: SshHost, command: str) -> SshSession:
+        """Start a command in the account's shell. The caller closes the session."""
         async with self._locks[host]:
-            return await self._ensure_connection(host)
+            return await self._start_session(host, command, is_subsystem=False)
 
     async def get_sftp(self, host: SshHost) -> asyncssh.SFTPClient:
         """Return the shared SFTP session for a host, opening it first if necessary."""
+        from warrener.ssh.sftp import SftpSession
+
         async with self._locks[host]:
-            connection = await self._ensure_connection(host)
-            if host not in self._sessions:
-                import asyncssh
+            if host not in self._sftp or self._sftp[host].is_closed:
+                session = SftpSession(await self._start_session(host, "sftp", is_subsystem=True))
+                await session.start(host[0])
+                self._sftp[host] = session
+            return cast("asyncssh.SFTPClient", self._sftp[host])
 
-                try:
-                    async with asyncio.timeout(_LOGIN_TIMEOUT_S):
-                        session = await connection.start_sftp_client()
-                except (asyncssh.Error, TimeoutError) as error:
-                    raise UnavailableError(
-                        f"cannot open an SFTP session on {host[0]}: {explain_connection_error(describe_error(error))}"
-                    ) from error
-                self._sessions[host] = _TimeoutSftpClient(session, lambda: self._sessions.pop(host, None))
-            return self._sessions[host]  # type: ignore[return-value]
-
-    async def start_process(self, host: SshHost, command: str) -> asyncssh.SSHClientProcess[bytes]:
-        """Start a command on a host, discarding its stderr.
-
-        Raises:
-            UnavailableError: If the host cannot be reached.
-            asyncssh.Error: If the command cannot be started.
-            TimeoutError: If the host does not respond in time.
-        """
-        import asyncssh
-
-        connection = await self.get_connection(host)
-        async with asyncio.timeout(_LOGIN_TIMEOUT_S):
-            return await connection.create_process(command, encoding=None, stderr=asyncssh.DEVNULL)
+    async def log_in_interactively(self, host: SshHost) -> Path:
+        """Let `ssh` prompt on the terminal, and leave a connection open for all workers. Return its socket."""
+        destination = await self.resolve(host)
+        for path in await _list_connections(destination):
+            if ".interactive." in path and (session := await self._try_connections(destination, [path], "true")):
+                async with session:
+                    return Path(path)
+        path_for_login = _choose_socket(destination, "interactive")
+        options = _build_master_options(path_for_login, INTERACTIVE_IDLE_HOURS * 3600)
+        process = await asyncio.create_subprocess_exec(*destination.build_argv(*options, "-oBatchMode=no"))
+        if await process.wait():
+            raise UnavailableError(f"ssh could not log in to {destination.address}; see its message above")
+        return path_for_login
 
     async def close(self) -> None:
-        """Close all connections."""
-        connections, self._connections = self._connections, {}
-        self._sessions.clear()
-        for connection in connections.values():
-            connection.close()
-        for connection in connections.values():
-            await connection.wait_closed()
+        """End all sessions. The connections that this pool has opened close when no other process uses them."""
+        sessions, self._sessions = self._sessions, []
+        for session in sessions:
+            session.close()
+        while self._sftp:
+            await self._sftp.popitem()[1].close()
+        for session in sessions:
+            await session.wait()
+        while self._own_sockets:
+            if _is_listening(path := self._own_sockets.pop()):
+                with suppress(UnavailableError):
+                    await run_program(["ssh", "-F", "/dev/null", "-S", str(path), "-O", "stop", "unused"])
 
-    async def _ensure_connection(self, host: SshHost) -> asyncssh.SSHClientConnection:
-        connection = self._connections.get(host)
-        if connection is None or connection.is_closed():
-            self._sessions.pop(host, None)
-            self._check_cooldown(host)
-            connection = self._connections[host] = await self._connect(host)
-            self._record_login(host)
-        return connection
+    async def _start_session(self, host: SshHost, command: str, *, is_subsystem: bool) -> SshSession:
+        destination = await self.resolve(host)
+        for pause_s in (0.0, _SESSION_RELEASE_S):
+            await asyncio.sleep(pause_s)
+            if not (tried := await _list_connections(destination)):
+                break
+            if session := await self._try_connections(destination, tried, command, is_subsystem=is_subsystem):
+                return session
+        failures = FailedLoginFile(destination)
+        async with failures.lock():
+            for _ in range(_MAX_CONNECTIONS - len(tried)):
+                # Another process may have logged in meanwhile, or may take the only session of a new connection.
+                new = [path for path in await _list_connections(destination) if path not in tried]
+                new = new or [await self._log_in(destination, failures)]
+                if session := await self._try_connections(destination, new, command, is_subsystem=is_subsystem):
+                    return session
+                tried += new
+        raise UnavailableError(f"{host[0]} accepts no further SSH session: {self._last_errors.get(host)}")
 
-    def _check_cooldown(self, host: SshHost) -> None:
-        cooldown = self._cooldowns.get(host)
-        if cooldown is not None and time.monotonic() < cooldown.until_s and cooldown.files == self._hash_config_files():
-            raise UnavailableError(cooldown.reason)
+    async def _try_connections(
+        self, destination: SshDestination, paths: Sequence[str], command: str, *, is_subsystem: bool = False
+    ) -> SshSession | None:
+        """Start a session on the first of these connections that accepts one."""
+        for path in paths:
+            try:
+                session = await SshSession.start(destination, path, command, is_subsystem=is_subsystem)
+            except TimeoutError:
+                self._last_errors[destination.host] = "the connection does not respond"
+                continue
+            except OSError as error:
+                raise UnavailableError(f"ssh cannot be started: {describe_error(error)}") from error
+            if session.was_opened:
+                self._sessions = [*(other for other in self._sessions if not other.has_ended), session]
+                return session
+            self._last_errors[destination.host] = session.error_output
+        return None
 
-    def _start_cooldown(self, host: SshHost, cooldown_s: float, problem: str) -> UnavailableError:
-        """Block logins to a host for a while, and return an error that explains why."""
-        retry_at = datetime.now(UTC) + timedelta(seconds=cooldown_s)
-        reason = f"{problem}. To avoid a ban, the next login is at {retry_at:%H:%M} UTC, or after a restart"
-        self._cooldowns[host] = _LoginCooldown(time.monotonic() + cooldown_s, reason, self._hash_config_files())
-        return UnavailableError(reason)
-
-    def _record_login(self, host: SshHost) -> None:
-        """Count a login towards the host's rate limit, using the generic cell rate algorithm."""
-        now_s = time.monotonic()
-        due_s = self._next_login_s[host] = max(now_s, self._next_login_s.get(host, now_s)) + _LOGIN_INTERVAL_S
-        if (cooldown_s := due_s - now_s - (_LOGIN_BURST - 1) * _LOGIN_INTERVAL_S) > 0:
-            self._start_cooldown(host, cooldown_s, f"{host[0]} keeps closing the connection")
-
-    def _hash_config_files(self) -> Sequence[object]:
-        """Return digests of the files that a login depends on, so that changes to them can be detected."""
-        found = []
-        keys = [self._key] if self._key else sorted(self._directory.glob("id_*"))
-        for file in (self._directory / "config", self._directory / "known_hosts", *keys):
-            with suppress(OSError):
-                found.append(hashlib.sha256(file.read_bytes()).digest())
-        return found
-
-    async def _connect(self, host: SshHost) -> asyncssh.SSHClientConnection:
-        import asyncssh  # The import is slow, and few workers need it.
-
-        name, port = host
-        address = f"{name}:{port}" if port else name
-        known_hosts, trust = self._directory / "known_hosts", f"`warrener admin targets trust {address}`"
-        if not known_hosts.is_file():
+    async def _log_in(self, destination: SshDestination, file: FailedLoginFile) -> str:
+        """Open a connection without prompting, and return its socket."""
+        host, login_id = destination.host, destination.login_id
+        credentials, failures = await destination.hash_credentials(), file.read()
+        if time.time() < get_next_login_s(failures, credentials):
+            raise _build_login_error(destination, failures, credentials)
+        due_s = max(time.monotonic(), self._next_login_s.get(host, 0.0))  # The generic cell rate algorithm.
+        if due_s - time.monotonic() > (_LOGIN_BURST - 1) * _LOGIN_INTERVAL_S:
+            last_error = f": {self._last_errors[host]}" if host in self._last_errors else ""
             raise UnavailableError(
-                f"this worker has no trusted SSH hosts: {known_hosts} is missing; run {trust} to create it"
+                f"{host[0]} keeps closing the connection{last_error}. To avoid a ban, Warrener logs in once a minute"
             )
+        file.write([*failures, FailedLogin(time.time(), login_id, "", "the last login was interrupted")])
+        path = _choose_socket(destination, "unattended")
+        self._own_sockets = [*filter(Path.exists, self._own_sockets), path]
+        # Without -v, `ssh` discards the errors of a jump host, and does not show how far the login got.
+        status, _, output = await destination.run_unattended(*_build_master_options(path, _UNATTENDED_IDLE_S), "-v")
+        if not _NETWORK_ERROR.search(output):
+            self._next_login_s[host] = due_s + _LOGIN_INTERVAL_S
+        if status == 0:
+            self._last_errors.pop(host, None)
+            file.write([old._replace(credentials="") if old.login_id == login_id else old for old in failures])
+            return str(path)
+        quoted = self._last_errors[host] = quote_output(output)
+        is_rejected = _REJECTION.search(output) is not None
+        if is_rejected or output.count(_AUTHENTICATION_STARTED) > output.count(_AUTHENTICATED):
+            failures.append(FailedLogin(time.time(), login_id, credentials if is_rejected else "", quoted))
+        file.write(failures)
+        if is_rejected:
+            raise _build_login_error(destination, failures, credentials)
+        raise UnavailableError(f"{destination.address} cannot be reached: {quoted}")
+
+
+def uses_own_credentials(settings: SiteSettings) -> bool:
+    """Return whether all work belongs to the user who runs this process, so that it may use that user's SSH keys."""
+    return isinstance(settings, Settings) and settings.is_single_user and not settings.join
+
+
+def _build_login_error(
+    destination: SshDestination, failures: Sequence[FailedLogin], credentials: str
+) -> UnavailableError:
+    own = [failure for failure in failures if failure.login_id == destination.login_id]
+    output = own[-1].output if own else "too many other logins to it have failed"
+    address, problem = destination.address, f"cannot log in to {destination.address}: {output}"
+    if _HOST_KEY_ERROR.search(output):
+        jump = f", and first that of the jump host {hops}" if (hops := destination.get("proxyjump")) else ""
+        return UnavailableError(f"{problem}. Verify its host key with `warrener admin targets trust {address}`{jump}")
+    client, retry_at = destination.client, datetime.fromtimestamp(get_next_login_s(failures, credentials), UTC)
+    where = "" if client.is_single_user else " as the worker's user and with its settings"
+    keys = f", or renew the key in {keys_path}" if (keys_path := client.key or client.directory) else ""
+    return LoginRequiredError(
+        f"{problem}. Run `warrener admin targets login {address}` on {socket.gethostname()}{where}{keys}. "
+        f"To avoid a ban, the next automatic login is at {retry_at:%H:%M} UTC"
+    )
+
+
+async def _list_connections(destination: SshDestination) -> list[str]:
+    """Return the sockets of the open connections to a host, in order of preference."""
+    configured = destination.get("controlpath")
+    is_open = configured and (await run_program(destination.build_argv("-O", "check"))).status == 0
+    shared = sorted(get_control_dir().glob(f"{destination.login_id}.*.sock"))
+    return [*([configured] if is_open else []), *(str(path) for path in shared if _is_listening(path))]
+
+
+def _is_listening(path: Path) -> bool:
+    """Return whether a connection is open at one of Warrener's sockets. The socket of a killed one is removed."""
+    with socket.socket(socket.AF_UNIX) as probe, suppress(OSError):
+        probe.settimeout(0)
         try:
-            keys = [_read_private_key(self._key)] if self._key else self._list_usable_keys()
-            return await asyncssh.connect(
-                name, port or (), username=self._user or (), config=find_ssh_config(self._directory),
-                known_hosts=str(known_hosts), client_keys=keys or (), agent_path=None, encryption_algs=_CIPHERS,
-                connect_timeout=CONNECT_TIMEOUT_S, login_timeout=_LOGIN_TIMEOUT_S, keepalive_interval=_KEEPALIVE_S,
-            )  # fmt: skip
-        except asyncssh.HostKeyNotVerifiable as error:
-            problem = f"its host key is missing from {known_hosts} or does not match; verify it with {trust}"
-            raise self._start_cooldown(host, _LOGIN_INTERVAL_S, f"cannot log in to {name}: {problem}") from error
-        except asyncssh.PermissionDenied as error:
-            remedy = (
-                f"renew {self._key}, or add its public key" if self._key else f"add a public key from {self._directory}"
-            )
-            user_text = f" as {self._user}" if self._user else ""
-            problem = f"{name} rejected the login{user_text}; {remedy} to ~/.ssh/authorized_keys on that host"
-            raise self._start_cooldown(host, _AUTH_FAILURE_COOLDOWN_S, problem) from error
-        except (OSError, ValueError, asyncssh.Error) as error:  # ValueError means that a local SSH file is invalid.
-            # The attempt reached the host's sshd, so it counts towards the rate limit.
-            if isinstance(error, asyncssh.Error | ConnectionResetError | BrokenPipeError):
-                self._record_login(host)
-            raise UnavailableError(
-                f"{address} cannot be reached: {explain_connection_error(describe_error(error))}"
-            ) from error
-
-    def _list_usable_keys(self) -> list[str]:
-        """Return the keys that have no passphrase, because a worker cannot prompt for one."""
-        import asyncssh
-
-        found = [key for key in sorted(self._directory.glob("id_*")) if key.suffix != ".pub"]
-        usable = []
-        for key in found:
-            with suppress(asyncssh.KeyImportError):
-                asyncssh.read_private_key(key)
-                usable.append(str(key))
-        if found and not usable:
-            new_key = self._directory / "id_warrener"
-            raise UnavailableError(
-                f"every key in {self._directory} has a passphrase or cannot be read; create one for this worker:"
-                f' ssh-keygen -t ed25519 -N "" -f {new_key}'
-            )
-        return usable
+            probe.connect(str(path))
+        except ConnectionRefusedError:
+            path.unlink()
+        else:
+            return True
+    return False
 
 
-def find_ssh_config(directory: Path) -> list[str] | None:
-    """Return the value for asyncssh's `config` option.
-
-    The value is `None` if the directory has no `config` file, which stops asyncssh from reading `~/.ssh/config`.
-    """
-    return [str(directory / "config")] if (directory / "config").is_file() else None
+def _choose_socket(destination: SshDestination, kind: str) -> Path:
+    return get_control_dir() / f"{destination.login_id}.{kind}.{secrets.token_hex(4)}.sock"
 
 
-def _read_private_key(file: Path) -> asyncssh.SSHKey:
-    """Read a private key from the secrets directory. Raises `UnavailableError`, which never contains key material."""
-    import asyncssh
-
-    try:
-        if file.stat().st_mode & 0o077:
-            raise UnavailableError(f"WARRENER_SSH_KEY: other users can access {file}; run chmod 600 on it")
-        return asyncssh.read_private_key(file)
-    except OSError as error:
-        raise UnavailableError(f"WARRENER_SSH_KEY: {file} cannot be read: {error.strerror}") from None
-    except ValueError:
-        raise UnavailableError(f"WARRENER_SSH_KEY: {file} is not a private key, or has a passphrase") from None
+def _build_master_options(path: Path, idle_s: int) -> list[str]:
+    return ["-f", "-N", "-S", str(path), "-oControlMaster=yes", f"-oControlPersist={idle_s}"]

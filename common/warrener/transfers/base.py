@@ -30,7 +30,8 @@ from warrener.plugins import PluginError, PluginGroup
 
 if TYPE_CHECKING:
     from warrener.config.settings import SiteSettings
-    from warrener.ssh.connections import SshConnectionPool, SshHost
+    from warrener.ssh.client import SshHost
+    from warrener.ssh.connections import SshConnectionPool
     from warrener.transfers.confined_paths import ConfinedPath
 
 RETRY_DELAYS_S: Final = (1.0, 2.0, 5.0, 10.0, 30.0, 60.0)

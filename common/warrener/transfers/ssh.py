@@ -1,6 +1,7 @@
 """What the transfers for SSH hosts share: their URLs, the directories that they may use, and direct copies.
 
 A URL has the form `SCHEME://host/absolute/path`, and must be inside one of the directories in `WARRENER_STAGE_SFTP`.
+Without that setting, a single user's server allows every host that passes the checks of `StagingConnectionPool`.
 """
 
 from __future__ import annotations
@@ -8,15 +9,60 @@ from __future__ import annotations
 import posixpath
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Final
+from dataclasses import dataclass, replace
+from typing import Final, Self
 from urllib.parse import unquote, urlsplit
 
+from warrener.config.settings import Settings, SiteSettings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.plugins import PluginGroup
-from warrener.ssh.connections import DEFAULT_SSH_PORT, SshConnectionPool, SshHost
+from warrener.ssh.client import DEFAULT_SSH_PORT, SshDestination, SshHost
+from warrener.ssh.connections import SshConnectionPool, uses_own_credentials
+from warrener.transfers.address_checks import resolve_allowed_addresses
 from warrener.transfers.confined_paths import READ_ONLY_PREFIX
+
+_ANY_HOST: Final = "*"
+
+
+def list_ssh_roots(settings: SiteSettings) -> Sequence[str]:
+    """Return the directories on SSH hosts that workflows may use, in the format of `WARRENER_STAGE_SFTP`."""
+    return settings.stage_sftp or ([f"{_ANY_HOST}/"] if uses_own_credentials(settings) else [])
+
+
+class StagingConnectionPool(SshConnectionPool):
+    """Connects to the hosts that workflows name.
+
+    A host that the settings do not name must have a known host key, and a public address like a web server. The address
+    is that of the host which the SSH configuration substitutes for the name.
+    """
+
+    named_hosts: frozenset[str] = frozenset()
+    private_hosts: frozenset[str] = frozenset()
+
+    @classmethod
+    def from_settings(cls, settings: SiteSettings, *, user: str = "") -> Self:
+        pool = super().from_settings(settings, user=user)
+        named = {AllowedSshDirectory.parse(root).host for root in settings.stage_sftp}
+        if isinstance(settings, Settings):
+            named.add(SshLocation(settings.target_address.host, settings.target_address.port, "").host_name)
+        pool.named_hosts, pool.private_hosts = frozenset(named), frozenset(map(str.lower, settings.stage_hosts))
+        return pool
+
+    async def resolve(self, host: SshHost) -> SshDestination:
+        """Return the configuration for a host. Raises `TaskFailedError` if its address is not allowed."""
+        destination, name = await super().resolve(host), SshLocation(*host, "").host_name
+        if name in self.named_hosts:
+            return destination
+        real_name, port = destination.get("hostname"), int(destination.get("port"))
+        if not {name.lower(), real_name.lower(), f"{real_name.lower()}:{port}"} & self.private_hosts:
+            if destination.proxy:
+                raise TaskFailedError(
+                    FailureCause.REJECTED,
+                    f"{name} is behind a proxy, so its address cannot be checked; allow it in WARRENER_STAGE_HOSTS",
+                )
+            await resolve_allowed_addresses(real_name, port, self.private_hosts)
+        return replace(destination, arguments=["-oStrictHostKeyChecking=yes", *destination.arguments])
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,10 +94,10 @@ class AllowedSshDirectory:
     def parse(cls, text: str) -> AllowedSshDirectory:
         """Parse `host/directory`, or `ro:host/directory` for a read-only root."""
         host, _, directory = text.removeprefix(READ_ONLY_PREFIX).partition("/")
-        return cls(host.lower(), posixpath.normpath(f"/{directory}"), not text.startswith(READ_ONLY_PREFIX))
+        return cls(host, posixpath.normpath(f"/{directory}"), not text.startswith(READ_ONLY_PREFIX))
 
     def contains(self, location: SshLocation) -> bool:
-        return location.host_name == self.host and is_within(location.path, self.directory)
+        return self.host.lower() in (location.host_name.lower(), _ANY_HOST) and is_within(location.path, self.directory)
 
 
 def resolve_location(
@@ -65,7 +111,10 @@ def resolve_location(
     location = _parse_location(url)
     for root in roots:
         if root.contains(location) and (root.is_writable or not writing):
-            return location, root
+            if root.host == _ANY_HOST:
+                return location, replace(root, host=location.host_name)
+            # The spelling selects a section of the SSH configuration, so it is not for the workflow to choose.
+            return replace(location, host=root.host[: len(location.host)]), root
     allowed = ", ".join(f"{root.host}{root.directory}" for root in roots if root.is_writable or not writing)
     raise TaskFailedError(
         FailureCause.REJECTED,
@@ -104,6 +153,7 @@ def _parse_location(url: str) -> SshLocation:
             FailureCause.REJECTED,
             f"{host}: {scheme}: URLs cannot contain a user, ? or #; encode these characters as %3F and %23",
         )
+    host = parts.netloc.removeprefix("[")[: len(host)]  # SSH aliases are case-sensitive.
     return SshLocation(host, port, posixpath.normpath(path))
 
 

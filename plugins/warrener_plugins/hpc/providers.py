@@ -13,7 +13,7 @@ from typing import Any
 
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding, ok, skipped, warning
-from warrener.core.errors import InvalidSettingsError, UnavailableError
+from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import WorkerName
 from warrener.fs.cleanup_policy import Cleaner, CoroutineRunner, RunStatusLookup
 from warrener.fs.site_layout import SiteLayout
@@ -116,7 +116,7 @@ class SshTargetProvider(_HpcTargetProvider):
             raise InvalidSettingsError(f"the target {settings.target} is incomplete; write {url.type}://HOST/DIRECTORY")
         super().__init__(settings, worker)
         self.site = SiteLayout(settings.site, Path(url.directory))
-        self._pool = SshConnectionPool(settings.ssh_dir, key=settings.ssh_key_file, user=url.user or settings.account)
+        self._pool = SshConnectionPool.from_settings(settings, user=url.user or settings.account)
         self._probe: TargetProbe | None = None
 
     async def create_target(self) -> Target:
@@ -138,9 +138,6 @@ class SshTargetProvider(_HpcTargetProvider):
         self._close_probe()
         await self._pool.close()
 
-    async def check_jobs(self, job: Job, options: Mapping[str, Sequence[str]]) -> Sequence[DoctorFinding]:
-        return [await self._check_second_session(), *await super().check_jobs(job, options)]
-
     @asynccontextmanager
     async def open_cleaner(self, get_statuses: RunStatusLookup, wait: CoroutineRunner) -> AsyncIterator[Cleaner]:
         with closing(await self.build_connector(module=cleanup_server.__name__, root_must_exist=True)()) as channel:
@@ -152,6 +149,7 @@ class SshTargetProvider(_HpcTargetProvider):
 
     def build_connector(self, **helper_options: Any) -> ChannelFactory:
         """Return a function that starts a Warrener helper process on the SSH host and opens an RPC channel to it."""
+        helper_options["init"] = self.settings.target_init
         return build_url_connector(self._pool, self.settings.target, self.settings.target_python, **helper_options)
 
     async def _get_probe(self) -> TargetProbe:
@@ -163,19 +161,6 @@ class SshTargetProvider(_HpcTargetProvider):
         if self._probe is not None:
             self._probe.close()
             self._probe = None
-
-    async def _check_second_session(self) -> DoctorFinding:
-        await self._get_probe()
-        try:
-            (await self.build_connector(module=diagnostics.__name__)()).close()
-        except UnavailableError:
-            return warning(
-                "sessions",
-                "the host allows only one SSH session per connection, "
-                "so the worker cannot clean up there while it monitors jobs",
-                "run `warrener admin targets clean` periodically, or ask the host's administrators for MaxSessions 2",
-            )
-        return ok("sessions", "the host allows the two SSH sessions per connection that a worker needs")
 
 
 def _evaluate_active_worker(name: str, record: FailoverHeartbeatRecord) -> DoctorFinding:

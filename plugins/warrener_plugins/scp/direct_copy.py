@@ -22,7 +22,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from warrener.core.errors import UnavailableError
-from warrener.ssh.connections import CHECKSUM_TIMEOUT_S, MAX_BANNER_BYTES, SshConnectionPool, SshHost
+from warrener.ssh.client import SshHost
+from warrener.ssh.connections import CHECKSUM_TIMEOUT_S, MAX_BANNER_BYTES, SshConnectionPool
+from warrener.transfers.address_checks import resolve_host
 from warrener.transfers.ssh import SshHostToHostCopier, SshLocation
 from warrener_plugins.scp.script_session import SshScriptSession, open_script_session
 
@@ -63,7 +65,7 @@ _AUTHORIZE_SCRIPT: Final = r"""
 _FETCH_SCRIPT: Final = """
     receive part limit user host port known;
     own=$(mktemp -d) && cd "$own" || exit; clean() { rm -rf "$own"; }; trap clean EXIT;
-    echo "source $known" >known && ssh-keygen -q -t ed25519 -N "" -C "" -f key </dev/null || exit;
+    echo "$known" | tr , "\\n" >known && ssh-keygen -q -t ed25519 -N "" -C "" -f key </dev/null || exit;
     reply "$(cat key.pub)"; set -- $SSH_CONNECTION; reply "$3" $(hostname -I 2>/dev/null); receive source_marker;
     rm -f "$part"; umask 077; set -C; exec 3<&0 4>"$part";
     ssh -F /dev/null -anxT -i key -o IdentitiesOnly=yes -o IdentityAgent=none -o BatchMode=yes
@@ -95,7 +97,7 @@ class SingleUseKeyCopier(SshHostToHostCopier):
         """For each (destination, source) pair whose login failed: when its cooldown ends, and the error."""
 
     def can_copy(self, source: SshLocation, to: SshLocation) -> bool:
-        return source.ssh_host != to.ssh_host and source.host_name in self._keys and to.host_name in self._keys
+        return source.ssh_host != to.ssh_host and all(end.host_name.lower() in self._keys for end in (source, to))
 
     async def copy(self, source: SshLocation, to: SshLocation, size_bytes: int, sha256: str) -> None:
         async with self._semaphores[to.ssh_host]:
@@ -116,24 +118,28 @@ class SingleUseKeyCopier(SshHostToHostCopier):
             raise UnavailableError(f"the file has arrived with the sha256 {arrived}, but {sha256} was expected")
 
     async def _get_login_details(self, host: SshHost) -> Sequence[object]:
-        """Return the user, host name, port and host key of the worker's own connection to a host."""
-        connection = await self.hosts.get_connection(host)
-        key = connection.get_server_host_key()
-        if key is None:
-            raise UnavailableError(f"{host[0]} did not present a host key")
-        host_key = f"{key.get_algorithm()} {b64encode(key.public_data).decode()}"
-        return *map(connection.get_extra_info, ("username", "host", "port")), host_key
+        """Return the user, host name and port with which the worker logs in to a host, and the keys that it trusts."""
+        destination = await self.hosts.resolve(host)
+        if not (keys := await destination.list_host_keys()):
+            raise UnavailableError(f"known_hosts has no plain host key for {host[0]}")
+        return *map(destination.get, ("user", "hostname", "port")), ",".join(f"source {key}" for key in keys)
+
+    async def _find_address(self, host: SshHost) -> str:
+        """Return the address at which the worker reaches a host, or an empty string if that is unknown."""
+        destination = await self.hosts.resolve(host)
+        try:
+            return "" if destination.proxy else (await resolve_host(destination.get("hostname"), 0))[0]
+        except OSError:
+            return ""
 
     async def _log_in(self, destination_session: SshScriptSession, source: SshLocation, to: SshHost) -> None:
         """Let the destination host log in to the source host, with a key that is authorized only during that login."""
         key = (await destination_session.expect_reply("ssh-ed25519 [A-Za-z0-9+/]{68}"))[0]
         addresses = (await destination_session.expect_reply(".*"))[0].split()
-        reached = (await self.hosts.get_connection(to)).get_extra_info("peername") or ("",)
+        reached = await self._find_address(to)
         async with open_script_session(self.hosts, source.ssh_host, _AUTHORIZE_SCRIPT) as source_session:
-            options = _build_from_option(addresses, reached[0]) + _build_command_option(
-                source.path, source_session.marker
-            )
-            await source_session.send_values(self._keys[source.host_name], _KEY_TTL_S, options, key)
+            options = _build_from_option(addresses, reached) + _build_command_option(source.path, source_session.marker)
+            await source_session.send_values(self._keys[source.host_name.lower()], _KEY_TTL_S, options, key)
             await source_session.expect_reply("authorized")
             await destination_session.send_values(source_session.marker)
             await destination_session.expect_reply("started", timeout_s=_KEY_TTL_S)

@@ -15,17 +15,15 @@ import asyncio
 import re
 import secrets
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from contextlib import asynccontextmanager, contextmanager
+from typing import Final
 
 from warrener.core.errors import UnavailableError, describe_error, explain_connection_error
-from warrener.ssh.connections import MAX_BANNER_BYTES, SshConnectionPool, SshHost
-
-if TYPE_CHECKING:
-    import asyncssh
+from warrener.ssh.client import SshHost
+from warrener.ssh.connections import MAX_BANNER_BYTES, SshConnectionPool
+from warrener.ssh.session import SshSession
 
 _STEP_TIMEOUT_S: Final = 600.0
-_CLOSE_TIMEOUT_S: Final = 10.0
 _MAX_ERROR_CHARS: Final = 200
 """The maximum number of characters of a host's output that an error message quotes."""
 
@@ -45,7 +43,7 @@ class SshScriptSession:
     All methods raise `UnavailableError` with a user-facing message.
     """
 
-    def __init__(self, process: asyncssh.SSHClientProcess[bytes], host: SshHost) -> None:
+    def __init__(self, process: SshSession, host: SshHost) -> None:
         self._process, self._name = process, host[0]
         self.marker = secrets.token_hex(16)
 
@@ -60,9 +58,9 @@ class SshScriptSession:
         with _translate_errors(self._name):
             try:
                 async with asyncio.timeout(_STEP_TIMEOUT_S):
-                    self._process.stdin.write(chunk)
-                    await self._process.stdin.drain()
-            except BrokenPipeError:
+                    self._process.write(chunk)
+                    await self._process.drain()
+            except ConnectionError:
                 await self.expect_reply("")  # The script has exited. This raises an error with its last line of output.
                 raise
 
@@ -84,12 +82,18 @@ class SshScriptSession:
 
     async def _read_reply(self) -> str:
         remaining_bytes, last = MAX_BANNER_BYTES, ""
-        while line := await self._process.stdout.readline():
-            remaining_bytes -= len(line)
+        while True:
+            try:
+                line = await self._process.stdout.readline()
+                remaining_bytes -= len(line)
+            except ValueError:  # The line is longer than the stream's buffer.
+                remaining_bytes = -1
             if remaining_bytes < 0:
                 raise UnavailableError(
                     f"{self._name} prints too much output at login; silence the account's shell startup files"
                 )
+            if not line:
+                break
             text = line.decode(errors="replace").strip()
             if text.startswith(self.marker):
                 return text.removeprefix(self.marker).strip()
@@ -112,7 +116,7 @@ async def open_script_session(hosts: SshConnectionPool, host: SshHost, script: s
     """
     with _translate_errors(host[0]):
         process = await hosts.start_process(host, f"exec sh -c '{' '.join((_SCRIPT_PRELUDE + script).split())}'")
-    try:
+    async with process:
         session = SshScriptSession(process, host)
         try:
             await session.send_values(session.marker)
@@ -120,24 +124,17 @@ async def open_script_session(hosts: SshConnectionPool, host: SshHost, script: s
         except UnavailableError as error:
             raise UnavailableError(f"the SSH account must be able to run sh and GNU coreutils, but {error}") from error
         yield session
-    finally:
-        process.channel.abort()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_CLOSE_TIMEOUT_S):
-                await process.wait_closed()  # sshd closes the channel once the script has cleaned up.
 
 
 @contextmanager
 def _translate_errors(name: str) -> Iterator[None]:
-    import asyncssh
-
     try:
         yield
     except TimeoutError as error:
         raise UnavailableError(f"{name} is too slow or is not responding") from error
     except EOFError as error:
         raise UnavailableError(f"{name} sent less data than it announced") from error
-    except (OSError, asyncssh.Error) as error:
+    except OSError as error:
         raise UnavailableError(
             f"the session with {name} has failed: {_sanitize_text(explain_connection_error(describe_error(error)))}"
         ) from error

@@ -20,10 +20,11 @@ from typing import Final, Self
 
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
 from warrener.fs.threads import run_in_thread
-from warrener.ssh.connections import CHECKSUM_TIMEOUT_S, SshConnectionPool, SshHost
+from warrener.ssh.client import SshHost
+from warrener.ssh.connections import CHECKSUM_TIMEOUT_S, SshConnectionPool
 from warrener.transfers.base import TransferContext, TransferredFile, TransferSourceFile, WritableTransfer
 from warrener.transfers.receiver import CHUNK_BYTES, build_no_space_error, verify_transfer
-from warrener.transfers.ssh import AllowedSshDirectory, normalize_ssh_url, resolve_location
+from warrener.transfers.ssh import AllowedSshDirectory, list_ssh_roots, normalize_ssh_url, resolve_location
 from warrener_plugins.scp.script_session import SshScriptSession, open_script_session
 
 _MAX_CONCURRENT_FILES: Final = 2
@@ -72,7 +73,7 @@ class ScpTransfer(WritableTransfer):
 
     @classmethod
     def from_context(cls, context: TransferContext) -> Self:
-        return cls(context.settings.stage_sftp, context.ssh)
+        return cls(list_ssh_roots(context.settings), context.ssh)
 
     def normalize_destination(self, location: str) -> str:
         return normalize_ssh_url(location)

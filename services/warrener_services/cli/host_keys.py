@@ -1,30 +1,44 @@
-"""Implement `warrener admin targets trust`, with which a user verifies an SSH host key before any worker logs in.
+"""Implement `warrener admin targets trust` and `login`, with which a person prepares a worker's SSH logins.
 
-The key is pinned in a `known_hosts` file, whose format sshd(8) describes.
+Host keys are pinned in a `known_hosts` file, whose format sshd(8) describes.
 """
 
 from __future__ import annotations
 
 import asyncio
+import errno
+import hashlib
 import hmac
-import re
-from base64 import b64decode
+import tempfile
+from base64 import b64decode, b64encode
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
-from urllib.parse import urlsplit
-
-import asyncssh
 
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidRequestError, UnavailableError, describe_error, explain_connection_error
+from warrener.config.target_address import parse_target_address
+from warrener.core.errors import InvalidRequestError, UnavailableError
 from warrener.core.task_queues import LOCAL_TARGET
-from warrener.ssh.connections import CONNECT_TIMEOUT_S, DEFAULT_SSH_PORT, SshHost, find_ssh_config
+from warrener.ssh.client import SshHost, get_control_dir, quote_output
+from warrener.ssh.connections import INTERACTIVE_IDLE_HOURS, SshConnectionPool
 from warrener_services.cli.formatting.terminal import confirm, print_json, print_line, print_stderr
 
-_HOST_PATTERN = re.compile(r"(?:[\w.-]+@)?([a-z0-9._-]{1,255})(?::([0-9]{1,5}))?")
-_MAX_PORT = 65_535
+
+def log_in(settings: Settings, name: str, *, as_json: bool = False) -> None:
+    """Log in to an SSH host on the terminal, and leave the connection open for workers.
+
+    Raises:
+        UnavailableError: If the login fails.
+    """
+    pool, host = _resolve_host(settings, name)
+    path = asyncio.run(pool.log_in_interactively(host))
+    if as_json:
+        print_json({"host": host[0], "control_path": str(path)})
+    else:
+        print_line(f"Logged in to {host[0]}. Waiting work resumes within seconds.")
+        print_line(f"The connection closes after {INTERACTIVE_IDLE_HOURS} hours without use, or with:")
+        print_line(f"  ssh -S {path} -O exit {host[0]}")
 
 
 def verify_and_pin_host_key(settings: Settings, name: str, fingerprint: str, *, as_json: bool = False) -> None:
@@ -34,8 +48,8 @@ def verify_and_pin_host_key(settings: Settings, name: str, fingerprint: str, *, 
         InvalidRequestError: If the key does not match, or cannot be confirmed or saved.
         UnavailableError: If the host is unreachable.
     """
-    offered = asyncio.run(fetch_host_key(settings.ssh_dir, _resolve_host(settings, name)))
-    known_hosts, is_new = settings.ssh_dir / "known_hosts", offered.fingerprint not in offered.pinned
+    offered = asyncio.run(fetch_host_key(*_resolve_host(settings, name)))
+    known_hosts, is_new = offered.known_hosts, offered.fingerprint not in offered.pinned
     print_stderr(f"{offered.name} presents the key {offered.fingerprint} ({offered.key.split()[0]}).")
     if is_new and offered.pinned:
         print_stderr(
@@ -54,7 +68,7 @@ def verify_and_pin_host_key(settings: Settings, name: str, fingerprint: str, *, 
         )
     if is_new:
         try:
-            pin_host_key(settings.ssh_dir, offered)
+            pin_host_key(offered)
         except OSError as error:
             raise InvalidRequestError(f"{known_hosts} cannot be written: {error.strerror}") from error
     if as_json:
@@ -67,15 +81,16 @@ def verify_and_pin_host_key(settings: Settings, name: str, fingerprint: str, *, 
         )
 
 
-def _resolve_host(settings: Settings, name: str) -> SshHost:
-    is_own = settings.target_address.host and name in ("", settings.target_name or LOCAL_TARGET)
-    url = settings.target if is_own else settings.site_urls.get(name)
-    found = _HOST_PATTERN.fullmatch((urlsplit(url).netloc if url else name).lower())
-    if found is None or int(found[2] or 0) > _MAX_PORT:
-        raise InvalidRequestError(
-            "specify a HOST, a HOST:PORT or a site from WARRENER_OTHER_SITES, or set WARRENER_TARGET"
-        )
-    return found[1], int(found[2]) if found[2] else None
+def _resolve_host(settings: Settings, name: str) -> tuple[SshConnectionPool, SshHost]:
+    """Return the host that a name refers to, and a pool that logs in to it as the worker would."""
+    own = settings.target_address
+    is_own = own.host and name in ("", settings.target_name or LOCAL_TARGET)
+    with suppress(ValueError):
+        url = settings.site_urls.get(name) or (name if "://" in name else f"ssh://{name}")
+        if (address := own if is_own else parse_target_address(url)).host:
+            user = address.user or (settings.account if is_own else "")
+            return SshConnectionPool.from_settings(settings, user=user), (address.host, address.port)
+    raise InvalidRequestError("specify [USER@]HOST[:PORT] or a site from WARRENER_OTHER_SITES, or set WARRENER_TARGET")
 
 
 class OfferedHostKey(NamedTuple):
@@ -86,51 +101,56 @@ class OfferedHostKey(NamedTuple):
         key: The key type and the base64-encoded key.
         fingerprint: The fingerprint of the presented key.
         pinned: The fingerprints of the keys that `known_hosts` already has for the host.
+        known_hosts: The file in which `ssh` stores the keys of this host.
     """
 
     name: str
     key: str
     fingerprint: str
     pinned: Sequence[str]
+    known_hosts: Path
 
 
-async def fetch_host_key(directory: Path, host: SshHost) -> OfferedHostKey:
+async def fetch_host_key(pool: SshConnectionPool, host: SshHost) -> OfferedHostKey:
     """Fetch an SSH host's public key without logging in, preferring a key type that is already in `known_hosts`.
 
     Raises:
         UnavailableError: If the host cannot be reached or presents no key.
     """
-    config, port = find_ssh_config(directory), host[1] or ()
-    try:
-        options = asyncssh.SSHClientConnectionOptions(config=config, host=host[0], port=port, client_keys=None)
-        alias = options.host_key_alias or options.host
-        name = alias if options.port == DEFAULT_SSH_PORT else f"[{alias}]:{options.port}"
-        pinned = [key for line in _read_lines(directory) if _matches_host(line, name) and (key := _parse_key(line))]
-        kinds = [*(kind.decode() for key in pinned for kind in key.sig_algorithms), "ssh-ed25519"]
-        async with asyncio.timeout(CONNECT_TIMEOUT_S):
-            key = await asyncssh.get_server_host_key(
-                host[0], port, config=config, server_host_key_algs=f"^{','.join(kinds)}"
-            )
-    except (OSError, ValueError, asyncssh.Error) as error:
-        raise UnavailableError(
-            f"{host[0]} cannot be reached: {explain_connection_error(describe_error(error))}"
-        ) from error
-    if key is None:
-        raise UnavailableError(f"{host[0]} did not present a host key")
-    key_text = " ".join(key.export_public_key().decode().split()[:2])
-    return OfferedHostKey(
-        name, key_text, key.get_fingerprint(), [pinned_key.get_fingerprint() for pinned_key in pinned]
+    destination = await pool.resolve(host)
+    pinned = await destination.list_host_keys()
+    pinned_types = {key.partition(" ")[0] for key in pinned}
+    algorithms = sorted(
+        (name for name in destination.get("hostkeyalgorithms").split(",") if "-cert-" not in name),
+        key=lambda name: ("ssh-rsa" if name.startswith("rsa-") else name) not in pinned_types,
     )
+    # Unlike `ssh-keyscan`, `ssh` follows the configured proxies. These options do not apply to jump hosts.
+    with tempfile.NamedTemporaryFile("r", dir=get_control_dir()) as received:
+        result = await destination.run_unattended(
+            "-N", "-Snone", f"-oUserKnownHostsFile={received.name}", "-oGlobalKnownHostsFile=/dev/null",
+            "-oStrictHostKeyChecking=no", "-oVerifyHostKeyDNS=no", "-oPreferredAuthentications=none",
+            f"-oHostKeyAlgorithms={','.join(algorithms)}", "-oLogLevel=INFO",
+        )  # fmt: skip
+        key = " ".join(received.readline().split()[1:3])
+    if not key:
+        jump = destination.get("proxyjump")
+        remedy = f". If the jump host is new, run `warrener admin targets trust {jump.split(',')[-1]}`" if jump else ""
+        raise UnavailableError(f"{host[0]} cannot be reached: {quote_output(result.stderr)}{remedy}")
+    fingerprints = [_compute_fingerprint(text) for text in pinned]
+    file = destination.known_hosts_files[0]
+    return OfferedHostKey(destination.known_hosts_name, key, _compute_fingerprint(key), fingerprints, file)
 
 
-def pin_host_key(directory: Path, offered: OfferedHostKey) -> None:
+def pin_host_key(offered: OfferedHostKey) -> None:
     """Write a key to `known_hosts`, replacing the host's earlier keys. Raises `OSError` on failure."""
+    known = offered.known_hosts.resolve()
+    if known.exists() and not known.is_file():  # Some configurations name /dev/null.
+        raise OSError(errno.EINVAL, "it is not a regular file")
     lines = [
         _remove_host_from_line(line, offered.name) if _matches_host(line, offered.name) else line
-        for line in _read_lines(directory)
+        for line in _read_lines(known)
     ]
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    known = (directory / "known_hosts").resolve()
+    known.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     new = known.with_name(f".{known.name}.new")
     new.write_text("\n".join([*lines, f"{offered.name} {offered.key}", ""]), "utf-8", "surrogateescape")
     new.chmod(known.stat().st_mode if known.exists() else 0o644)
@@ -144,9 +164,9 @@ def _remove_host_from_line(line: str, name: str) -> str:
     return " ".join([",".join(others), *key]) if others else f"# {line}"
 
 
-def _read_lines(directory: Path) -> list[str]:
+def _read_lines(file: Path) -> list[str]:
     try:
-        return (directory / "known_hosts").read_text("utf-8", "surrogateescape").splitlines()
+        return file.read_text("utf-8", "surrogateescape").splitlines()
     except FileNotFoundError:
         return []
 
@@ -165,8 +185,9 @@ def _matches_host(line: str, name: str) -> bool:
     return False
 
 
-def _parse_key(line: str) -> asyncssh.SSHKey | None:
+def _compute_fingerprint(key: str) -> str:
+    """Return a public key's fingerprint as `ssh-keygen -l` prints it."""
     try:
-        return asyncssh.import_public_key(" ".join(line.split()[1:3]))
+        return "SHA256:" + b64encode(hashlib.sha256(b64decode(key.partition(" ")[2])).digest()).decode().rstrip("=")
     except ValueError:
-        return None
+        return "an unreadable key"

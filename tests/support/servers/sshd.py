@@ -34,11 +34,13 @@ class SshServer:
         extra_config = {"Subsystem": "sftp internal-sftp", **extra_config} if with_sftp else extra_config
         self._extra_config = "".join(f"{name} {value}\n" for name, value in extra_config.items())
         self._server: ManagedProcess | None = None
+        self.wrapper: list[str] = []
+        """A command that runs the server, for example in another namespace."""
 
     def start(self) -> None:
         if not self.client.exists():
             self._configure()
-        command = [_find_binary("sshd"), "-D", "-e", "-f", self.directory / "sshd_config"]
+        command = [*self.wrapper, _find_binary("sshd"), "-D", "-e", "-f", self.directory / "sshd_config"]
         self._server = ManagedProcess.start("sshd", command, log=self.directory / "sshd.log")
         self._server.wait_until(self._is_listening)
 

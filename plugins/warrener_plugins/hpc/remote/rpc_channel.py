@@ -72,7 +72,15 @@ class RemoteHelperRpcChannel:
         """The number of bytes that the host printed before the helper started."""
 
     async def handshake(self, options: Mapping[str, Any]) -> None:
-        """Start the remote helper process, uploading its code if needed. Raises `UnavailableError` on failure."""
+        """Start the remote helper process, uploading its code if needed. After a failure, call `close`.
+
+        Raises:
+            RpcChannelClosedError: If the process ends or does not respond.
+            UnavailableError: If it reports that it cannot run.
+        """
+        setting = options.get("python_setting")
+        remedy = f"set {setting or 'WARRENER_TARGET_PYTHON'} to its path"
+        remedy += "" if setting else ", or load it in WARRENER_TARGET_INIT"
         archive, digest, modules = build_helper_archive()
         try:
             async with asyncio.timeout(_HANDSHAKE_TIMEOUT_S):
@@ -83,16 +91,11 @@ class RemoteHelperRpcChannel:
                     await self._writer.drain()
                     status = await self._read_status()
         except Exception as error:
-            self.close()
-            setting = options.get("python_setting", "WARRENER_TARGET_PYTHON")
-            raise UnavailableError(
-                f"cannot start Python 3.11 or newer on the remote host; set {setting} to its path"
-            ) from error
+            raise RpcChannelClosedError(f"cannot start Python 3.11 or newer; {remedy}") from error
         if status != "ready":
-            self.close()
             old, reason = status.removeprefix("unsupported-python "), status.removeprefix("error ")
             raise UnavailableError(
-                f"Python 3.11 or newer is required on the remote host, but it has {old}"
+                f"Python 3.11 or newer is required on the remote host, but it has {old[:20]}; {remedy}"
                 if old != status
                 else reason[:500]
             )

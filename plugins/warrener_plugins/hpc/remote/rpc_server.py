@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
+
+import structlog
+from structlog.processors import JSONRenderer, add_log_level, format_exc_info
 
 from warrener.core.errors import FencedError, TaskFailedError
 from warrener.targets.base import DiskFullError
@@ -20,6 +24,10 @@ def serve_rpc(handler: object) -> None:
     """Serve requests by calling the handler's method of the same name, until the channel closes."""
     response_fd = os.dup(1)
     os.dup2(2, 1)  # Redirect stdout to stderr, so that log output cannot corrupt the responses.
+    structlog.configure(  # The worker parses these lines, and writes them to its own log.
+        processors=[add_log_level, format_exc_info, JSONRenderer(default=str)],
+        wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
+    )
     asyncio.run(_serve(handler, response_fd))
 
 

@@ -61,7 +61,7 @@ class RemoteSiteClient:
 
     def __init__(self, name: str, url: str, settings: Settings) -> None:
         self.name = name
-        self._pool = SshConnectionPool(settings.ssh_dir, key=settings.ssh_key_file, user=urlsplit(url).username or "")
+        self._pool = SshConnectionPool.from_settings(settings, user=urlsplit(url).username or "")
         self._connect = build_url_connector(
             self._pool,
             url,

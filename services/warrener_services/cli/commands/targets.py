@@ -184,6 +184,21 @@ def trust(
     verify_and_pin_host_key(_load_target_settings(None), name, fingerprint, as_json=as_json)
 
 
+@targets.command("login")
+def login(
+    name: Annotated[str, typer.Argument(metavar="NAME", help="The worker's target, a site, or USER@HOST:PORT.")] = "",
+    *,
+    as_json: JsonOption = False,
+) -> None:
+    """Log in to an SSH host with a password or second factor, and keep the connection open for workers.
+
+    Example: warrener admin targets login hpc
+    """
+    from warrener_services.cli.host_keys import log_in
+
+    log_in(_load_target_settings(None), name, as_json=as_json)
+
+
 @targets.command("check")
 def check(
     name: OwnTargetArgument = None,

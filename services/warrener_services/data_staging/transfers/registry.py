@@ -7,8 +7,8 @@ from contextlib import AsyncExitStack
 from warrener.config.settings import SiteSettings
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
-from warrener.ssh.connections import SshConnectionPool
 from warrener.transfers.base import TRANSFERS, Transfer, TransferContext
+from warrener.transfers.ssh import StagingConnectionPool
 
 
 class TransferRegistry(AsyncCloseable):
@@ -18,7 +18,7 @@ class TransferRegistry(AsyncCloseable):
     """
 
     def __init__(self, settings: SiteSettings) -> None:
-        self.context = TransferContext(settings, SshConnectionPool(settings.ssh_dir, key=settings.ssh_key_file))
+        self.context = TransferContext(settings, StagingConnectionPool.from_settings(settings))
         self._transfers: dict[str, Transfer] = {}
 
     def load(self, scheme: str) -> Transfer:

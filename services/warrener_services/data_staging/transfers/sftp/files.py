@@ -19,7 +19,9 @@ import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError, describe_error
 from warrener.fs.threads import run_in_thread
-from warrener.ssh.connections import CHECKSUM_TIMEOUT_S, MAX_BANNER_BYTES, SshConnectionPool, SshHost
+from warrener.ssh.client import SshHost
+from warrener.ssh.connections import CHECKSUM_TIMEOUT_S, MAX_BANNER_BYTES, LoginRequiredError, SshConnectionPool
+from warrener.ssh.session import SshSession
 from warrener.transfers.base import RETRY_DELAYS_S, TransferredFile, TransferSourceFile
 from warrener.transfers.receiver import CHUNK_BYTES, MIN_RESUMABLE_BYTES, verify_transfer
 from warrener.transfers.ssh import SshHostToHostCopier, SshLocation
@@ -38,10 +40,7 @@ def get_disconnect_errors() -> tuple[type[Exception], ...]:
     """Return the exception types that indicate a lost connection."""
     import asyncssh
 
-    return (
-        ConnectionError, asyncssh.ConnectionLost, asyncssh.SFTPConnectionLost, asyncssh.SFTPNoConnection,
-        asyncssh.ChannelOpenError,
-    )  # fmt: skip
+    return ConnectionError, asyncssh.SFTPConnectionLost, asyncssh.SFTPNoConnection
 
 
 class ResumableSftpFile:
@@ -110,7 +109,7 @@ class ResumableSftpFile:
                     return await operation(self._file)
             except retryable as error:
                 self._file = None
-                if pause_s is None:
+                if pause_s is None or isinstance(error, LoginRequiredError):
                     raise
                 log.info("SFTP connection lost, retrying", path=self._path, host=self._host[0], reason=str(error))
                 await asyncio.sleep(pause_s)
@@ -168,20 +167,18 @@ async def _run_remote_command(
     hosts: SshConnectionPool, host: SshHost, command: str, paths: Sequence[str], max_bytes: int
 ) -> tuple[int | None, bytes]:
     """Run a command with the paths on its stdin. Returns its exit status, or `None` if it has none, and its output."""
-    import asyncssh
-
     try:
         async with await hosts.start_process(host, command) as process:
-            process.stdin.write(b"".join(path.encode() + b"\0" for path in paths))
-            process.stdin.write_eof()
+            process.write(b"".join(path.encode() + b"\0" for path in paths))
+            process.write_eof()
             output = await _read_output(process, max_bytes)
-    except (UnavailableError, asyncssh.Error, OSError) as error:  # OSError includes timeouts.
+    except (UnavailableError, OSError) as error:  # OSError includes timeouts.
         log.info("cannot run a command on an SSH host", host=host[0], command=command, reason=describe_error(error))
         return None, b""
-    return process.exit_status, output
+    return await process.wait(), output
 
 
-async def _read_output(process: asyncssh.SSHClientProcess[bytes], max_bytes: int) -> bytes:
+async def _read_output(process: SshSession, max_bytes: int) -> bytes:
     """Read a command's output until it ends or exceeds `max_bytes`."""
     output = bytearray()
     while len(output) <= max_bytes:

@@ -46,6 +46,7 @@ from warrener.transfers.ssh import (
     AllowedSshDirectory,
     SshLocation,
     is_within,
+    list_ssh_roots,
     normalize_ssh_url,
     resolve_location,
 )
@@ -81,7 +82,7 @@ class SftpTransfer(DirectoryCapableTransfer):
 
     @classmethod
     def from_context(cls, context: TransferContext) -> Self:
-        return cls(context.settings.stage_sftp, context.ssh, context.settings.stage_direct)
+        return cls(list_ssh_roots(context.settings), context.ssh, context.settings.stage_direct)
 
     def normalize_destination(self, location: str) -> str:
         return normalize_ssh_url(location)
