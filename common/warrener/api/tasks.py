@@ -85,6 +85,8 @@ class TaskView(ResponseModel):
         default=0, description="The number of failed attempts that count against `retry`. Lost attempts do not count."
     )
     worker: LongString | None = None
+    job_id: LongString | None = Field(default=None, description="The batch system's ID for the attempt's job.")
+    node: LongString | None = Field(default=None, description="The node or nodes of that job.")
     ready_at: UtcDatetime | None = None
     due_at: UtcDatetime | None = None
     dispatched_at: UtcDatetime | None = None
@@ -136,6 +138,7 @@ class TaskView(ResponseModel):
             "Started": started_at,
             "Duration": format_elapsed(started_at, self.finished_at),
             "Worker": self.worker,
+            "Job": self.job_id,
             "Child run": self.child_run,
             "Message": self.message,
         }
@@ -169,6 +172,8 @@ class AttemptView(ResponseModel):
     attempt: Int64
     transition: LongString
     worker: LongString | None = None
+    job_id: LongString | None = Field(default=None, description="The batch system's ID for the attempt's job.")
+    node: LongString | None = Field(default=None, description="The node or nodes of that job.")
     dispatched_at: UtcDatetime | None = None
     started_at: UtcDatetime | None = None
     ended_at: UtcDatetime

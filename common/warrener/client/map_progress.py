@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from warrener.core.task_states import TaskState
@@ -12,8 +13,13 @@ if TYPE_CHECKING:
 
 def format_map_progress(items: MapItemsView) -> str:
     """Format the progress of a map, such as `12/500 done, 4 running, 3 failed`. Only succeeded items count as done."""
-    states = ("running", "failed", "expired", "cancelled", "upstream_failed", "skipped")
+    states = ("running", "suspended", "queued", "failed", "expired", "cancelled", "upstream_failed", "skipped")
     others = [f"{items.counts[state]} {state.replace('_', ' ')}" for state in states if items.counts.get(state)]
     done = items.counts.get(TaskState.SUCCEEDED, 0)
     cached = f" ({items.cached} cached, {done - items.cached} ran)" if items.cached else ""
     return ", ".join([f"{done}/{items.size} done{cached}", *others])
+
+
+def get_active_state(counts: Mapping[str, int]) -> TaskState | None:
+    """Return the state to show for a map with these item counts, or `None` if no worker holds any of its items."""
+    return next(filter(counts.get, (TaskState.RUNNING, TaskState.SUSPENDED, TaskState.QUEUED)), None)

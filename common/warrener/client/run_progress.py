@@ -20,15 +20,15 @@ from itertools import islice
 from typing import Literal, NamedTuple, TextIO, TypeVar
 
 from warrener.api.runs import RunDetailView
-from warrener.api.tasks import TaskView
-from warrener.client.map_progress import format_map_progress
+from warrener.api.tasks import AttemptView, TaskView
+from warrener.client.map_progress import format_map_progress, get_active_state
 from warrener.client.sync_client import Client
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.durations import format_elapsed
 from warrener.core.errors import NotFoundError, UnavailableError
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.core.task_states import FINAL_TASK_STATES, MONITORED_STATES, TaskState
 
 T = TypeVar("T")
 
@@ -51,7 +51,13 @@ _COUNTS_EVERY_S = 10.0
 """How often plain output repeats the counts of a map or a large run, if they have changed."""
 _ADVICE = re.compile(r"[;.] .*", re.DOTALL)
 """The part of an error after its first clause. Its advice on starting a server does not apply during an outage."""
-_UNSTARTED_STATES = (TaskState.READY, TaskState.DISPATCHED, TaskState.UNREACHABLE)
+_UNSTARTED_STATES = (
+    TaskState.READY,
+    TaskState.DISPATCHED,
+    TaskState.UNREACHABLE,
+    TaskState.QUEUED,
+    TaskState.SUSPENDED,
+)
 
 
 class OutputLine(NamedTuple):
@@ -115,10 +121,10 @@ def get_display_state(task: TaskView) -> str:
         is_cached = task.items.cached == task.items.size if task.items else task.cache_hit
         return "cached" if is_cached else task.state
     if task.state is TaskState.DEFERRED:
-        is_running = task.items.counts.get(TaskState.RUNNING) if task.items else task.child_run
-        return TaskState.RUNNING if is_running or task.wait_type == "callback" else TaskState.WAITING
-    is_pending = task.state is TaskState.RUNNING and task.progress is not None and task.progress.is_waiting
-    return "queued" if is_pending or task.state in (TaskState.READY, TaskState.DISPATCHED) else task.state
+        if task.items:
+            return get_active_state(task.items.counts) or TaskState.WAITING
+        return TaskState.RUNNING if task.child_run or task.wait_type == "callback" else TaskState.WAITING
+    return TaskState.QUEUED if task.state in (TaskState.READY, TaskState.DISPATCHED) else task.state
 
 
 def _get_start_time(run: RunDetailView) -> datetime:
@@ -140,6 +146,11 @@ def format_task_time(run: RunDetailView, task: TaskView) -> str:
     if task.items and (task.finished_at is None or task.finished_at > _get_start_time(run)):
         started_at = max(started_at, _get_start_time(run))
     return format_elapsed(started_at, task.finished_at)
+
+
+def format_job(attempt: TaskView | AttemptView) -> str:
+    """Format the batch job of an attempt, such as `272_0 on node3`. The text is empty if it has none."""
+    return " on ".join(filter(None, (attempt.job_id, attempt.node)))
 
 
 def format_logs_command(run: str, task: str) -> str:
@@ -377,7 +388,16 @@ def _is_blocked(task: TaskView) -> bool:
         return task.due_at is not None  # It waits for a retry or a delay.
     if task.state is TaskState.DEFERRED and task.items is not None:
         return not task.items.counts.get(TaskState.RUNNING)
+    if task.state is TaskState.RUNNING:
+        return task.progress is not None and task.progress.is_waiting
     return task.state in (*_UNSTARTED_STATES, TaskState.DEFERRED)
+
+
+def _get_target_reason(task: TaskView | None) -> str:
+    """Return what a task waits for at its target, without the numbers, which change during one and the same wait."""
+    if task is None or task.progress is None or not task.progress.is_waiting:
+        return ""
+    return re.sub(r"[\d.,]+", "", task.progress.message)
 
 
 def _identify_wait(task: TaskView | None) -> object:
@@ -385,7 +405,15 @@ def _identify_wait(task: TaskView | None) -> object:
     if task is None:
         return None
     due_at = task.due_at if task.state is TaskState.WAITING else None
-    return task.name, task.state, task.attempt, task.wait_type, due_at, task.items and task.items.counts
+    return (
+        task.name,
+        task.state,
+        task.attempt,
+        task.wait_type,
+        due_at,
+        _get_target_reason(task),
+        task.items and task.items.counts,
+    )
 
 
 class _WaitExplainer:
@@ -476,7 +504,7 @@ class ProgressPrinter:
         self._stream, self._show_tasks, self._show_waits = stream, show_tasks, show_waits
         self._states: dict[str, str] = {}
         self._counts: dict[str, tuple[str, float]] = {}
-        self._explained: set[tuple[str, int]] = set()
+        self._explained: set[tuple[str, int, str]] = set()
         self._problem = ""
 
     def __call__(self, progress: RunProgress) -> None:
@@ -521,7 +549,7 @@ class ProgressPrinter:
             message = (task.message or "") if is_unsuccessful or task.has_note else ""
             note = counts or message.partition("\n")[0]
             yield line + (f" after {took}" if took else "") + (f": {note}" if note else "")
-        elif counts and state == TaskState.RUNNING:
+        elif counts and state in MONITORED_STATES:
             yield from self._repeat_counts(task.name, f"{line}: {counts}")
 
     def _repeat_counts(self, name: str, line: str) -> Iterator[str]:
@@ -531,13 +559,13 @@ class ProgressPrinter:
             yield line
 
     def _describe_waits(self, run: RunDetailView, waits: Mapping[str, str]) -> Iterator[str]:
-        """Say once per attempt why a task waits. A task that is only queued behind running ones needs no line."""
+        """Say once per attempt and reason why a task waits. One that only waits behind running ones needs no line."""
         is_busy = bool(run.counts.get(TaskState.RUNNING))
         tasks = {task.name: task for task in run.tasks}
         for name, reason in waits.items():
             task = tasks.get(name)
             is_queued = task is not None and (task.state in _UNSTARTED_STATES[:2] or task.items is not None)
-            key = (name, task.attempt if task else 0)
+            key = (name, task.attempt if task else 0, _get_target_reason(task))
             if key not in self._explained and not (is_busy and is_queued):
                 self._explained.add(key)
                 yield f"{name or f'Run {run.id}'} is waiting: {reason}"

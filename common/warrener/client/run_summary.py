@@ -12,12 +12,14 @@ from warrener.api.tasks import TaskView
 from warrener.client.published_files import list_published_files
 from warrener.client.run_progress import (
     clean_output_line,
+    format_job,
     format_logs_command,
     format_run_time,
     list_top_level_tasks,
     read_log_tail,
 )
 from warrener.client.sync_client import Client
+from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
@@ -67,6 +69,7 @@ class TaskFailure:
         """Return the lines that describe the failure, by default with the command that shows the full log."""
         attempts = f" after {self.task.tries} attempts" if self.task.tries > 1 else ""
         lines = [f"Task {self.label} failed{attempts}: {self.reason}", *(f"  | {line}" for line in self.log_tail)]
+        lines += [f"Job: {clean_output_line(format_job(self.task))}"] if self.task.job_id else []
         lines += [f"Files that it wrote: {self.partial_output_location}"] if self.partial_output_location else []
         hint = f"Full log: {format_logs_command(self.run, self.task.name)}"
         return [*lines, hint] if self.has_log and with_commands else lines
@@ -190,7 +193,8 @@ def _read_failure(client: Client, run: RunDetailView) -> TaskFailure | None:
         return None
     task = client.get_task(failure.run, failure.task)
     message = task.message or task.cause or task.state
-    reason, *details = map(clean_output_line, message.strip().split("\n"))
+    first, *others = message.strip().split("\n")
+    reason, details = shorten_reason(first), [*map(clean_output_line, others)]
     tail = read_log_tail(client, failure.run, task, _MAX_TRACEBACK_LINES)
     return TaskFailure(
         failure.run,

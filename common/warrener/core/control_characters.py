@@ -18,3 +18,17 @@ def strip_control_characters(text: str) -> str:
     """Remove characters that could control a terminal or corrupt an email. Newlines and tabs are kept."""
     text = text.replace("\r\n", "\n").replace("\r", "\n").replace("\u2028", "\n").replace("\u2029", "\n")
     return _UNSAFE_CHARACTERS.sub("", _ESCAPE_SEQUENCES.sub("", text) if "\x1b" in text or "\x9b" in text else text)
+
+
+MAX_REASON_CHARS = 2_000
+"""The length up to which an error's first line, or the reason for a wait, is passed on and shown whole."""
+
+
+def shorten_reason(text: str, max_chars: int = MAX_REASON_CHARS) -> str:
+    """Return an error or the reason for a wait as one line of at most `max_chars` characters.
+
+    A longer text loses its middle, because it starts with what went wrong and ends with what to do about it.
+    """
+    line = " ".join(strip_control_characters(text.encode("utf-8", "replace").decode()).split())
+    half = (max_chars - 1) // 2
+    return line if len(line) <= max_chars else f"{line[:half]}…{line[-half:]}"

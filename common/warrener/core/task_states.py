@@ -18,7 +18,9 @@ class TaskState(StrEnum):
     WAITING = "waiting"  # The task waits for its dependencies or for its retry delay.
     READY = "ready"  # The task waits for its turn and for a free slot.
     DISPATCHED = "dispatched"  # A dispatch was sent, but no worker has claimed the attempt yet.
+    QUEUED = "queued"  # A worker holds a lease, but the job has not started at its target, such as Slurm.
     RUNNING = "running"  # A worker holds a lease on the attempt.
+    SUSPENDED = "suspended"  # A worker holds a lease, but the target has paused the job.
     UNREACHABLE = "unreachable"  # The worker is presumed dead, but its lease has not expired.
     CANCELLING = "cancelling"  # Cancellation was requested, but the worker has not confirmed it.
     DEFERRED = "deferred"  # The task waits for other work, such as its map items, and holds no slot.
@@ -36,6 +38,9 @@ class TaskTransition(StrEnum):
     NEEDS_MET = "needs_met"  # The dependencies ended in the required states, and the start time has come.
     DISPATCH = "dispatch"  # The scheduler sends a dispatch, which starts a new attempt.
     GRANT = "grant"  # The shard leader grants the attempt to one worker.
+    ENQUEUE = "enqueue"  # A worker holds the attempt, and its job waits for its target.
+    START = "start"  # The target has started or resumed the job.
+    SUSPEND = "suspend"  # The target has paused the job.
     LOSE_CONTACT = "lose_contact"  # The worker stopped sending heartbeats, or gossip reports that it failed.
     REGAIN_CONTACT = "regain_contact"  # The worker responded again before the lease expired.
     REQUEUE = "requeue"  # No worker claimed the attempt in time, or its lease expired.
@@ -102,6 +107,9 @@ class SkipReason(StrEnum):
 
 S, M = TaskState, TaskTransition
 
+MONITORED_STATES = (S.QUEUED, S.RUNNING, S.SUSPENDED)
+"""The states in which a responsive worker holds the attempt. They differ only in what the job's target does with it."""
+
 TRANSITIONS: dict[tuple[TaskState, TaskTransition], TaskState] = {
     (S.WAITING, M.NEEDS_MET): S.READY,
     (S.WAITING, M.CANCEL): S.CANCELLED,
@@ -117,6 +125,7 @@ TRANSITIONS: dict[tuple[TaskState, TaskTransition], TaskState] = {
     (S.READY, M.HOLD): S.WAITING,
     (S.READY, M.FAIL): S.FAILED,  # The templates cannot be rendered for the next attempt.
     (S.DISPATCHED, M.GRANT): S.RUNNING,
+    (S.DISPATCHED, M.ENQUEUE): S.QUEUED,  # The attempt is granted to the worker of a remote or batch target.
     (S.DISPATCHED, M.REQUEUE): S.READY,
     (S.DISPATCHED, M.RETRY): S.WAITING,
     (S.DISPATCHED, M.REPEAT): S.WAITING,
@@ -124,14 +133,28 @@ TRANSITIONS: dict[tuple[TaskState, TaskTransition], TaskState] = {
     (S.DISPATCHED, M.FAIL): S.FAILED,
     (S.DISPATCHED, M.EXPIRE): S.EXPIRED,  # No worker claimed the attempt before the start timeout.
     (S.DISPATCHED, M.CANCEL): S.CANCELLING,
-    (S.RUNNING, M.LOSE_CONTACT): S.UNREACHABLE,
-    (S.RUNNING, M.REQUEUE): S.READY,
-    (S.RUNNING, M.RETRY): S.WAITING,
-    (S.RUNNING, M.REPEAT): S.WAITING,
-    (S.RUNNING, M.DEFER): S.DEFERRED,  # The task's code deferred its result to an external response.
-    (S.RUNNING, M.SUCCEED): S.SUCCEEDED,
-    (S.RUNNING, M.FAIL): S.FAILED,
-    (S.RUNNING, M.CANCEL): S.CANCELLING,
+    (S.QUEUED, M.START): S.RUNNING,
+    (S.QUEUED, M.SUSPEND): S.SUSPENDED,
+    (S.RUNNING, M.ENQUEUE): S.QUEUED,
+    (S.RUNNING, M.SUSPEND): S.SUSPENDED,
+    (S.SUSPENDED, M.ENQUEUE): S.QUEUED,
+    (S.SUSPENDED, M.START): S.RUNNING,
+    **{
+        (state, transition): result
+        for state in MONITORED_STATES
+        for transition, result in (
+            (M.LOSE_CONTACT, S.UNREACHABLE),
+            (M.REQUEUE, S.READY),
+            (M.RETRY, S.WAITING),
+            (M.REPEAT, S.WAITING),
+            (M.DEFER, S.DEFERRED),  # The task's code deferred its result to an external response.
+            (M.SUCCEED, S.SUCCEEDED),
+            (M.FAIL, S.FAILED),
+            (M.CANCEL, S.CANCELLING),
+        )
+    },
+    (S.UNREACHABLE, M.ENQUEUE): S.QUEUED,
+    (S.UNREACHABLE, M.SUSPEND): S.SUSPENDED,
     (S.UNREACHABLE, M.REGAIN_CONTACT): S.RUNNING,
     (S.UNREACHABLE, M.REQUEUE): S.READY,
     (S.UNREACHABLE, M.RETRY): S.WAITING,
@@ -163,10 +186,10 @@ FINAL_TASK_STATES = frozenset({S.SUCCEEDED, S.FAILED, S.CANCELLED, S.EXPIRED, S.
 Only `REOPEN` leaves these states, when a user retries, reruns or skips a task. A message never does.
 """
 
-IN_FLIGHT_STATES = frozenset({S.DISPATCHED, S.RUNNING, S.UNREACHABLE, S.CANCELLING})
+IN_FLIGHT_STATES = frozenset({S.DISPATCHED, *MONITORED_STATES, S.UNREACHABLE, S.CANCELLING})
 """The states in which an attempt is in flight: its dispatch is on its way, or a worker holds it."""
 
-LEASED_STATES = frozenset({S.RUNNING, S.UNREACHABLE})
+LEASED_STATES = frozenset({*MONITORED_STATES, S.UNREACHABLE})
 """The states in which a worker holds a lease on the attempt.
 
 A cancelling task may be leased too. Check whether its row names a worker.

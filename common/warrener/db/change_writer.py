@@ -309,6 +309,8 @@ _TASK_CHANGES = (
     "cache_miss",
     "partial_output_dir",
     "partial_output_host",
+    "job_id",
+    "node",
 )
 _WORKER_COLUMNS = ("worker", "instance_id")
 _RESULT_COLUMNS = ("started_at", "finished_at", "output")
@@ -375,6 +377,7 @@ _TASK_EDITS = (
             _FLAG_COLUMNS,
             _WAIT_COLUMNS,
             ("partial_output_dir", "partial_output_host"),
+            ("job_id", "node"),
             ("parent",),
         ),
     ),
@@ -396,6 +399,7 @@ _TASK_EDITS = (
             _FLAG_COLUMNS,
             _WAIT_COLUMNS,
             ("partial_output_dir", "partial_output_host"),
+            ("job_id", "node"),
             _SPEC_COLUMNS,
         ),
     ),

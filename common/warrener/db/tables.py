@@ -162,7 +162,7 @@ class MessageHeadersColumnType(TypeDecorator[Mapping[str, str]]):
 metadata = MetaData()
 
 IS_READY = text("state = 'ready'")
-IS_IN_FLIGHT = text("state IN ('dispatched', 'running', 'unreachable', 'cancelling')")
+IS_IN_FLIGHT = text("state IN ('dispatched', 'queued', 'running', 'suspended', 'unreachable', 'cancelling')")
 HAS_DEADLINE = text("deadline_at < 253370764800000000 AND finished_at IS NULL")  # The number is `NEVER`.
 """The conditions of partial indexes.
 
@@ -423,6 +423,8 @@ tasks = Table(
     Column("cache_miss", Text),  # Why the task got no cached result.
     Column("partial_output_dir", Text),  # The directory with the files that the failed attempt wrote.
     Column("partial_output_host", Text),
+    Column("job_id", Text),  # The batch system's ID for the job of the latest attempt.
+    Column("node", Text),  # The node or nodes of that job.
     Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
     Column("owner", Text, nullable=False),  # Copied from the run.
     PrimaryKeyConstraint("run", "n"),

@@ -2,30 +2,26 @@
 
 from __future__ import annotations
 
+from warrener.core.control_characters import shorten_reason
 from warrener.core.redaction import redact_secrets
 from warrener.events.journal import EventJournal
-from warrener.scheduling.alerts import Alert, AlertKind, to_single_line
+from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.circuits import Circuit
 
 CIRCUIT_TOPIC = "circuit"
 """The topic that sensor checks subscribe to while they wait for a circuit to close."""
-_MAX_REASON_LENGTH = 200
 
 
 def record_failure(journal: EventJournal, name: str, reason: str) -> None:
     """Record a failure which indicates that a target is down. This may open the target's circuit."""
     old = journal.rows.circuits.get_one(name) or Circuit(name, journal.now)
-    _save_circuit(
-        journal, old, old.record_fault(redact_secrets(to_single_line(reason, _MAX_REASON_LENGTH)), journal.now)
-    )
+    _save_circuit(journal, old, old.record_fault(redact_secrets(shorten_reason(reason)), journal.now))
 
 
 def open_circuit(journal: EventJournal, name: str, reason: str) -> Circuit:
     """Open a circuit manually. It stays open until an operator closes it."""
     old = journal.rows.circuits.get_one(name) or Circuit(name, journal.now)
-    new = Circuit(
-        name, journal.now, to_single_line(reason, _MAX_REASON_LENGTH), old.faults, old.opened_at or journal.now
-    )
+    new = Circuit(name, journal.now, shorten_reason(reason), old.faults, old.opened_at or journal.now)
     return _save_circuit(journal, old, new)
 
 

@@ -23,7 +23,10 @@ from warrener.messages.base import (
     Token,
     WorkerNameText,
 )
-from warrener.messages.usage_and_progress import ProgressReport
+from warrener.messages.usage_and_progress import (
+    ProgressReport,
+    TargetJobReport,
+)
 from warrener.scheduling.placement.resources import UNLIMITED_RESOURCES, ResourceVector
 
 Dedication = Annotated[str, StringConstraints(pattern=r"^(class|owner|project)=[a-z0-9-]{1,64}$")]
@@ -60,6 +63,7 @@ class HeartbeatAttempt(AttemptScopedModel):
     instance_id: InstanceIdText | None = None
     """The ID of the worker instance to which the attempt was granted, if that was an earlier instance."""
     progress: ProgressReport | None = None
+    job: TargetJobReport | None = None
 
 
 class EndedWorkerInstance(AttemptScopedModel):

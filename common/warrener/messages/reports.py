@@ -22,7 +22,11 @@ from warrener.messages.base import (
     Token,
     WorkerNameText,
 )
-from warrener.messages.usage_and_progress import ProgressReport, ResourceUsage
+from warrener.messages.usage_and_progress import (
+    ProgressReport,
+    ResourceUsage,
+    TargetJobReport,
+)
 
 MAX_REPORT_BATCH_SIZE = 500
 """The maximum number of claims or reports in one message."""
@@ -77,6 +81,7 @@ class AttemptReport(AttemptScopedModel):
     """Whether the host caused the failure, for example because its disk is full or it cannot start processes."""
     usage: ResourceUsage | None = None
     progress: ProgressReport | None = None
+    job: TargetJobReport | None = None
     is_uncacheable: bool = False
     """Whether the result must not be cached, for example because an input has changed since it was hashed."""
     has_warning: bool = False

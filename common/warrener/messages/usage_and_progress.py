@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import Field, ValidationError
+from pydantic_core import to_json
 
+from warrener.core.control_characters import MAX_REASON_CHARS
 from warrener.core.field_types import MAX_INT32, SanitizeForStorage, Seconds, SequenceNumber, UtcDatetime
 from warrener.messages.base import MessageModel
-from warrener.scheduling.attempt_progress import MAX_MESSAGE_LENGTH
 
 ProgressFraction = Annotated[float, Field(ge=0, le=1, allow_inf_nan=False)]
 
@@ -30,17 +31,37 @@ class ResourceUsage(MessageModel):
     memory_bytes: SequenceNumber | None = None
     """The peak memory usage."""
     cpu_s: Seconds | None = None
+    run_s: Seconds | None = None
+    """How long the job ran, without the time that it was queued or suspended, or that its files were copied."""
     read_bytes: SequenceNumber | None = None
     """The number of bytes read from disk."""
     written_bytes: SequenceNumber | None = None
     requested: RequestedResources = RequestedResources()
 
 
+MAX_JOB_FIELD_CHARS = 1_000
+
+
+class TargetJobReport(MessageModel):
+    """An attempt's job at a remote or batch target. If the attempt has ended, `queued` means that the job never ran."""
+
+    phase: Literal["queued", "running", "suspended"]
+    job_id: Annotated[str, Field(max_length=MAX_JOB_FIELD_CHARS), SanitizeForStorage] = ""
+    """The batch system's ID for the job, once it has one."""
+    node: Annotated[str, Field(max_length=MAX_JOB_FIELD_CHARS), SanitizeForStorage] = ""
+
+
+def estimate_status_bytes(progress: ProgressReport | None, job: TargetJobReport | None) -> int:
+    """Return an upper bound on the JSON size of an attempt's progress and job."""
+    progress_bytes = 0 if progress is None else 160 + len(to_json(progress.message))
+    return progress_bytes + (0 if job is None else 60 + len(to_json(job.job_id + job.node)))
+
+
 class ProgressReport(MessageModel):
     """The progress of an attempt: the completed fraction from 0 to 1, if it is known, and a status message."""
 
     fraction: ProgressFraction | None = None
-    message: Annotated[str, Field(max_length=MAX_MESSAGE_LENGTH), SanitizeForStorage] = ""
+    message: Annotated[str, Field(max_length=MAX_REASON_CHARS), SanitizeForStorage] = ""
     remaining_s: Seconds | None = None
     """The estimated remaining time at the rate so far, counted from when the report was sent."""
     is_waiting: bool = False
@@ -53,7 +74,7 @@ class ProgressSnapshot(MessageModel):
     """The progress of an attempt at one point in time, and its estimated end time."""
 
     fraction: ProgressFraction | None = None
-    message: Annotated[str, Field(max_length=MAX_MESSAGE_LENGTH)] = ""
+    message: Annotated[str, Field(max_length=MAX_REASON_CHARS)] = ""
     at: UtcDatetime
     ends_at: UtcDatetime | None = None
     is_waiting: bool = False

@@ -189,9 +189,9 @@ def _finalize(attempt: ActiveAttempt) -> None:
             assignment.log("stderr", text)
         if assignment.exit_summary:
             attempt.result = results.add_exit_summary(attempt.result, assignment.exit_summary)
-        if assignment.usage is not None or assignment.progress is not None:
+        if assignment.usage is not None or assignment.progress is not None or assignment.job is not None:
             attempt.result = results.add_usage(
-                attempt.result, assignment.usage, to_progress_report(assignment.progress)
+                attempt.result, assignment.usage, to_progress_report(assignment.progress), assignment.job
             )
         if assignment.is_uncacheable:
             attempt.result = attempt.result._replace(is_uncacheable=True)

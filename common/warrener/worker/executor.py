@@ -33,7 +33,10 @@ from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import FullLogPage
 from warrener.messages.run_files import RunFilePage, RunFileRequest
 from warrener.messages.sensors import SensorCheck, SensorResult
-from warrener.messages.usage_and_progress import ResourceUsage
+from warrener.messages.usage_and_progress import (
+    ResourceUsage,
+    TargetJobReport,
+)
 from warrener.plugins import PluginGroup
 from warrener.scheduling.attempt_progress import AttemptProgressSample
 
@@ -90,6 +93,10 @@ class AssignedAttempt:
     """The resource usage, if the executor measured it."""
     progress: AttemptProgressSample | None = None
     """The latest progress that the work has reported. Its times are on the monotonic clock."""
+    job: TargetJobReport | None = None
+    """The state of the attempt's job, if its target is remote or has a queue."""
+    request_heartbeat: Callable[[], None] | None = field(default=None, repr=False)
+    """Makes the worker report `job` and `progress` soon. It is set while the attempt has a lease."""
     redact: Callable[[str], str] | None = field(default=None, repr=False)
     """Redacts the attempt's secrets from a text. The worker applies it to the report's message."""
 

@@ -18,7 +18,12 @@ from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.messages.reports import MAX_PARTIAL_OUTPUT_DIR_CHARS, AttemptOutcome, AttemptReport
-from warrener.messages.usage_and_progress import ProgressReport, ResourceUsage
+from warrener.messages.usage_and_progress import (
+    ProgressReport,
+    ResourceUsage,
+    TargetJobReport,
+    estimate_status_bytes,
+)
 
 MAX_MESSAGE_CHARS = 16_000
 _MAX_TRACEBACK_BYTES = 4096
@@ -50,6 +55,7 @@ class AttemptResult(NamedTuple):
     """An upper bound on the size of the report as JSON."""
     usage: ResourceUsage | None = None
     progress: ProgressReport | None = None
+    job: TargetJobReport | None = None
     is_uncacheable: bool = False
     has_warning: bool = False
     partial_output_dir: str | None = None
@@ -60,7 +66,7 @@ class AttemptResult(NamedTuple):
             run=ref.run, n=ref.n, attempt=ref.attempt, token=token, outcome=self.outcome, cause=self.cause,
             message=self.message, output=self.output, exit_code=self.exit_code, seconds=self.seconds,
             blames_host=self.blames_host, is_uncacheable=self.is_uncacheable, has_warning=self.has_warning,
-            partial_output_dir=self.partial_output_dir, partial_output_host=self.partial_output_host,
+            partial_output_dir=self.partial_output_dir, partial_output_host=self.partial_output_host, job=self.job,
         )  # fmt: skip
         if self.usage is None and self.progress is None:
             return report
@@ -219,9 +225,15 @@ def add_exit_summary(result: AttemptResult, exits: str) -> AttemptResult:
     return append_note(result, exits)
 
 
-def add_usage(result: AttemptResult, usage: ResourceUsage | None, progress: ProgressReport | None) -> AttemptResult:
-    """Add the attempt's resource usage and final progress to a result."""
-    return result._replace(usage=usage, progress=progress, size_bytes=result.size_bytes + _USAGE_BYTES)
+def add_usage(
+    result: AttemptResult,
+    usage: ResourceUsage | None,
+    progress: ProgressReport | None,
+    job: TargetJobReport | None = None,
+) -> AttemptResult:
+    """Add the attempt's resource usage, final progress and job to a result."""
+    size_bytes = result.size_bytes + _USAGE_BYTES + estimate_status_bytes(progress, job)
+    return result._replace(usage=usage, progress=progress, job=job, size_bytes=size_bytes)
 
 
 def append_note(result: AttemptResult, note: str) -> AttemptResult:
@@ -230,7 +242,7 @@ def append_note(result: AttemptResult, note: str) -> AttemptResult:
         return result
     first, line_end, rest = result.message.partition("\n")
     message = f"{first}; {note}{line_end}{rest}"[:MAX_MESSAGE_CHARS]
-    return result._replace(message=message, size_bytes=BASE_REPORT_BYTES + 6 * len(message))
+    return result._replace(message=message, size_bytes=result.size_bytes + 6 * (len(note) + 2))
 
 
 def add_warning(result: AttemptResult, warning: str) -> AttemptResult:

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
+from warrener.core.control_characters import shorten_reason
+
 MAX_LISTED_NAMES = 5
 """The maximum number of tasks or workers that one sentence lists."""
 
@@ -41,9 +43,11 @@ def format_list(items: Sequence[str], total: int = 0) -> str:
 
 
 def format_one_line(text: str) -> str:
-    """Collapse text into one line of at most 200 characters."""
-    line = ": ".join(" ".join(part.split()) for part in text.splitlines() if part.strip()).rstrip(".")
-    return line if len(line) <= 200 else f"{line[:199]}…"  # noqa: PLR2004 - the length of one sentence on screen
+    """Collapse a message into one line. Its first line, which has the remedy, is kept, and the rest is shortened."""
+    first, *others = [part for part in map(shorten_reason, text.splitlines()) if part] or [""]
+    line = ": ".join([first, *others]).rstrip(".")
+    max_chars = max(200, len(first) + 1)
+    return line if len(line) <= max_chars else f"{line[: max_chars - 1]}…"
 
 
 def format_since(moment: datetime | None, now: datetime) -> str:

@@ -8,7 +8,7 @@ import json
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any, Literal, TypeVar
@@ -31,6 +31,7 @@ from warrener.scheduling.attempt_progress import AttemptProgressSample
 from warrener.sdk.file_access import is_declared
 from warrener.targets.base import (
     Job,
+    JobActive,
     JobFinished,
     JobHandle,
     JobLost,
@@ -60,7 +61,7 @@ from warrener_services.job_submission.outcome import (
     select_deciding_step,
 )
 from warrener_services.job_submission.poller import JobStatusPoller
-from warrener_services.job_submission.progress import JobProgressTracker, report_wait
+from warrener_services.job_submission.progress import JobProgressTracker, get_run_time_s, report_job, report_wait
 from warrener_services.job_submission.redaction import SecretRedactor
 from warrener_services.job_submission.undeclared_files import WrittenFiles, format_names
 
@@ -80,6 +81,7 @@ system.
 _MAX_CONCURRENT_BUILDS = 100
 _ERROR_FILE_LINES = 15
 _ERROR_FILE_TIMEOUT_S = 30.0
+_SLOW_START_S = 5.0
 _NO_JOB = Job((), Path())
 _NO_SECRETS = SecretRedactor(())
 
@@ -131,6 +133,8 @@ class JobExecutor:
         self._cache_prober = CacheProber(site, self._stager.access, self._stager.code_fetcher, self._base_env)
         self._functions = FunctionJobs(self._stager, site, remote_python)
         self._handles: dict[AttemptRef, JobHandle] = {}
+        self._lost: dict[AttemptRef, JobLost] = {}
+        """The batch jobs that were lost while no worker monitored them."""
         self._redactors: dict[AttemptRef, SecretRedactor] = {}
         self._start_semaphore = asyncio.Semaphore(MAX_CONCURRENT_STARTS)
         self._build_semaphore = asyncio.Semaphore(_MAX_CONCURRENT_BUILDS)
@@ -152,6 +156,7 @@ class JobExecutor:
             raise
 
     async def _execute_job(self, assignment: AssignedAttempt) -> Json:
+        self._report_initial_status(assignment)
         assignment.failure_note = assignment.site.get_removal_hint(assignment.dispatch.run)
         assignment.timeout_start_s = float("inf")  # Staging the inputs does not count towards the timeout.
         job = await self._prepare(assignment)
@@ -175,7 +180,9 @@ class JobExecutor:
         job = replace(_NO_JOB, directory=job.directory, timeout_s=job.timeout_s, resources=job.resources)
         reader = self._target.open_output(handle)
         log_follower = JobLogFollower(reader, assignment, redactor)
-        progress = JobProgressTracker(reader, assignment, redactor, self._reader_pool)
+        progress = JobProgressTracker(
+            reader, assignment, redactor, self._reader_pool, is_detached=not self.enforces_lease
+        )
         try:
             _raise_if_stopped(assignment)
             ended = await self._follow(handle, log_follower, progress)
@@ -183,6 +190,7 @@ class JobExecutor:
             if assignment.stop_reason is None:
                 raise
             ended = await _await_uninterrupted(self._kill_and_wait(handle, assignment.stop_reason))
+            progress.set_end(ended)
             if isinstance(ended, JobLost) and ended.never_started:
                 progress.set_wait_reason(None)
             else:
@@ -193,7 +201,7 @@ class JobExecutor:
             # The job had already finished, perhaps while this host was suspended, so report its result anyway.
         except Exception:
             # A job that is reported as failed must not keep running.
-            await _await_uninterrupted(self._kill_and_wait(handle, "revoked"))
+            progress.set_end(await _await_uninterrupted(self._kill_and_wait(handle, "revoked")))
             raise
         reading = partial(_resolve_output, assignment, job, ended, reader, log_follower.stderr_tail, redactor=redactor)
         errors = log_follower.stderr_tail.replace(f"{job.directory}/", "")
@@ -204,12 +212,21 @@ class JobExecutor:
                 await _shield_from_stop(assignment, self._keep_written_files(assignment, redactor, errors))
             raise
 
+    def _report_initial_status(self, assignment: AssignedAttempt) -> None:
+        """Report a new remote or batch job as queued. Raise `TaskFailedError` for a recovered job that was lost."""
+        if (lost := self._lost.pop(assignment.ref, None)) is not None:
+            report_job(assignment, lost)
+            raise TaskFailedError(FailureCause.LOST, lost.reason)
+        if not self.enforces_lease and assignment.ref not in self._handles:
+            report_job(assignment, JobActive("queued"))
+
     async def _keep_written_files(self, assignment: AssignedAttempt, redactor: SecretRedactor, errors: str) -> None:
         """Keep what a failed job has written. If its errors went to a file, add the end of that file to its log."""
         spec = assignment.parse_spec(JobSpec)
         site, assignment.partial_output_host = self._remote_site or self._site, self._host
         if not spec.has_private_dir:
-            if self._remote_site is not None:  # This is not the run directory that the user knows.
+            # This is not the run directory that the user knows.
+            if self._remote_site is not None and assignment.job is not None and assignment.job.phase != "queued":
                 assignment.partial_output_dir = site.get_run_dir(assignment.dispatch.run, assignment.dispatch.project)
             return
         written = WrittenFiles(self._site, assignment.ref, spec)
@@ -319,8 +336,9 @@ class JobExecutor:
         existing = [handle for handle in await self._target.list_jobs() if _is_owned_by(self._worker, handle)]
         states = await self._target.poll(existing, 0) if existing else {}
         for handle in existing:
-            # The next heartbeat omits the attempt, which proves that it has stopped.
-            if isinstance(states[handle.ref], JobLost):
+            if isinstance(state := states[handle.ref], JobLost) and state.job_id:
+                self._lost[handle.ref] = state  # Its report will have the job's ID, its node and the reason.
+            elif isinstance(state, JobLost):  # The next heartbeat omits the attempt, which proves that it has stopped.
                 log.warning(
                     "job died with the previous worker process, possibly in a host restart", attempt=str(handle.ref)
                 )
@@ -427,6 +445,7 @@ class JobExecutor:
         starting = asyncio.ensure_future(
             self._target.start(assignment.ref, job, metadata=self._encode_metadata(assignment))
         )
+        notice = asyncio.get_running_loop().call_later(_SLOW_START_S, _report_slow_start, assignment)
         try:
             handle = await asyncio.shield(starting)
         except asyncio.CancelledError:
@@ -435,6 +454,8 @@ class JobExecutor:
                 if isinstance(handle, JobHandle):
                     self._handles[assignment.ref] = handle
             raise
+        finally:
+            notice.cancel()
         if isinstance(handle, JobHandle):
             self._handles[assignment.ref] = handle
             if _get_lease_deadline_s(assignment) != job.lease_until_s:  # The lease was extended in the meantime.
@@ -446,9 +467,9 @@ class JobExecutor:
     ) -> JobFinished | JobLost:
         ending = self._poller.get_exit_future(handle)
         while not ending.done():
-            reason = self._poller.get_wait_reason(handle)
-            progress.set_wait_reason(reason)
-            if reason is not None:  # A queued job has no output to poll.
+            if (status := self._poller.get_status(handle)) is not None:
+                progress.set_status(status)
+            if not isinstance(status, JobActive) or status.phase != "running":  # There is no new output to poll.
                 await self._poller.wait_for_change(handle)
                 continue
             await asyncio.wait(
@@ -456,6 +477,8 @@ class JobExecutor:
             )
             if not ending.done():
                 await _poll_output(log_follower, progress)
+        if ending.exception() is None:
+            progress.set_end(ending.result())
         await self._finish(handle, log_follower, progress)
         return ending.result()
 
@@ -574,7 +597,15 @@ def _build_usage(ended: JobFinished | JobLost, job: Job) -> ResourceUsage | None
     """Return a job's resource usage together with its requested resources, or `None` if it was not measured."""
     if isinstance(ended, JobLost) or ended.usage is None:
         return None
-    return ResourceUsage(**ended.usage._asdict(), requested=RequestedResources(**job.resources._asdict()))
+    return ResourceUsage(
+        **ended.usage._asdict(), run_s=get_run_time_s(ended), requested=RequestedResources(**job.resources._asdict())
+    )
+
+
+def _report_slow_start(assignment: AssignedAttempt) -> None:
+    if assignment.job is not None and not (assignment.progress and assignment.progress.is_target_down):
+        since = datetime.now(UTC) - timedelta(seconds=_SLOW_START_S)
+        report_wait(assignment, f"submitted, but its target has not answered since {since:%H:%M} UTC")
 
 
 def _raise_if_stopped(assignment: AssignedAttempt) -> None:

@@ -7,13 +7,23 @@ from collections.abc import Mapping
 from typing import Final
 
 from warrener.core.ids import AttemptRef
-from warrener.targets.base import JobActive, JobFinished, JobHandle, JobLost, JobStatus, Target
+from warrener.targets.base import (
+    JobActive,
+    JobFinished,
+    JobHandle,
+    JobLost,
+    JobStatus,
+    JobStatusUnknown,
+    LeaseEnforcingTarget,
+    Target,
+)
 
 _POLL_TIMEOUT_S: Final = 10.0
 _ERROR_DELAY_S: Final = 0.2
 COALESCE_WINDOW_S: Final = 0.01
 MAX_UNCOALESCED_JOBS: Final = 64
 """With more jobs, those that start or finish within the window share one poll, whose cost grows with their number."""
+_RUNNING: Final = JobActive("running")
 
 
 class JobStatusPoller:
@@ -24,16 +34,22 @@ class JobStatusPoller:
         self._jobs: dict[AttemptRef, JobHandle] = {}
         self._exit_futures: dict[AttemptRef, asyncio.Future[JobFinished | JobLost]] = {}
         self._poll_task: asyncio.Task[None] | None = None
-        self._is_polling = False
-        self._waiting: dict[AttemptRef, str] = {}
+        self._is_polling = self._is_long_poll = False
+        self._is_detached = not isinstance(target, LeaseEnforcingTarget)
+        self._statuses: dict[AttemptRef, JobActive | JobStatusUnknown] = {}
+        self._paused_count = 0
         self._changes: dict[AttemptRef, asyncio.Future[None]] = {}
 
-    def get_wait_reason(self, job: JobHandle) -> str | None:
-        """Return why a job was queued at the target as of the last poll, or `None` if it was not."""
-        return self._waiting.get(job.ref)
+    def get_status(self, job: JobHandle) -> JobActive | JobStatusUnknown | None:
+        """Return an unfinished job's status as of the last poll, or `None` if no poll has included it.
+
+        A job on the worker's own host counts as running unless its target says otherwise.
+        """
+        status = self._statuses.get(job.ref)
+        return status if self._is_detached or isinstance(status, JobActive) else _RUNNING
 
     def wait_for_change(self, job: JobHandle) -> asyncio.Future[None]:
-        """Return a future that completes when a queued job starts, ends or gets a new reason for being queued.
+        """Return a future that completes when a job's status changes.
 
         Each job can have only one such future at a time.
         """
@@ -42,8 +58,8 @@ class JobStatusPoller:
 
     @property
     def running_count(self) -> int:
-        """The number of jobs that are not queued at the target."""
-        return len(self._jobs) - len(self._waiting)
+        """The number of jobs that are neither queued nor suspended."""
+        return len(self._jobs) - self._paused_count
 
     async def wait_for_exit(self, job: JobHandle) -> JobFinished | JobLost:
         """Wait for a job to finish. Cancelling the wait does not affect the job."""
@@ -54,6 +70,8 @@ class JobStatusPoller:
         if job.ref not in self._exit_futures:
             self._jobs[job.ref] = job
             self._exit_futures[job.ref] = asyncio.get_running_loop().create_future()
+            if self._is_polling and not self._is_long_poll and self._poll_task and not self._poll_task.done():
+                return self._exit_futures[job.ref]  # A stream of new jobs must not keep every poll from finishing.
             if self._poll_task is not None and self._is_polling:
                 self._poll_task.cancel()  # The poll in progress does not include this job.
             if self._poll_task is None or self._is_polling or self._poll_task.done():
@@ -66,13 +84,14 @@ class JobStatusPoller:
             await asyncio.sleep(COALESCE_WINDOW_S if len(self._jobs) > MAX_UNCOALESCED_JOBS else 0)
             self._is_polling = True
             states = await self._poll_all()
-            before = self._waiting
-            self._waiting = {
-                ref: state.reason
-                for ref, state in states.items()
-                if isinstance(state, JobActive) and state.phase != "running"
+            before = self._statuses
+            self._statuses = {
+                ref: state for ref, state in states.items() if isinstance(state, (JobActive, JobStatusUnknown))
             }
-            for ref in [ref for ref in self._changes if before.get(ref) != self._waiting.get(ref)]:
+            self._paused_count = sum(
+                isinstance(state, JobActive) and state.phase != "running" for state in states.values()
+            )
+            for ref in [ref for ref in self._changes if before.get(ref) != self._statuses.get(ref)]:
                 self._notify_change(ref)
             for ref, state in states.items():
                 if isinstance(state, Exception):
@@ -85,8 +104,9 @@ class JobStatusPoller:
     async def _poll_all(self) -> Mapping[AttemptRef, JobStatus | Exception]:
         """Poll all jobs. If that fails, poll each one separately, so that one faulty job does not affect the others."""
         jobs = tuple(self._jobs.values())
+        self._is_long_poll = not self._is_detached or self._jobs.keys() <= self._statuses.keys()
         try:
-            return await self._target.poll(jobs, _POLL_TIMEOUT_S)
+            return await self._target.poll(jobs, _POLL_TIMEOUT_S if self._is_long_poll else 0)
         except Exception:  # noqa: BLE001 - the error is passed on to the affected waiter
             await asyncio.sleep(_ERROR_DELAY_S)
             return {job.ref: await self._poll_one(job) for job in jobs}

@@ -9,20 +9,21 @@ from concurrent.futures import Executor
 from datetime import UTC, datetime
 from typing import Final, TypeVar
 
+from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import UnavailableError
+from warrener.messages.usage_and_progress import MAX_JOB_FIELD_CHARS, TargetJobReport
 from warrener.scheduling.attempt_progress import (
-    MAX_MESSAGE_LENGTH,
     AttemptProgressSample,
     parse_progress_line,
-    sanitize_progress_message,
     update_progress,
 )
-from warrener.targets.base import JobOutputReader
+from warrener.targets.base import JobActive, JobFinished, JobLost, JobOutputReader, JobStatusUnknown
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.redaction import SecretRedactor
 
 T = TypeVar("T")
 _POLL_INTERVAL_S: Final = 2.0
+_MAX_RUN_TIME_S: Final = 1e8
 
 
 def report_wait(assignment: AssignedAttempt, reason: str, *, down: bool = False) -> None:
@@ -32,18 +33,45 @@ def report_wait(assignment: AssignedAttempt, reason: str, *, down: bool = False)
     """
     if assignment.redact is not None:
         reason = assignment.redact(reason)
-    message = sanitize_progress_message(reason)
-    if len(reason) > MAX_MESSAGE_LENGTH:
-        message = f"{message[: MAX_MESSAGE_LENGTH - 1].rsplit(' ', 1)[0]}…"
+    before, message = assignment.progress, shorten_reason(reason)
     assignment.progress = AttemptProgressSample(
         None, message, time.monotonic(), is_waiting=bool(reason), is_target_down=down
     )
+    if assignment.request_heartbeat is not None and message != (before.message if before else ""):
+        assignment.request_heartbeat()
+
+
+def report_job(assignment: AssignedAttempt, status: JobActive | JobFinished | JobLost) -> None:
+    """Record the phase, ID and node of an attempt's job. A status without an ID or node leaves the known ones."""
+    known = assignment.job or TargetJobReport(phase="queued")
+    if isinstance(status, JobActive):
+        phase = status.phase
+    else:
+        phase = "running" if known.phase != "queued" or _has_run(status) else "queued"
+    job_id, node = (shorten_reason(text, MAX_JOB_FIELD_CHARS) for text in (status.job_id, status.node))
+    job = TargetJobReport(phase=phase, job_id=job_id or known.job_id, node=node or known.node)
+    assignment.job = job
+    if job != known and isinstance(status, JobActive) and assignment.request_heartbeat is not None:
+        assignment.request_heartbeat()
+
+
+def get_run_time_s(ended: JobFinished | JobLost) -> float | None:
+    """Return how long a job ran, or `None` if its target reports no plausible time."""
+    return ended.duration_s if isinstance(ended, JobFinished) and 0 < ended.duration_s < _MAX_RUN_TIME_S else None
+
+
+def _has_run(ended: JobFinished | JobLost) -> bool:
+    if isinstance(ended, JobLost):
+        return not ended.never_started
+    is_stopped = ended.stop_reason in ("rejected", "cancelled", "revoked")
+    return ended.duration_s > 0 or bool(ended.node) or not is_stopped
 
 
 class JobProgressTracker:
     """Polls a job's progress file, redacts secrets from it, and updates the assignment's progress.
 
-    Call `read` in a thread, because the file is on a disk that may hang.
+    Call `read` in a thread, because the file is on a disk that may hang. `is_detached` means that the target is a
+    remote or batch target, where a task is `queued` until its job is reported as running.
     """
 
     def __init__(
@@ -52,13 +80,42 @@ class JobProgressTracker:
         assignment: AssignedAttempt,
         redactor: SecretRedactor,
         readers: Executor | None = None,
+        *,
+        is_detached: bool = False,
     ) -> None:
         self._reader, self._assignment, self._redaction = reader, assignment, redactor
         self._reader_pool = readers
+        self._is_detached = is_detached
+        self._status: JobActive | JobStatusUnknown | None = None
+        self._unreachable_since: datetime | None = None
         self._next_s = 0.0
         self._line = self._latest_line = ""
         # The job may already have waited for its inputs, or for a target that was not accepting jobs.
         self._is_waiting = assignment.progress is not None
+
+    def set_status(self, status: JobActive | JobStatusUnknown) -> None:
+        """Report the status of an unfinished job. While it is unknown, the job stays in its last known phase."""
+        if status == self._status:
+            return
+        self._status = status
+        if isinstance(status, JobStatusUnknown):
+            self._report_outage(status.reason)
+            return
+        self._unreachable_since = None
+        if self._is_detached or status.job_id or status.phase != "running" or self._assignment.job is not None:
+            report_job(self._assignment, status)
+        self.set_wait_reason(None if status.phase == "running" else status.reason)
+
+    def set_end(self, ended: JobFinished | JobLost) -> None:
+        """Record where a job ran and for how long, even if it was too short for any poll to see it."""
+        if self._is_detached or ended.job_id or self._assignment.job is not None:
+            report_job(self._assignment, ended)
+            self._assignment.duration_s = get_run_time_s(ended) or 0.0
+
+    def _report_outage(self, reason: str) -> None:
+        since = self._unreachable_since = self._unreachable_since or datetime.now(UTC)
+        what = "status has been unknown" if self._reader_pool is None else "host has been unreachable"
+        self.set_wait_reason(f"the job's {what} since {since:%H:%M} UTC, which does not stop the job: {reason}")
 
     def set_wait_reason(self, reason: str | None) -> None:
         """Record why the job is waiting at its target, or `None` if it is no longer waiting.
@@ -74,23 +131,23 @@ class JobProgressTracker:
             report_wait(self._assignment, "")
             self.flush()
         self._is_waiting = reason is not None
+        if self._assignment.job is not None and self._assignment.job.job_id:
+            # The batch system enforces the limit. Only it knows for how long the job was suspended.
+            self._assignment.timeout_start_s = float("inf")
 
     async def read_with_retry(self, read: Callable[[], T]) -> T:
         """Call `read` in a thread and return its result, retrying for as long as the job's target is unreachable.
 
         In the meantime, the attempt's progress message reports the outage.
         """
-        since = None
         while True:
             try:
                 found = await asyncio.get_running_loop().run_in_executor(self._reader_pool, read)
-            except UnavailableError:
-                since = since or datetime.now(UTC)
-                self.set_wait_reason(
-                    f"the job's host has been unreachable since {since:%H:%M} UTC; the job keeps running there"
-                )
+            except UnavailableError as error:
+                self._report_outage(str(error))
                 await asyncio.sleep(_POLL_INTERVAL_S)
             else:
+                self._unreachable_since = None
                 self.set_wait_reason(None)
                 return found
 

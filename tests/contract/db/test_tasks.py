@@ -159,6 +159,8 @@ async def test_list_in_flight_returns_only_in_flight_states(store: Store) -> Non
         TaskState.DISPATCHED,
         TaskState.RUNNING,
         TaskState.UNREACHABLE,
+        TaskState.QUEUED,
+        TaskState.SUSPENDED,
         TaskState.CANCELLING,
     }
     assert await store.read(lambda tx: tx.tasks.list_in_flight([0])) == []

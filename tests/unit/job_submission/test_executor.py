@@ -1,16 +1,16 @@
-"""Tests that the job executor limits the load that many queued jobs put on their target."""
+"""Tests that the job executor reports queued jobs, and limits the load that they put on their target."""
 
 from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.waiting import wait_until
-from warrener.targets.base import NEVER_STARTED, JobActive, JobHandle, JobLost
+from warrener.targets.base import NEVER_STARTED, JobActive, JobFinished, JobHandle, JobLost, JobStatusUnknown
 from warrener_services.job_submission import executor
 
 
@@ -20,7 +20,9 @@ class QueueingTarget:
     def __init__(self, end: JobLost = NEVER_STARTED) -> None:
         self.takes = asyncio.Event()
         self.calls, self.states, self._end = [], {}, end
-        self.record = Mock(**{"read.return_value": (), "read_progress.return_value": ""})
+        self.record = Mock(
+            **{"read.return_value": (), "read_progress.return_value": "", "read_result.return_value": None}
+        )
 
     async def start(self, ref, job, *, metadata):
         self.calls.append(ref.attempt)
@@ -74,3 +76,34 @@ async def test_output_of_cancelled_job_is_read_only_if_job_started(end: JobLost,
     await asyncio.wait({task})
     assert task.cancelled()
     assert queue.record.read.called == is_read
+
+
+async def test_phase_id_and_node_follow_the_target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(executor, "_SLOW_START_S", 0)
+    worker = JobExecutorHarness(tmp_path, target=(queue := QueueingTarget()))
+    task = asyncio.create_task(worker.executor.execute(assignment := worker.make_assignment()))
+    await wait_until(lambda: assignment.progress and "has not answered" in assignment.progress.message)
+    queue.takes.set()
+    for status, phase in [
+        (JobActive("queued", "Priority", "7"), "queued"),
+        (JobStatusUnknown("run ssh hpc"), "queued"),
+        (JobActive("running"), "running"),
+        (JobActive("suspended", "preempted"), "suspended"),
+    ]:
+        before, queue.states[assignment.ref] = assignment.progress, status
+        await wait_until(lambda before=before: assignment.progress is not before)
+        assert assignment.progress.message.endswith(status.reason)
+        assert (assignment.job.phase, assignment.job.job_id, assignment.timeout_start_s) == (phase, "7", float("inf"))
+    queue.states[assignment.ref] = JobFinished(0, 42.0, node="n1")
+    await task
+    assert (assignment.job.job_id, assignment.job.node, assignment.duration_s) == ("7", "n1", 42)
+
+
+async def test_job_that_was_lost_without_a_worker_is_reported_with_its_id(tmp_path: Path) -> None:
+    worker = JobExecutorHarness(tmp_path, target=(queue := QueueingTarget()))
+    earlier = worker.make_assignment()
+    queue.list_jobs = AsyncMock(return_value=[JobHandle(earlier.ref, worker.executor._encode_metadata(earlier))])
+    queue.states[earlier.ref] = JobLost("its node has failed", job_id="7", node="n1")
+    (assignment,) = await worker.executor.recover()
+    assert (await worker.expect_failure(assignment)).cause == "lost"
+    assert (assignment.job.job_id, assignment.job.node, queue.calls) == ("7", "n1", [])

@@ -18,7 +18,7 @@ def without_batching(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class FakeTarget:
-    """A target that implements only `poll`, and reports the job states in `states`."""
+    """A target that reports the job states in `states`."""
 
     def __init__(self) -> None:
         self.states = {}
@@ -30,6 +30,9 @@ class FakeTarget:
         await self.changed.wait()
         self.changed.clear()
         return {job.ref: self.states.get(job.ref.n, JobActive("running")) for job in jobs}
+
+    async def extend_lease(self, job, lease_until_s) -> None:
+        """Make this a local target."""
 
     async def set_states(self, **states) -> None:
         self.states |= {int(name[1:]): state for name, state in states.items()}

@@ -187,7 +187,9 @@ _HAS_ENDED = and_(runs.c.finished_at.is_not(None), runs.c.paused_at.is_(None))
 """The condition that a run has ended. A finished run that is paused is being reopened."""
 _HAS_STARTED = select(
     exists().where(
-        tasks.c.run == bindparam("run"), tasks.c.attempt > 0, tasks.c.started_at.is_not(None) | (tasks.c.kind == "call")
+        tasks.c.run == bindparam("run"),
+        tasks.c.attempt > 0,
+        tasks.c.started_at.is_not(None) | tasks.c.instance_id.is_not(None) | (tasks.c.kind == "call"),
     )
     | exists().where(attempts.c.run == bindparam("run"), attempts.c.started_at.is_not(None))
 )
@@ -239,7 +241,7 @@ class RunQueries(BaseQueries):
         return sorted((moment, run) for moment, run in rows)
 
     def has_started(self, run: RunId) -> bool:
-        """Return whether an attempt of the run has started, or one of its function calls has been dispatched."""
+        """Return whether a worker has taken an attempt of the run, or one of its function calls has been dispatched."""
         return bool(self._connection.scalar(_HAS_STARTED, {"run": run}))
 
     def count_accepted(self, maximum: int) -> int:

@@ -137,6 +137,8 @@ _DISPLAY_ORDER = (
     TaskState.FAILED,
     TaskState.EXPIRED,
     TaskState.RUNNING,
+    TaskState.SUSPENDED,
+    TaskState.QUEUED,
     TaskState.DEFERRED,
     TaskState.UNREACHABLE,
     TaskState.CANCELLING,

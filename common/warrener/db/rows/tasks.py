@@ -90,6 +90,8 @@ class TaskRow:
     cache_miss: str | None = None
     partial_output_dir: str | None = None
     partial_output_host: str | None = None
+    job_id: str | None = None
+    node: str | None = None
     message: str | None = None
     output: str | None = None
     ref: TaskRef = field(init=False, repr=False)
@@ -242,6 +244,8 @@ class EndedAttemptRow:
     is_cache_attempt: bool = False
     """Whether the attempt only hashed inputs or restored cached outputs."""
     ready_at: datetime | None = None
+    job_id: str | None = None
+    node: str | None = None
 
 
 def list_cache_attempts(row: TaskRow, attempts: Sequence[EndedAttemptRow]) -> list[int]:

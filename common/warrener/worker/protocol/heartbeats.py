@@ -22,6 +22,7 @@ from warrener.messages.heartbeats import (
     Heartbeat,
     HeartbeatAttempt,
 )
+from warrener.messages.usage_and_progress import estimate_status_bytes
 from warrener.worker.host.site_inventory import SiteInventory
 from warrener.worker.host.slot_limiter import SlotLimiter
 from warrener.worker.instance_context import WorkerDependencies, WorkerInstanceContext
@@ -38,9 +39,12 @@ MAX_INTERVAL_S = 10.0
 """The maximum heartbeat interval, however long the leases are. Schedulers give a silent worker less work."""
 
 MAX_ATTEMPTS_PER_HEARTBEAT = 3000
-"""The maximum number of attempts in one heartbeat. Each takes up to 132 bytes, and receivers limit the total size."""
-_PROGRESS_SIZE_FACTOR = 8
-"""How many times more space an attempt takes in a heartbeat if it includes progress."""
+"""The maximum number of attempts in one heartbeat. Receivers limit the total size."""
+_ATTEMPT_BYTES = 132
+"""The maximum size of an attempt in a heartbeat, without its progress and job."""
+_MIN_NEWS_INTERVAL_S = 0.5
+_NEWS_INTERVAL_PER_ATTEMPT_S = 0.005
+"""Every heartbeat lists all attempts, so a worker with many of them reports their changes less often."""
 _MAX_TRACKED_HEARTBEATS = 1000
 _RETRY_S = 2.0
 
@@ -131,7 +135,7 @@ class HeartbeatSender:
             await self._wait_until_due(pause_s if arrived else min(pause_s, _RETRY_S))
 
     async def send_heartbeat(self) -> bool:
-        self._last_s = self._instance.clock.uptime_s()
+        self._last_s, self._leases.has_news = self._instance.clock.uptime_s(), False
         attempts = self._list_held_attempts()
         batches = list(_split_into_batches(attempts))
         ended = self._history.list_ended(leaving=self.state == "leaving") if self.recovery_complete else []
@@ -155,10 +159,10 @@ class HeartbeatSender:
     def _filter_by_instances(
         self, instances: Sequence[EndedWorkerInstance], attempts: Sequence[HeartbeatAttempt]
     ) -> list[HeartbeatAttempt]:
-        """Return the attempts that were granted to these instances, without their progress."""
+        """Return the attempts that were granted to these instances, without their progress and job."""
         instance_ids, current_id = {instance.instance_id for instance in instances}, self._instance.identity.instance_id
         return [
-            held.model_copy(update={"progress": None})
+            held.model_copy(update={"progress": None, "job": None})
             for held in attempts
             if (held.instance_id or current_id) in instance_ids
         ]
@@ -221,14 +225,19 @@ class HeartbeatSender:
         for attempt in self._leases.held.values():
             assignment = attempt.assignment
             held = to_held_attempt(attempt.ref, assignment.token, assignment.instance_id, self._instance.identity)
-            if assignment.progress is not None:
-                held = held.model_copy(update={"progress": to_progress_report(assignment.progress)})
+            if assignment.progress is not None or assignment.job is not None:
+                held = held.model_copy(
+                    update={"progress": to_progress_report(assignment.progress), "job": assignment.job}
+                )
             listed[attempt.ref] = held
         return list(listed.values())
 
     async def _wait_until_due(self, pause_s: float) -> None:
         deadline_s = self._last_s + pause_s
         while not self._due_now:
+            if self._leases.has_news:
+                news_s = max(_MIN_NEWS_INTERVAL_S, _NEWS_INTERVAL_PER_ATTEMPT_S * len(self._leases.held))
+                deadline_s = min(deadline_s, self._last_s + news_s)
             remaining_s = min(deadline_s, self._last_s + self._get_interval_s()) - self._instance.clock.uptime_s()
             if remaining_s <= 0:
                 return
@@ -244,10 +253,13 @@ def _split_into_batches(attempts: list[HeartbeatAttempt]) -> Iterator[list[Heart
 
     The lists are shorter if the attempts include progress.
     """
-    batch_size = (
-        MAX_ATTEMPTS_PER_HEARTBEAT // _PROGRESS_SIZE_FACTOR
-        if any(held.progress for held in attempts)
-        else MAX_ATTEMPTS_PER_HEARTBEAT
-    )
-    for start in range(0, max(len(attempts), 1), batch_size):
-        yield attempts[start : start + batch_size]
+    batch: list[HeartbeatAttempt] = []
+    batch_bytes = 0
+    for held in attempts:
+        size_bytes = _ATTEMPT_BYTES + estimate_status_bytes(held.progress, held.job)
+        if batch and batch_bytes + size_bytes > MAX_ATTEMPTS_PER_HEARTBEAT * _ATTEMPT_BYTES:
+            yield batch
+            batch, batch_bytes = [], 0
+        batch.append(held)
+        batch_bytes += size_bytes
+    yield batch

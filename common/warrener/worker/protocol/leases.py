@@ -36,7 +36,9 @@ class AttemptLeaseTracker:
         self._changed = asyncio.Event()
         self.held: dict[AttemptRef, ActiveAttempt] = {}
         self.shortened = asyncio.Event()
-        """Set when a new attempt has a shorter lease, so that heartbeats may be needed sooner."""
+        """Set when a new attempt has a shorter lease or there is news, so that heartbeats may be needed sooner."""
+        self.has_news = False
+        """Whether an attempt has requested a heartbeat since the last one."""
         self._shortest_s = math.inf
         self._next_check_s = math.inf
         """When `enforce_expiry` checks next. A check scans all attempts, so new ones trigger it only if needed."""
@@ -44,11 +46,17 @@ class AttemptLeaseTracker:
     def hold(self, attempt: ActiveAttempt) -> None:
         """Start tracking an attempt's lease."""
         self.held[attempt.ref] = attempt
+        attempt.assignment.request_heartbeat = self._request_heartbeat
         if self._history.needs_token and attempt.assignment.instance_id == self._instance.identity.instance_id:
             self._instance.spawn(self._history.save_token(attempt.ref, attempt.assignment.token))
         if attempt.dispatch.lease_s < self._shortest_s:
             self.shortened.set()
         self._wake_if_due_sooner(attempt)
+
+    def _request_heartbeat(self) -> None:
+        if not self.has_news:
+            self.has_news = True
+            self.shortened.set()
 
     def _wake_if_due_sooner(self, attempt: ActiveAttempt) -> None:
         if (fence_s := self._get_fence_time_s(attempt)) is not None and fence_s < self._next_check_s:

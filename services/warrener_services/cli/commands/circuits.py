@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from warrener.core.control_characters import shorten_reason
 from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import format_age, format_one_line, print_list, print_result
 from warrener_services.cli.options import JsonOption, ReasonOption, open_client
@@ -40,7 +41,7 @@ def list_circuits(*, as_json: JsonOption = False) -> None:
             f"opened {format_age(circuit.opened_at)}" if circuit.opened_at else "closed",
             str(circuit.faults),
             f"{circuit.next_try_at.astimezone():%H:%M:%S}" if circuit.next_try_at else "",
-            format_one_line(circuit.reason),
+            shorten_reason(circuit.reason),
         )
         for circuit in found
     ]

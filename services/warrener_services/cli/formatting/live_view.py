@@ -35,7 +35,7 @@ from warrener.client.run_progress import (
 from warrener.client.run_summary import RunSummary, summarize_run
 from warrener.client.sync_client import Client
 from warrener.config.settings import Settings
-from warrener.core.control_characters import strip_control_characters
+from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.errors import ConflictError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
@@ -61,7 +61,7 @@ _MAX_ROWS, _BAR_WIDTH, _MAX_NAME_CHARS = 30, 20, 30
 _MAX_REASONS = 2
 _MAX_LISTED = 10
 """The number of published files, and of task outputs, that a summary lists."""
-_ROW_PRIORITY = ("running", "unreachable", "cancelling", "failed", "expired", "queued", "waiting")
+_ROW_PRIORITY = ("running", "suspended", "unreachable", "cancelling", "failed", "expired", "queued", "waiting")
 """The states of the tasks that are shown first if not all fit on the screen."""
 _EMPTY_OUTPUTS: tuple[Json, ...] = (None, {"exit_code": 0})
 
@@ -163,7 +163,7 @@ class _LiveRunView:
     def _render(self) -> RenderableType:
         progress, run = self._progress, self._progress.run
         reasons = [f"{name or 'The run'}: {reason}" for name, reason in progress.waits.items()][:_MAX_REASONS]
-        footer = [Text(format_one_line(text, 400), style="yellow") for text in (*reasons, self._problem) if text]
+        footer = [Text(shorten_reason(text), style="yellow") for text in (*reasons, self._problem) if text]
         footer.append(Text(self._hint, style="dim", no_wrap=True))
         if run is None:
             return Group(*footer)

@@ -12,7 +12,8 @@ from rich.text import Text
 
 from warrener.client.audit_log import format_audit_action
 from warrener.client.map_progress import format_map_progress
-from warrener.core.control_characters import strip_control_characters
+from warrener.client.run_progress import format_job
+from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.durations import format_duration, format_elapsed
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
@@ -46,7 +47,7 @@ def format_attempt_progress(progress: ProgressSnapshot, *, running: bool = True)
     """Format an attempt's progress, such as `40 %, epoch 4, about 12 min left`."""
     parts = [] if progress.fraction is None else [f"{100 * progress.fraction:.3g} %"]
     if progress.message:
-        parts.append(format_one_line(progress.message))
+        parts.append(shorten_reason(progress.message))
     if running and progress.ends_at is not None:
         remaining_s = (progress.ends_at - now()).total_seconds()
         parts.append(f"about {format_duration(remaining_s)} left" if remaining_s > 0 else "should end now")
@@ -114,20 +115,25 @@ def print_run(run: RunDetailView) -> None:
 
 def print_tasks(tasks: Sequence[TaskView]) -> None:
     """Print a table with one row per task."""
-    inline_notes = is_wide_terminal()
+    notes = [format_task_note(task) for task in tasks]
+    has_jobs = any(task.job_id for task in tasks)
+    headings = ("TASK", "KIND", "STATE", "ATTEMPT", "WORKER", *["JOB"] * has_jobs, "TOOK")
+    rows: list[Sequence[str | Text]] = [
+        (
+            task.name, task.kind, _render_task_state(task), str(task.attempt or ""), task.worker or "",
+            *[format_one_line(format_job(task), 40)] * has_jobs, format_elapsed(task.started_at, task.finished_at),
+        )
+        for task in tasks
+    ]  # fmt: skip
+    # A note that does not fit goes below the table, which would cut off the remedy at its end.
+    used_chars = sum(max(map(len, column)) + 2 for column in zip(headings, *rows, strict=True))
+    max_inline_chars = max(0, create_console().width - used_chars) if is_wide_terminal() else 0
     print_table(
-        ("TASK", "KIND", "STATE", "ATTEMPT", "WORKER", "TOOK", ""),
-        [
-            (
-                task.name, task.kind, _render_task_state(task), str(task.attempt or ""),
-                task.worker or "", format_elapsed(task.started_at, task.finished_at),
-                format_task_note(task) if inline_notes else "",
-            )
-            for task in tasks
-        ],
-    )  # fmt: skip
-    for task in () if inline_notes else tasks:
-        if note := format_task_note(task):
+        (*headings, ""),
+        [(*row, note if len(note) <= max_inline_chars else "") for row, note in zip(rows, notes, strict=True)],
+    )
+    for task, note in zip(tasks, notes, strict=True):
+        if len(note) > max_inline_chars:
             print_line(f"{task.name}: {note}")
 
 
@@ -281,6 +287,8 @@ def print_task(task: TaskDetailView) -> None:
             f"attempt {attempt.attempt}{on} ended {format_age(attempt.ended_at)} "
             f"({attempt.transition}{exit_detail}){because}"
         )
+        if attempt.job_id:
+            print_line(f"         it was job {format_job(attempt)}")
         if attempt.usage is not None:
             print_line(f"         it used {format_usage(attempt.usage)}")
         if attempt.progress is not None:
@@ -315,18 +323,30 @@ def _format_table(output: Json) -> str:
         return ""
 
 
+def _format_time_taken(task: TaskDetailView) -> str:
+    """Format the time since a task's start. If its job ran for much less, as a suspended one does, add that."""
+    took, run_s = format_elapsed(task.started_at, task.finished_at), task.usage and task.usage.run_s
+    if run_s and task.started_at and task.finished_at:
+        idle_s = (task.finished_at - task.started_at).total_seconds() - run_s
+        took += f", of which it ran {format_duration(run_s)}" if idle_s > max(5, run_s / 10) else ""
+    return took
+
+
 def _list_task_fields(task: TaskDetailView) -> list[tuple[str, str]]:
+    was_queued = task.job_id or task.state is TaskState.QUEUED
     return [
         ("needs", ", ".join(task.needs)),
         ("items", format_map_progress(task.items) if task.items else ""),
         ("cache", f"miss: {format_one_line(task.cache_miss, 500)}" if task.cache_miss else ""),
         ("worker", task.worker or ""),
         ("attempt", str(task.attempt) if task.attempt else ""),
+        ("job", format_job(task)),
+        ("queued", format_elapsed(task.dispatched_at, task.started_at or task.finished_at) if was_queued else ""),
         ("started", format_age(task.started_at)),
-        ("took", format_elapsed(task.started_at, task.finished_at)),
+        ("took", _format_time_taken(task)),
         ("used", format_usage(task.usage) if task.usage is not None else ""),
         (
-            "progress",
+            "reason" if task.progress and task.progress.is_waiting else "progress",
             format_attempt_progress(task.progress, running=task.state in LEASED_STATES)
             if task.progress is not None
             else "",
@@ -337,7 +357,7 @@ def _list_task_fields(task: TaskDetailView) -> list[tuple[str, str]]:
             "output",
             f"{task.output_length:,} characters in total; see the individual items" if task.output_length else "",
         ),
-        ("message", format_one_line((task.message or "").partition("\n")[0], 500)),
+        ("message", shorten_reason((task.message or "").partition("\n")[0])),
     ]
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from warrener.core.control_characters import strip_control_characters
+from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.durations import format_duration
 from warrener.core.errors import InvalidRequestError, OverloadedError
 
@@ -42,6 +42,7 @@ STATE_STYLES = {
     "succeeded": "green",
     "cached": "green",
     "queued": "cyan",
+    "suspended": "yellow",
     "failed": "bold red",
     "cancelled": "magenta",
     "expired": "red",
@@ -66,7 +67,7 @@ STATE_STYLES = {
 }
 STATE_SYMBOLS = {
     "waiting": "·", "ready": "○", "dispatched": "○", "running": "●", "deferred": "◐", "unreachable": "?",
-    "cancelling": "…", "queued": "○", "cached": "✓",
+    "cancelling": "…", "queued": "○", "suspended": "‖", "cached": "✓",
     "succeeded": "✓", "failed": "✗", "cancelled": "–", "expired": "✗", "skipped": "–", "upstream_failed": "✗",
 }  # fmt: skip
 
@@ -94,7 +95,9 @@ def format_failure_line(text: str, max_chars: int = 160) -> str:
     while printed and len(printed[-1]) + len(" · ") <= remaining:
         tail.insert(0, printed.pop())
         remaining -= len(tail[0]) + len(" · ")
-    return f"{summary} · … {' · '.join(tail)}" if tail else format_one_line(text, max_chars)
+    if tail:
+        return f"{summary} · … {' · '.join(tail)}"
+    return format_one_line(text, max_chars) if len(summary) < max_chars else shorten_reason(summary)
 
 
 def is_width_limited() -> bool:

@@ -111,7 +111,8 @@ class _TaskSample(NamedTuple):
 
     def is_waiting_at_target(self, task: TaskRow) -> bool:
         """Return whether a task has a worker but has not begun, like a job in the queue of a cluster."""
-        return task.ref in self.progress and self.progress[task.ref].is_waiting
+        is_waiting = task.ref in self.progress and self.progress[task.ref].is_waiting
+        return is_waiting or task.state in (TaskState.QUEUED, TaskState.SUSPENDED)
 
     def has_executing_task(self, now: datetime) -> bool:
         """Return whether a worker or an external system is working on one of the tasks, or may just have begun to."""

@@ -203,7 +203,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
         case TaskState.DISPATCHED:
             summary = "No worker has started it" if is_start_overdue(task, now) else "Sent to a worker"
             return Explanation(summary, _explain_dispatched(task, now))
-        case TaskState.RUNNING:
+        case TaskState.QUEUED | TaskState.RUNNING | TaskState.SUSPENDED:
             running = _explain_running(task, attempts, workers, now, progress)
             return running.extend(after=context.describe_past_waits(task))
         case TaskState.UNREACHABLE:
@@ -589,8 +589,17 @@ def _explain_running(
     holder = next((worker for worker in workers if worker.name == task.worker), None)
     if holder is not None and (holder.state == "gone" or now - holder.last_heartbeat_at > HEARTBEAT_OVERDUE_AFTER):
         return Explanation(_UNREACHABLE_SUMMARY, _explain_unreachable(task, workers, now))
-    held = f"{task.worker} since {format_since(task.started_at, now)}"
+    job = f" as job {task.job_id}" if task.job_id else ""
+    held = f"{task.node or task.worker}{job} since {format_since(task.started_at, now)}"
     progress_text = progress.message.rstrip(".") if progress else ""
+    reason = progress_text if progress is not None and progress.is_waiting else ""
+    if task.state is TaskState.QUEUED:
+        waiting = f"It has been waiting to start{job} since {format_since(task.dispatched_at, now)}"
+        return Explanation("Queued at its target", f"{waiting}: {reason or f'{task.worker} is submitting it'}.")
+    if task.state is TaskState.SUSPENDED:
+        started = f"It started on {task.node or task.worker}{job} at {format_since(task.started_at, now)}"
+        status = reason or "suspended by its target"
+        return Explanation("Suspended", f"{started}. Status: {status}. This time does not count towards its timeout.")
     if progress is not None and progress.is_waiting:
         return Explanation("Waiting at its target", f"It has been assigned to {held}. Status: {progress_text}.")
     running = Explanation("Running", f"It has been running on {held}{_format_timeout(task, attempts)}.")

@@ -32,7 +32,7 @@ from warrener.core.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef, is_run_
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import LEASED_STATES, DeferredWaitType, TaskFlag, TaskState
+from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, DeferredWaitType, TaskFlag, TaskState
 from warrener.core.validation_messages import format_name, suggest_name
 from warrener.db.base import Transaction
 from warrener.db.rows.monitoring import RunEndPosition
@@ -418,8 +418,16 @@ def build_task_view(row: TaskRow, items: MapItemsView | None = None, usage: Atte
         cache_hit=TaskFlag.CACHE_HIT in row.flags,
         has_note=TaskFlag.HAS_NOTE in row.flags,
         items=items,
-        progress=None if usage is None else parse_progress(usage.progress),
+        progress=_get_visible_progress(usage, has_ended=row.state not in IN_FLIGHT_STATES),
     )
+
+
+def _get_visible_progress(usage: AttemptUsageRow | None, *, has_ended: bool) -> ProgressSnapshot | None:
+    """Return an attempt's progress, unless it is empty or describes a wait that is over."""
+    progress = None if usage is None else parse_progress(usage.progress)
+    if progress is None or (has_ended and progress.is_waiting):
+        return None
+    return progress if progress.message or progress.fraction is not None else None
 
 
 def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool = True) -> TaskDetailView:
@@ -484,7 +492,7 @@ def _build_requested_resources(row: TaskRow) -> RequestedResources:
 
 
 def _build_attempt_view(row: EndedAttemptRow, usage: AttemptUsageRow | None, hidden: Sequence[int]) -> AttemptView:
-    used, progress = (None, None) if usage is None else (parse_usage(usage.usage), parse_progress(usage.progress))
+    used, progress = None if usage is None else parse_usage(usage.usage), _get_visible_progress(usage, has_ended=True)
     return AttemptView.from_row(row, attempt=to_visible_attempt(row.attempt, hidden), usage=used, progress=progress)
 
 

@@ -14,6 +14,8 @@ from warrener_services.gateway.run_graphs.snapshots import RunSnapshot
 _STATES = {state.value: state for state in TaskState}
 _STATE_PRECEDENCE = (
     TaskState.RUNNING,
+    TaskState.SUSPENDED,
+    TaskState.QUEUED,
     TaskState.UNREACHABLE,
     TaskState.CANCELLING,
     TaskState.DISPATCHED,

@@ -18,13 +18,13 @@ from warrener.api.run_graphs import TaskGroupView
 from warrener.api.runs import AuditEntryView, RunDetailView, RunView
 from warrener.api.tasks import ReferenceView, TaskView
 from warrener.api.workflows import RecentRunView
-from warrener.client.map_progress import format_map_progress
+from warrener.client.map_progress import format_map_progress, get_active_state
 from warrener.client.run_progress import get_display_state
-from warrener.core.control_characters import strip_control_characters
+from warrener.core.control_characters import MAX_REASON_CHARS, strip_control_characters
 from warrener.core.redaction import redact_param, redact_urls
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import LEASED_STATES, DeferredWaitType, TaskState
+from warrener.core.task_states import LEASED_STATES, MONITORED_STATES, DeferredWaitType, TaskState
 from warrener.core.timezones import get_timezone
 from warrener.scheduling.alerts import get_alert_kind_info
 from warrener.scheduling.limits import MAX_LIMIT_VALUE
@@ -35,6 +35,8 @@ STATE_ORDER = (
     TaskState.FAILED,
     TaskState.EXPIRED,
     TaskState.RUNNING,
+    TaskState.SUSPENDED,
+    TaskState.QUEUED,
     TaskState.DISPATCHED,
     TaskState.DEFERRED,
     TaskState.UNREACHABLE,
@@ -50,7 +52,6 @@ STATE_ORDER = (
 _MIN_BAR_PERCENT = 2.0
 """The least width of a part of a bar, so that one failure among 100,000 tasks is visible."""
 _MAX_VALUE_CHARS = 20_000
-_MAX_NOTE_CHARS = 200
 _CODE_PATTERN = re.compile(r"`([^`\n]+)`")
 
 
@@ -138,7 +139,7 @@ def get_task_state(task: TaskView) -> tuple[str, str]:
         return "paused", "Needs approval"
     display_state = get_display_state(task)
     # A map or a child run is deferred in the scheduler's terms, but its work is in progress.
-    is_working = task.state is TaskState.DEFERRED and display_state == TaskState.RUNNING
+    is_working = task.state is TaskState.DEFERRED and display_state in MONITORED_STATES
     state = display_state if is_working or display_state == "cached" else task.state
     return state, format_label(state)
 
@@ -146,8 +147,8 @@ def get_task_state(task: TaskView) -> tuple[str, str]:
 def get_group_state(group: TaskGroupView) -> tuple[str, str]:
     """Return the look and the label of the state of a group in a run's graph, as `get_task_state` does for a task."""
     state: str = group.state
-    if group.state is TaskState.DEFERRED and group.counts.get(TaskState.RUNNING):
-        state = TaskState.RUNNING
+    if group.state is TaskState.DEFERRED and (active := get_active_state(group.counts)):
+        state = active
     elif group.state is TaskState.DEFERRED and group.kind == TaskKind.APPROVE:
         return "paused", "Needs approval"
     elif group.state is TaskState.SUCCEEDED and group.size and group.cached == group.size:
@@ -166,10 +167,10 @@ def format_task_note(task: TaskView) -> str:
         return format_map_progress(task.items)
     if task.progress is not None and task.state in LEASED_STATES:
         percent = "" if task.progress.fraction is None else f"{100 * task.progress.fraction:.0f} %"
-        return shorten(", ".join(filter(None, (percent, task.progress.message))), _MAX_NOTE_CHARS)
+        return shorten(", ".join(filter(None, (percent, task.progress.message))), MAX_REASON_CHARS)
     if task.state is TaskState.SUCCEEDED and not task.has_note:
         return ""
-    return shorten((task.message or "").strip().partition("\n")[0], _MAX_NOTE_CHARS)
+    return shorten((task.message or "").strip().partition("\n")[0], MAX_REASON_CHARS)
 
 
 def format_prose(text: str) -> Markup:

@@ -21,6 +21,7 @@ from warrener.messages.cache import CACHE_ATTEMPT_FIELD
 from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, CachedJobOptions, CodePackageDownloadLink, DispatchBatch
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.usage_and_progress import parse_progress
+from warrener.scheduling.attempt_progress import MAX_MESSAGE_LENGTH
 from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION, compute_batch_size
 from warrener.scheduling.ordering import TOP_LEVEL
 from warrener.sdk.encoding import iter_references
@@ -251,7 +252,7 @@ def get_previous_progress(tick: Tick, rows: Sequence[TaskRow]) -> dict[TaskRef, 
         TaskRef(entry.run, entry.n): parse_progress(entry.progress) for entry in found if entry.progress is not None
     }
     return {
-        ref: format_progress_line(entry.fraction, entry.message)
+        ref: format_progress_line(entry.fraction, entry.message[:MAX_MESSAGE_LENGTH])
         for ref, entry in known.items()
         if entry and not entry.is_waiting
     }

@@ -194,9 +194,9 @@ def _grant(tick: Tick, row: TaskRow, worker: WorkerRecord, message: ClaimBatch) 
         tick.tasks.set_flag(row, TaskFlag.SURVIVES_WORKER, value=outlives)
     tick.transition(
         row,
-        TaskTransition.GRANT,
+        TaskTransition.ENQUEUE if outlives else TaskTransition.GRANT,
         worker=message.worker,
         instance_id=message.instance_id,
-        started_at=tick.now,
+        started_at=None if outlives else tick.now,
         due_at=due_at,
     )

@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from warrener.broker.topology import get_dispatch_queue
 from warrener.core.errors import FailureCause
 from warrener.core.ids import NO_ATTEMPT, get_run_shard
 from warrener.core.task_queues import TaskQueue, get_queue_app
-from warrener.core.task_states import LEASED_STATES, TaskState, TaskTransition
+from warrener.core.task_states import LEASED_STATES, MONITORED_STATES, TaskState, TaskTransition
+from warrener.db.rows.tasks import TaskRow
 from warrener.messages.base import AttemptScopedModel
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.dispatches import DuplicateWorkerNotice, StopAttemptCommand
 from warrener.messages.heartbeats import EndedWorkerInstance, Heartbeat, HeartbeatAttempt, HeartbeatRequest
 from warrener.messages.signing import is_same_token
+from warrener.messages.usage_and_progress import TargetJobReport
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.scheduler.dispatch.circuits import record_reachability
 from warrener_services.scheduler.handlers.claims import handle_claims
-from warrener_services.scheduler.handlers.reports import record_progress
+from warrener_services.scheduler.handlers.reports import record_job, record_progress
 from warrener_services.scheduler.handlers.token_verification import (
     verify_holder_token,
     verify_instance_token,
@@ -31,6 +33,12 @@ from warrener_services.scheduler.handlers.worker_failures import (
 from warrener_services.scheduler.lifecycle.requeue import requeue
 from warrener_services.scheduler.state.workers.models import DuplicateWorkerName
 from warrener_services.scheduler.tick.tick import Tick
+
+_TRANSITION_BY_PHASE = {
+    "queued": TaskTransition.ENQUEUE,
+    "running": TaskTransition.START,
+    "suspended": TaskTransition.SUSPEND,
+}
 
 
 def handle_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
@@ -46,8 +54,8 @@ def handle_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
             _stop_unowned_attempt(tick, heartbeat, held)
             continue
         lease = tick.config.get_lease_expiry(row, tick.now)
-        if row.state is TaskState.UNREACHABLE:
-            tick.transition(row, TaskTransition.REGAIN_CONTACT, due_at=row.due_at or lease, message=None)
+        if held.job is not None or row.state is TaskState.UNREACHABLE:
+            _follow_job(tick, row, held.job, lease)
         if row.state is TaskState.CANCELLING:
             tick.outbox.stop(row, "cancelled")
         tick.state.attempts.leases[row.ref] = lease
@@ -61,6 +69,22 @@ def handle_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
         _handle_duplicate_name(tick, heartbeat, duplicate, has_proof=bool(extended))
     if heartbeat.ended_instances:
         _handle_ended_instances(tick, heartbeat)
+
+
+def _follow_job(tick: Tick, row: TaskRow, job: TargetJobReport | None, lease: datetime) -> None:
+    """Give a task the state of its job, now that its worker has been heard from."""
+    phase = "running" if row.started_at else "queued"
+    if job is not None:
+        record_job(tick, row, job)
+        phase = job.phase
+    if row.state not in LEASED_STATES or row.state == phase:
+        return
+    transition, started_at = _TRANSITION_BY_PHASE[phase], None if phase == "queued" else row.started_at or tick.now
+    if row.state is TaskState.UNREACHABLE:
+        transition = TaskTransition.REGAIN_CONTACT if phase == "running" else transition
+        tick.transition(row, transition, started_at=started_at, due_at=row.due_at or lease, message=None)
+    else:
+        tick.transition(row, transition, started_at=started_at)
 
 
 def _handle_duplicate_name(
@@ -198,5 +222,5 @@ def handle_members(tick: Tick, message: MembershipUpdate) -> None:
     """Mark the attempts on failed hosts as unreachable. Their leases stay valid, because the host may come back."""
     if tick.state.fleet.record_members(message, tick.now) and (lost := tick.state.fleet.list_lost()):
         for row in list(tick.state.attempts.in_flight.values()):
-            if row.state is TaskState.RUNNING and row.worker in lost:
+            if row.state in MONITORED_STATES and row.worker in lost:
                 tick.transition(row, TaskTransition.LOSE_CONTACT)

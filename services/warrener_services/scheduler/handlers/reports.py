@@ -15,7 +15,11 @@ from warrener.db.rows.logs_and_messages import LogChunkRow, StaleReportRow
 from warrener.db.rows.tasks import AttemptUsageRow, TaskRow
 from warrener.messages.dispatches import ReportReceipt
 from warrener.messages.reports import AttemptOutcome, AttemptReport, LogBatch, ReportBatch
-from warrener.messages.usage_and_progress import ProgressReport, ProgressSnapshot
+from warrener.messages.usage_and_progress import (
+    ProgressReport,
+    ProgressSnapshot,
+    TargetJobReport,
+)
 from warrener.scheduling.retries import compute_retry_delay
 from warrener_services.scheduler.dispatch.circuits import handle_target_down, record_target_response
 from warrener_services.scheduler.handlers.host_restrictions import record_attempt_failure, record_attempt_success
@@ -89,15 +93,21 @@ def apply_postponed_reports(tick: Tick) -> None:
 
 def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str) -> None:
     """Change a task's state according to its worker's report and its retry policy."""
+    if report.job is not None:
+        record_job(tick, row, report.job)
     if _handle_uncounted_attempt(tick, row, report):
         return
     if report.usage is not None or report.progress is not None:
         save_usage(tick, row, report)
     seconds = min(report.seconds, 1e9)
-    tick.state.attempts.queue_loads[row.task_queue].record_completion(seconds)
-    # A long direct call is claimed only after it has started.
+    # A job also occupies its worker's slot while it is queued.
+    held_s = (
+        max(seconds, (tick.now - row.dispatched_at).total_seconds()) if report.job and row.dispatched_at else seconds
+    )
+    tick.state.attempts.queue_loads[row.task_queue].record_completion(held_s)
+    # A long direct call is claimed only after it has started, and the start of a queued job is reported late.
     started_at = min(row.started_at or tick.now, tick.now - timedelta(seconds=seconds))
-    if row.started_at and row.dispatched_at:
+    if row.instance_id and row.dispatched_at:
         started_at = max(started_at, row.dispatched_at)
     # Short function calls run without a lease, so the row has no worker.
     worker = row.worker if row.instance_id else WorkerName(reporter)
@@ -118,10 +128,11 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
                 else f"its output has {size_bytes:,} bytes (limit: {MAX_OUTPUT_BYTES:,})",
             }
         )
-    row.started_at = started_at
+    if report.job is None or report.job.phase != "queued":
+        row.started_at = started_at
     can_requeue = not report.started or row.on_lost == "retry"
     if report.cause is FailureCause.LOST and row.state in LEASED_STATES and can_requeue:
-        row.started_at = started_at if report.started else None
+        row.started_at = row.started_at if report.started else None
         # For example, the job's node failed, or the lease expired on the worker first.
         requeue(tick, row, report.message)
         return
@@ -335,6 +346,14 @@ def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporte
         seconds *= worker.speed
     if row.policy.expected_duration_s is None:
         state.history.record(row.workflow, get_history_name(row), seconds)
+
+
+def record_job(tick: Tick, row: TaskRow, job: TargetJobReport) -> None:
+    """Save the ID and the node of an attempt's job. A restarted worker may not know them yet, so they are kept."""
+    known = job.job_id or row.job_id, job.node or row.node
+    if known != (row.job_id, row.node):
+        tick.tasks.mark_dirty(row)
+        row.job_id, row.node = known
 
 
 def record_progress(tick: Tick, row: TaskRow, report: ProgressReport) -> None:

@@ -12,7 +12,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
+from warrener.core.task_states import MONITORED_STATES, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow, has_active_child_run
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
@@ -59,7 +59,7 @@ def handle_due_task(tick: Tick, loaded: TaskRow) -> None:
             _handle_due_ready(tick, row)
         case TaskState.DISPATCHED:
             _handle_due_dispatched(tick, row)
-        case TaskState.RUNNING | TaskState.UNREACHABLE:
+        case TaskState.QUEUED | TaskState.RUNNING | TaskState.SUSPENDED | TaskState.UNREACHABLE:
             _handle_lease_expiry(tick, row)
         case TaskState.CANCELLING:
             _handle_due_cancelling(tick, row)
@@ -202,7 +202,7 @@ def _handle_lease_expiry(tick: Tick, row: TaskRow) -> None:
             tick.attempts.runs_with_losses.add(row.run)
     elif row.on_lost == "fail":
         tick.transition(row, TaskTransition.FAIL, cause=FailureCause.LOST, message=_format_lost_message(row))
-    elif row.state is TaskState.RUNNING:
+    elif row.state in MONITORED_STATES:
         tick.transition(
             row,
             TaskTransition.LOSE_CONTACT,

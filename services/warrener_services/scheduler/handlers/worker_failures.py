@@ -36,7 +36,7 @@ from itertools import islice
 from warrener.core.errors import FailureCause
 from warrener.core.ids import AttemptRef, InstanceId, TaskRef, WorkerName
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import LEASED_STATES, TaskState, TaskTransition
+from warrener.core.task_states import LEASED_STATES, MONITORED_STATES, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.db.rows.workers import WorkerCrashRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
@@ -211,7 +211,7 @@ def _mark_unreachable(tick: Tick, silent: set[str]) -> None:
     if not silent:
         return
     held = (
-        row for row in tick.state.attempts.in_flight.values() if row.state is TaskState.RUNNING and row.worker in silent
+        row for row in tick.state.attempts.in_flight.values() if row.state in MONITORED_STATES and row.worker in silent
     )
     batch = list(islice(held, _MAX_UNREACHABLE_PER_POLL))
     for row in batch:

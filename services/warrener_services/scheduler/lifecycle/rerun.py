@@ -656,6 +656,8 @@ _INITIAL_FIELDS = dict.fromkeys(
         "exit_code",
         "partial_output_dir",
         "partial_output_host",
+        "job_id",
+        "node",
         "output",
         "worker",
         "instance_id",

@@ -53,7 +53,7 @@ def _has_started(tick: Tick, row: TaskRow) -> bool:
         return False
     attempts = (*tick.tx.tasks.list_attempts(row.ref), *tick.changes.attempts.ended)
     return any(
-        attempt.started_at or attempt.transition == TaskTransition.SUCCEED
+        attempt.started_at or attempt.job_id or attempt.transition == TaskTransition.SUCCEED
         for attempt in attempts
         if (attempt.run, attempt.n) == row.ref and not attempt.is_cache_attempt
     )

@@ -32,7 +32,7 @@ RUNS = Metric("warrener_runs", "gauge", "Unfinished runs: `accepted`, `running` 
 TASKS = Metric(
     "warrener_tasks",
     "gauge",
-    "Tasks that are `ready`, `dispatched`, `running`, `unreachable` or `cancelling`.",
+    "Tasks that are `ready`, `dispatched`, `queued`, `running`, `suspended`, `unreachable` or `cancelling`.",
     ("queue", "state"),
 )
 OLDEST_READY = Metric(

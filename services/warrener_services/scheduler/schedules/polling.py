@@ -141,7 +141,7 @@ def _has_started(tick: Tick, run: RunRow) -> bool:
     if not run.tasks:
         return False
     dispatched = [row for row in tick.tasks.list_changed_in_run(run.id) if row.attempt]
-    return tick.tx.runs.has_started(run.id) or any(row.started_at or row.tries for row in dispatched)
+    return tick.tx.runs.has_started(run.id) or any(row.started_at or row.instance_id or row.tries for row in dispatched)
 
 
 def _cancel_expired_run(tick: Tick, run: RunRow, reason: str) -> None:

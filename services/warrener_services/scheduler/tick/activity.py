@@ -64,17 +64,19 @@ class TickActivity:
         """Record the end of a task's in-flight attempt, before the row changes. Cache attempts are left out."""
         if row.cache_attempts and row.is_cache_attempt:
             return
-        ending = _SUCCEEDED if transition == "succeed" else _classify_ending(transition, cause, started_at)
+        ending = _SUCCEEDED
+        if transition != "succeed":
+            ending = _classify_ending(transition, cause, was_taken=bool(started_at or row.job_id))
         # A task that was requeued keeps its ready time, but it did not wait while its lost attempt was running.
         queued_at = row.dispatched_at if row.requeues else row.ready_at
         self.ended_attempts.append((row, row.attempt, ending, queued_at, started_at, cause, worker, exit_code))
 
 
-def _classify_ending(transition: TaskTransition, cause: str | None, started_at: datetime | None) -> AttemptEnding:
+def _classify_ending(transition: TaskTransition, cause: str | None, *, was_taken: bool) -> AttemptEnding:
     if transition is TaskTransition.CONFIRM_CANCEL:
         return AttemptEnding.CANCELLED
     if transition is TaskTransition.EXPIRE or cause == FailureCause.LOST:
-        return AttemptEnding.UNCLAIMED if started_at is None else AttemptEnding.LOST
+        return AttemptEnding.LOST if was_taken else AttemptEnding.UNCLAIMED
     return AttemptEnding.FAILED if cause or transition is TaskTransition.FAIL else AttemptEnding.SUCCEEDED
 
 

@@ -48,7 +48,15 @@ T = TypeVar("T")
 _REPLY_TTL = timedelta(seconds=60)
 _WAKE_TTL = timedelta(seconds=5)
 _EVENTS_PER_MESSAGE = 1_000
-EVENT_TRANSITIONS = (TaskTransition.GRANT, TaskTransition.RETRY, TaskTransition.LOSE_CONTACT, TaskTransition.DEFER)
+EVENT_TRANSITIONS = (
+    TaskTransition.GRANT,
+    TaskTransition.ENQUEUE,
+    TaskTransition.START,
+    TaskTransition.SUSPEND,
+    TaskTransition.RETRY,
+    TaskTransition.LOSE_CONTACT,
+    TaskTransition.DEFER,
+)
 """The task transitions that emit an event, in addition to those that finish a task."""
 _EVENT_CAUSES: Mapping[TaskState, frozenset[str]] = {
     **dict.fromkeys((TaskState.WAITING, TaskState.FAILED, TaskState.CANCELLED), frozenset(FailureCause)),

@@ -64,6 +64,8 @@ _ATTEMPT_FIELDS = dict.fromkeys(
         "exit_code",
         "partial_output_dir",
         "partial_output_host",
+        "job_id",
+        "node",
     )
 )
 _LAST_ATTEMPT_STATES = FINAL_TASK_STATES | {TaskState.DEFERRED}
@@ -197,6 +199,8 @@ class Tick:
             instance_id=None,
             dispatched_at=None,
             started_at=None,
+            job_id=None,
+            node=None,
             scheduling_key=compute_initial_key(self.state, row),
         )
         if is_requeued:
@@ -281,6 +285,8 @@ class Tick:
                 was_circuit_open,
                 row.is_cache_attempt,
                 row.ready_at,
+                row.job_id,
+                row.node,
             )
         )
 

@@ -186,7 +186,7 @@ def test_batch_system_job_continues_without_its_worker(harness: SchedulerHarness
     assert (row.state, row.attempt, row.due_at) == (TaskState.UNREACHABLE, 1, None)
     assert "its job continues on its target" in (row.message or "")
     harness.deliver(worker.heartbeat(grant, detached_jobs=True))
-    assert (harness.get_task(run).state, worker.extended) == (TaskState.RUNNING, [grant.ref])
+    assert (harness.get_task(run).state, worker.extended) == (TaskState.QUEUED, [grant.ref])
     harness.deliver(worker.report(grant))
     assert harness.get_run(run).state == RunState.SUCCEEDED
 

@@ -240,4 +240,4 @@ def test_worker_crashes_do_not_make_batch_system_job_poison(harness: SchedulerHa
         harness.deliver(instance.heartbeat(detached_jobs=True, needs_instance_token=True, ended_instances=ended))
         harness.grant(instance, harness.last_dispatch("a"))
         ended = [EndedWorkerInstance(**NO_ATTEMPT._asdict(), instance_id=instance.instance_id, token=instance.proof)]
-    assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.RUNNING, 5)
+    assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.QUEUED, 5)

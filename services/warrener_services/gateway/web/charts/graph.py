@@ -52,6 +52,8 @@ _BAR_ORDER = (
     TaskState.CANCELLED,
     TaskState.UPSTREAM_FAILED,
     TaskState.RUNNING,
+    TaskState.SUSPENDED,
+    TaskState.QUEUED,
     TaskState.DISPATCHED,
     TaskState.DEFERRED,
     TaskState.UNREACHABLE,

@@ -11,6 +11,7 @@ from fastapi.responses import RedirectResponse
 
 from warrener.api.links import build_task_path
 from warrener.api.tasks import TaskDetailView
+from warrener.client.run_progress import format_job
 from warrener.core.errors import NotFoundError
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import STRICT_BASH
@@ -56,6 +57,7 @@ class Attempt:
     exit_code: int | None
     message: str | None
     usage: ResourceUsage | None
+    job: str
 
 
 @router.get("/runs/{run}/tasks/{name:task}")
@@ -109,12 +111,12 @@ def list_attempts(task: TaskDetailView) -> list[Attempt]:
         state, label = _ENDED_ATTEMPT_STATES.get(ended.transition, (TaskState.FAILED, "Failed"))
         attempts[ended.attempt] = Attempt(
             ended.attempt, state, label, ended.worker, ended.started_at, ended.ended_at,
-            ended.exit_code, ended.message, ended.usage,
+            ended.exit_code, ended.message, ended.usage, format_job(ended),
         )  # fmt: skip
     if task.attempt and task.attempt not in attempts:
         attempts[task.attempt] = Attempt(
             task.attempt, *get_task_state(task), task.worker, task.started_at, task.finished_at,
-            task.exit_code, task.message, task.usage,
+            task.exit_code, task.message, task.usage, format_job(task),
         )  # fmt: skip
     return [attempts[number] for number in sorted(attempts)]
 

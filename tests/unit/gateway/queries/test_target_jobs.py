@@ -1,0 +1,114 @@
+"""A job's phase, ID and node travel from its worker's messages to every view of its task."""
+
+from __future__ import annotations
+
+from itertools import pairwise, product
+
+import pytest
+
+from tests.support.events_harness import EventsHarness
+from tests.support.scheduler_harness import FakeWorker, job
+from warrener.client.run_progress import get_display_state
+from warrener.core.task_kinds import TaskKind
+from warrener.messages.reports import AttemptOutcome
+from warrener.messages.usage_and_progress import ProgressReport, TargetJobReport
+from warrener_services.cli.formatting.runs import print_run, print_task
+
+REASON = "queued in Slurm (PartitionTimeLimit): " + "Welcome to the lab. " * 40 + "To fix it, lower its time"
+
+
+class Cluster:
+    """One run whose job has been granted to the worker of a batch system."""
+
+    def __init__(self, **fields) -> None:
+        self.harness, self.worker = EventsHarness(), FakeWorker("hpc", TaskKind.JOB)
+        self.client = self.harness.client
+        self.harness.add_workers(self.worker)
+        self.run = self.harness.submit({"a": job(**fields)})
+        self.harness.settle()
+        self.harness.deliver(self.worker.heartbeat(detached_jobs=True))
+        self.grant = self.harness.grant(self.worker, self.harness.last_dispatch())
+
+    def beat(self, phase: str, reason: str = "", **fields: str) -> None:
+        heartbeat = self.worker.heartbeat(self.grant, detached_jobs=True)
+        progress = ProgressReport(message=reason, is_waiting=bool(reason))
+        update = {"job": TargetJobReport(phase=phase, **fields), "progress": progress}
+        self.harness.deliver(
+            heartbeat.model_copy(update={"attempts": [heartbeat.attempts[0].model_copy(update=update)]})
+        )
+
+    def end(self, outcome: str, phase: str = "running", **fields) -> None:
+        report = TargetJobReport(phase=phase, job_id="7_0", node="n1" * (phase == "running"))
+        self.harness.deliver(self.worker.report(self.grant, AttemptOutcome(outcome), job=report, **fields))
+
+    @property
+    def task(self):
+        return self.client.get_task(self.run, "a")
+
+
+@pytest.mark.parametrize("loses_contact", [False, True])
+def test_all_views_follow_any_change_of_phase(loses_contact: bool) -> None:
+    cluster = Cluster()
+    assert (cluster.task.state, cluster.task.started_at) == ("queued", None)
+    phases = [phase for pair in product(("queued", "running", "suspended"), repeat=2) for phase in pair]
+    for previous, phase in pairwise(["queued", *phases]):
+        for _ in range(6 * loses_contact):
+            cluster.harness.advance(seconds=30)
+        assert cluster.task.state == ("unreachable" if loses_contact else previous)
+        cluster.beat(phase, job_id="7_0")
+        assert cluster.client.get_status(cluster.run).counts == {phase: 1}
+        (task,) = cluster.client.list_tasks(cluster.run, state=[phase]).tasks
+        assert (task.attempt, task.job_id, task.started_at is None) == (1, "7_0", phase == "queued")
+        assert ("has been running" in cluster.client.explain_task(cluster.run, "a").explanation) == (phase == "running")
+
+
+def test_no_timeout_ends_a_queued_job_and_its_wait_is_not_run_time() -> None:
+    cluster = Cluster(timeout="1m", start_timeout="1m")
+    for beat in range(100):
+        cluster.harness.advance(seconds=20)
+        cluster.beat("queued", job_id="7_0" * (beat == 0))
+        if beat == 50:
+            cluster.harness.crash()
+    assert (cluster.task.state, cluster.task.attempt, cluster.task.job_id) == ("queued", 1, "7_0")
+    cluster.end("succeeded", seconds=3)
+    task = cluster.task
+    assert (task.node, (task.finished_at - task.started_at).total_seconds()) == ("n1", 3)
+    assert cluster.harness.engine.state.history.get_expected_s("w", "a") == 3
+
+
+def test_map_is_queued_while_its_items_are() -> None:
+    assert get_display_state(Cluster(for_each=[1]).task) == "queued"
+
+
+@pytest.mark.parametrize("cause", ["lost", "exit"])
+@pytest.mark.parametrize("reason", ["", "Slurm takes no job now"])
+def test_earlier_attempt_keeps_its_job_but_not_its_wait(cause: str, reason: str, capsys) -> None:
+    cluster = Cluster(retry=1)
+    cluster.beat("queued", reason)
+    cluster.end("failed", cause=cause)
+    assert (cluster.task.job_id, cluster.task.node) == (None, None)
+    print_task(cluster.task)
+    assert capsys.readouterr().out.endswith("it was job 7_0 on n1\n")
+
+
+def test_job_that_is_cancelled_in_the_queue_never_started() -> None:
+    cluster = Cluster()
+    cluster.client.cancel(cluster.run)
+    cluster.harness.settle()
+    cluster.end("cancelled", "queued", cause="cancelled", seconds=100)
+    assert (cluster.task.state, cluster.task.job_id, cluster.task.started_at) == ("cancelled", "7_0", None)
+
+
+@pytest.mark.parametrize("has_failed", [False, True])
+@pytest.mark.parametrize("reason", [REASON, REASON[-95:].strip()], ids=["long", "short"])
+def test_remedy_is_never_cut_off(has_failed: bool, reason: str, capsys, monkeypatch) -> None:
+    cluster = Cluster()
+    cluster.beat("queued", reason, job_id="7_0")
+    if has_failed:
+        cluster.end("failed", "queued", cause="rejected", message=reason)
+    assert reason in cluster.client.explain_task(cluster.run, "a").explanation
+    for columns in ("80", "120", "200", ""):
+        monkeypatch.setenv("COLUMNS", columns)
+        print_task(cluster.task)
+        print_run(cluster.client.get_status(cluster.run))
+        assert capsys.readouterr().out.count(reason) == 2
