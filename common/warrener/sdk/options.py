@@ -106,7 +106,7 @@ class TaskOptions(TypedDict, total=False):
     """The maximum number of items of a `map` that run at the same time."""
     target: str | None
     """The target to run on, such as a cluster."""
-    target_options: Mapping[str, str] | None
+    target_options: Mapping[str, str | int | bool] | None
     """Options for the target's batch system, such as `{"partition": "gpu"}`."""
     env: Mapping[str, object] | None
     """Environment variables."""

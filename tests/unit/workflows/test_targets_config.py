@@ -58,7 +58,7 @@ def test_all_problems_are_reported_together_with_locations():
 
 
 @pytest.mark.parametrize(
-    "value", ["--wrap=x", "a\n#SBATCH --uid=0", "a b", "a,b", "", "a\0b", "$(id)", "x" * 65, "{{ params.p }}", "gpu\n"]
+    "value", ["--wrap=x", "a\n#SBATCH --uid=0", "a b", "", "a\0b", "$(id)", "x" * 257, "{{ params.p }}", "gpu\n"]
 )
 @pytest.mark.parametrize("option", ["partition", "qos", "account"])
 def test_option_value_must_be_plain_name(option, value):
@@ -67,7 +67,9 @@ def test_option_value_must_be_plain_name(option, value):
 
 def test_only_known_options_can_be_offered():
     (description,) = hpc(options={"uid": ["0"]})
-    assert description == "targets.hpc.options: there is no option 'uid'; valid options: partition, qos, account, gpu"
+    assert (
+        description == "targets.hpc.options: there is no option 'uid'; pass it for the whole run with --batch-options"
+    )
     assert hpc(options={"partition": []})
 
 

@@ -94,50 +94,58 @@ MIN_RESOURCE_BYTES: Final = 1024**2
 """A memory or disk request below this size is assumed to be missing its unit."""
 MAX_RESOURCE_BYTES: Final = 1024**5
 
-BATCH_OPTION_PATTERNS: Final = {
-    "partition": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,63}"),
-    "qos": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,63}"),
-    "account": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}"),
-    "gpu": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,63}"),
-}
-"""The batch system options that a job may set, each with the pattern for its value.
+BATCH_OPTIONS: Final = (
+    "account", "begin", "cluster-constraint", "clusters", "comment", "constraint", "contiguous", "core-spec",
+    "cores-per-socket", "cpu-freq", "cpus-per-gpu", "deadline", "distribution", "exclude", "exclusive", "gpu",
+    "gpu-bind", "gpu-freq", "gpus", "gpus-per-node", "gpus-per-socket", "gpus-per-task", "gres", "gres-flags", "hint",
+    "licenses", "mail-type", "mail-user", "mcs-label", "mem-bind", "mem-per-cpu", "mem-per-gpu", "mincpus", "network",
+    "nice", "nodelist", "ntasks-per-core", "ntasks-per-gpu", "ntasks-per-node", "ntasks-per-socket", "overcommit",
+    "oversubscribe", "partition", "prefer", "profile", "qos", "reservation", "sockets-per-node", "spread-job",
+    "switches", "threads-per-core", "time-min", "tres-per-task", "use-min-nodes", "wckey",
+)  # fmt: skip
+"""The batch system options that a job may set: `gpu`, which is a GPU type, and long options of sbatch(1).
 
-The values become part of a command line, so they cannot start with `-` or contain spaces or commas.
+The list lets a run on a laptop find a typo. It omits the options that Warrener needs for itself, such as `array`.
 """
+_RESOURCE_BY_OPTION: Final = {
+    "mem": "memory", "time": "time", "cpus-per-task": "cpus", "nodes": "nodes", "ntasks": "tasks", "tmp": "disk",
+}  # fmt: skip
+_BATCH_VALUE_PATTERN: Final = re.compile(r"[A-Za-z0-9_\[(][A-Za-z0-9_.,:+@=/&|*()\[\]-]{0,255}")
+_BATCH_FLAGS: Final = ("contiguous", "exclusive", "overcommit", "oversubscribe", "spread-job", "use-min-nodes")
 
 
 def validate_batch_option(name: str, value: str) -> None:
-    """Raise `ValueError` unless `name` is a known batch system option and `value` is valid for it."""
-    if name not in BATCH_OPTION_PATTERNS:
-        suggestion = suggest_name(name, BATCH_OPTION_PATTERNS)
-        raise ValueError(
-            f"there is no option '{format_name(name)}'; valid options: {', '.join(BATCH_OPTION_PATTERNS)}{suggestion}"
-        )
-    if not BATCH_OPTION_PATTERNS[name].fullmatch(value):
-        raise ValueError(
-            f"{format_name(value)!r} is not a valid {name}: use 1 to 64 letters, digits, _ and -, without templates"
-        )
+    """Raise `ValueError` unless `name` is a known batch system option and `value` is valid. A flag's value is empty."""
+    if name in _RESOURCE_BY_OPTION:
+        raise ValueError(f"{name} is a resource; set `{_RESOURCE_BY_OPTION[name]}` in `resources` instead")
+    if name not in BATCH_OPTIONS:
+        advice = suggest_name(name, BATCH_OPTIONS) or "; pass it for the whole run with --batch-options"
+        raise ValueError(f"there is no option '{format_name(name)}'{advice}")
+    if not (_BATCH_VALUE_PATTERN.fullmatch(value) or (not value and name in _BATCH_FLAGS)):
+        raise ValueError(f"{format_name(value)!r} is not a valid {name}: write one word, without quotes or templates")
 
 
-def _validate_batch_options(value: dict[str, str]) -> dict[str, str]:
-    for name, chosen in value.items():
-        validate_batch_option(name, chosen)
-    return value
+def parse_batch_options(value: Any) -> Any:
+    """Validate a job's `options`, and convert numbers and flags to text. Other types are left for pydantic."""
+    if not isinstance(value, dict):
+        return value
+    options = {
+        name: "" if chosen is True else str(chosen) if isinstance(chosen, int) else chosen
+        for name, chosen in value.items()
+        if chosen is not False
+    }
+    for name, chosen in options.items():
+        if isinstance(chosen, str):
+            validate_batch_option(name, chosen)
+    return options
 
 
 _BATCH_OPTIONS_SCHEMA = {
     "type": "object",
-    "properties": {
-        name: {
-            "type": "string",
-            "pattern": f"^{option.pattern}$",
-            "description": f"The batch system's `{name}` option.",
-        }
-        for name, option in BATCH_OPTION_PATTERNS.items()
-    },
-    "additionalProperties": False,
+    "propertyNames": {"enum": list(BATCH_OPTIONS)},
+    "additionalProperties": {"type": ["string", "integer", "boolean"], "pattern": f"^{_BATCH_VALUE_PATTERN.pattern}$"},
 }
-BatchOptions = Annotated[dict[str, str], AfterValidator(_validate_batch_options), WithJsonSchema(_BATCH_OPTIONS_SCHEMA)]
+BatchOptions = Annotated[dict[str, str], BeforeValidator(parse_batch_options), WithJsonSchema(_BATCH_OPTIONS_SCHEMA)]
 """A job's options for its batch system."""
 
 
