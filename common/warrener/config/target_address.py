@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from typing import NamedTuple
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 LOCAL_TYPE = "local"
 TARGET_FORMS = "local, slurm, ssh://HOST or slurm+ssh://HOST, where HOST can also be USER@HOST:PORT/DIRECTORY"
@@ -36,6 +36,12 @@ class TargetAddress(NamedTuple):
     def is_local(self) -> bool:
         """Whether jobs are processes on the worker's host."""
         return self.type == LOCAL_TYPE
+
+    def format_url(self) -> str:
+        """Return the URL of a target that has a host."""
+        user, port = self.user and f"{self.user}@", f":{self.port}" if self.port else ""
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{self.type}://{user}{host}{port}/{quote(self.directory.removeprefix('/'))}"
 
 
 def parse_target_address(text: str) -> TargetAddress:

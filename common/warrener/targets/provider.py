@@ -106,6 +106,7 @@ class TargetProvider(ABC, AsyncCloseable):
         settings: The worker's settings. `settings.target_address` says where the target is.
         worker: The worker's name. Workers with the same name are standbys for each other.
         site: The directories as the jobs see them. The default is the worker's own site.
+        default_slots: How many jobs `warrener run` and `warrener up` keep at the target if `slots` is not set.
     """
 
     config_model: ClassVar[type[BaseModel]] = TargetTypeConfig
@@ -121,6 +122,18 @@ class TargetProvider(ABC, AsyncCloseable):
         self.settings = settings
         self.worker = worker
         self.site = SiteLayout(settings.site, settings.site_dir)
+        self.default_slots = settings.slots
+
+    async def prepare(self) -> None:
+        """Complete `settings` and `site` with what only the target knows, such as a home directory. It is idempotent.
+
+        Raises:
+            UnavailableError: If the target cannot be reached.
+        """
+
+    async def check_readiness(self) -> Sequence[DoctorFinding]:
+        """Check the target while a user waits for a run to start. A fault prevents the run. The default is `check`."""
+        return await self.check()
 
     @abstractmethod
     async def create_target(self) -> Target:

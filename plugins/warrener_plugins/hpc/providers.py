@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import time
 from abc import abstractmethod
@@ -11,9 +12,12 @@ from pathlib import Path
 from random import SystemRandom
 from typing import Any
 
+import structlog
+
 from warrener.config.settings import Settings
+from warrener.core.backoff import Backoff
 from warrener.core.doctor_findings import DoctorFinding, ok, skipped, warning
-from warrener.core.errors import InvalidSettingsError
+from warrener.core.errors import InvalidSettingsError, UnavailableError
 from warrener.core.ids import WorkerName
 from warrener.fs.cleanup_policy import Cleaner, CoroutineRunner, RunStatusLookup
 from warrener.fs.site_layout import SiteLayout
@@ -23,6 +27,7 @@ from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import FailoverHeartbeatRecord, FailoverStore, Job, Target
 from warrener.targets.host_checks import HostCommandResult, evaluate_host
 from warrener.targets.provider import HOST_SUBJECT, CrossSiteStager, TargetProvider
+from warrener.worker.host.site_inventory import get_site_fingerprint
 from warrener.worker.standby_takeover import WorkerFailoverLeaseRecord
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
@@ -35,7 +40,13 @@ from warrener_plugins.hpc.remote.file_cache import DEFAULT_CACHE_BYTES
 from warrener_plugins.hpc.remote.rpc_channel import ChannelFactory
 from warrener_plugins.hpc.remote.ssh import build_url_connector
 from warrener_plugins.hpc.remote.target import RemoteTarget
-from warrener_plugins.hpc.slurm_checks import check_slurm, check_slurm_options
+from warrener_plugins.hpc.slurm_checks import check_sbatch, check_slurm, check_slurm_options
+
+_SLURM_SLOTS = 100
+"""This is below the usual limits on one user's jobs, and is also Nextflow's default."""
+_DEFAULT_PARENT_DIR = "~/warrener-jobs"
+
+log = structlog.get_logger(__name__)
 
 
 class _HpcTargetProvider(TargetProvider):
@@ -51,7 +62,15 @@ class _HpcTargetProvider(TargetProvider):
     async def _get_probe(self) -> TargetProbe:
         """Return the object that runs diagnostic queries on the host that runs the jobs."""
 
+    async def check_readiness(self) -> Sequence[DoctorFinding]:
+        probe = await self._get_probe()
+        facts = await probe.get_host_facts()
+        self.default_slots = _SLURM_SLOTS if self._uses_slurm else max(2, facts.cpus)
+        findings = list(evaluate_host(facts, self.site.root, time.time()))
+        return [*findings, await check_sbatch(probe, self._batch_options)] if self._uses_slurm else findings
+
     async def check(self) -> Sequence[DoctorFinding]:
+        await self.prepare()
         probe, url = await self._get_probe(), self.settings.target
         facts, started_s = await probe.get_host_facts(), time.time()
         record = await probe.read_active_record(self.worker)
@@ -112,14 +131,32 @@ class SshTargetProvider(_HpcTargetProvider):
 
     def __init__(self, settings: Settings, worker: WorkerName) -> None:
         url = settings.target_address
-        if not url.host or not url.directory.startswith("/"):
-            raise InvalidSettingsError(f"the target {settings.target} is incomplete; write {url.type}://HOST/DIRECTORY")
+        if not url.host:
+            raise InvalidSettingsError(f"the target {settings.target} has no host; write {url.type}://HOST")
         super().__init__(settings, worker)
         self.site = SiteLayout(settings.site, Path(url.directory))
         self._pool = SshConnectionPool.from_settings(settings, user=url.user or settings.account)
+        if not url.directory:
+            self._set_directory(_get_default_directory(settings))
         self._probe: TargetProbe | None = None
 
+    async def prepare(self) -> None:
+        if not self.site.root.is_absolute():
+            self._set_directory((await (await self._get_probe()).get_host_facts()).root)
+
+    def _set_directory(self, directory: str) -> None:
+        url = self.settings.target_address._replace(directory=directory).format_url()
+        self.settings = self.settings.model_copy(update={"target": url})
+        self.site = SiteLayout(self.settings.site, Path(directory))
+
     async def create_target(self) -> Target:
+        backoff = Backoff(SystemRandom())
+        while not self.site.root.is_absolute():
+            try:
+                await self.prepare()
+            except UnavailableError as error:
+                log.warning("cannot find the home directory on the remote host, retrying", reason=str(error))
+                await backoff.wait()
         self._close_probe()  # The host may allow only one session per connection.
         cache_bytes = self.settings.input_cache_size
         connect = self.build_connector(
@@ -161,6 +198,13 @@ class SshTargetProvider(_HpcTargetProvider):
         if self._probe is not None:
             self._probe.close()
             self._probe = None
+
+
+def _get_default_directory(settings: Settings) -> str:
+    """Return a remote directory that no other project or machine uses, with a name that its user recognizes."""
+    owner = settings.state.parent if settings.state.name.startswith(".") else settings.state
+    label = re.sub(r"[^A-Za-z0-9_]+", "-", owner.name)[:32].strip("-") or "project"
+    return f"{_DEFAULT_PARENT_DIR}/{label}-{get_site_fingerprint(settings.site_dir)}"
 
 
 def _evaluate_active_worker(name: str, record: FailoverHeartbeatRecord) -> DoctorFinding:

@@ -9,6 +9,7 @@ from typing import Final
 
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, warning
 from warrener.targets.base import Job, JobStatusUnknown
+from warrener.targets.host_checks import NOT_STARTED_EXIT_CODE
 from warrener.targets.provider import format_command_error
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS
@@ -17,6 +18,23 @@ from warrener_plugins.hpc.host_probe import TargetProbe
 _SUBJECT: Final = "batch system"
 _CONFIG_LINE: Final = re.compile(r"^(\w{1,64}) {1,64}= (\S{1,500})", re.MULTILINE)
 _REPORTED_SETTINGS: Final = ("MaxArraySize", "MaxJobCount", "MinJobAge", "MessageTimeout", "JobRequeue")
+
+
+async def check_sbatch(probe: TargetProbe, batch_options: Sequence[str]) -> DoctorFinding:
+    """Check that `sbatch` runs and understands the options, without a request to the controller.
+
+    A test submission would be too strict, because a task may add what the cluster requires, such as an account.
+    """
+    result = await probe.run(("sbatch", *batch_options, "--version"))
+    if result.code == 0:
+        return ok(_SUBJECT, result.stdout.strip())
+    if result.code != NOT_STARTED_EXIT_CODE and "option" in result.stderr:
+        remedy = "correct the batch options"
+    elif probe.channel is None:
+        remedy = "run this command on a login node of the cluster, or use the target slurm+ssh://HOST"
+    else:
+        remedy = "check that `ssh HOST sbatch --version` works, or use the target ssh://HOST for a host without Slurm"
+    return fault(_SUBJECT, format_command_error(result), remedy)
 
 
 async def check_slurm(probe: TargetProbe, uid: int, slots: int) -> AsyncIterator[DoctorFinding]:

@@ -6,6 +6,7 @@ Workers with the same site directory ID share a file system, regardless of what 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
 import re
 import secrets
@@ -125,6 +126,11 @@ def get_site_dir_id(root: Path) -> str:
         log.warning("cannot read the site directory ID", file=str(path), error=str(error))
         return ""
     return found if found.isalnum() and len(found) <= 32 else ""  # noqa: PLR2004 - the maximum length in a heartbeat
+
+
+def get_site_fingerprint(root: Path) -> str:
+    """Return a short ID of a site directory that is the same on all hosts that share it, and differs for a copy."""
+    return hashlib.sha256(os.fsencode(f"{get_site_dir_id(root)} {root.resolve()}")).hexdigest()[:8]
 
 
 def _create_site_dir_id(path: Path) -> None:

@@ -66,6 +66,7 @@ def is_intact(file, digest):
 options = json.loads(stdin.readline().decode())
 if sys.version_info < (3, 11):
     send_status(b"unsupported-python %d.%d" % sys.version_info[:2]); sys.exit(1)
+options["root"] = os.path.abspath(os.path.expanduser(options["root"]))
 root = pathlib.Path(options["root"])
 install_dir = root / "bin" / options["digest"]
 try:
