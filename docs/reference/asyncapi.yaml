@@ -1222,6 +1222,13 @@ components:
           - type: 'null'
           default: null
           title: Partial Output Dir
+        partial_output_host:
+          anyOf:
+          - maxLength: 255
+            type: string
+          - type: 'null'
+          default: null
+          title: Partial Output Host
         started:
           default: true
           title: Started

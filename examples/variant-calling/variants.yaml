@@ -22,3 +22,4 @@ tasks:
     inputs: calls/all.vcf
     outputs: plots/quality.svg
     shell: python plot.py {{ inputs }} {{ outputs }}
+    target: local

@@ -20,7 +20,7 @@ from tests.support.waiting import wait_until_sync
 from warrener import Client
 from warrener.client.embedded import connect, start_early
 from warrener.client.state_directory import read_record
-from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
+from warrener.core.errors import InvalidSettingsError
 
 BLOCKING = """\
 workflow: blocking
@@ -218,17 +218,3 @@ def test_commands_work_in_a_project_that_was_moved(project: Path, monkeypatch: p
         assert "run on this machine" in banner
         assert "succeeded" in terminal.check_output("runs")
         assert terminal.run("admin", "health").returncode == 0
-
-
-@pytest.mark.slow
-def test_profile_with_batch_system_allows_options_and_is_not_mixed_with_another(project: Path) -> None:
-    (project / "warrener.toml").write_text("[profiles.hpc]\nbatch_system = 'slurm'")
-    workflow = {"workflow": "w", "tasks": {"a": {"argv": ["true"], "options": {"partition": "main"}}}}
-    with connect(project, profile="hpc") as connection:
-        run = connection.client.submit(workflow)
-        wait_until_sync(lambda: run.status().tasks)  # The scheduler has accepted the option too.
-        with pytest.raises(InvalidSettingsError, match="with target = 'slurm'"), connect(project):
-            pass
-        run.cancel()
-    with connect(project) as connection, pytest.raises(InvalidWorkflowError, match="cannot set partition"):
-        connection.client.submit(workflow)

@@ -463,12 +463,6 @@ async def test_host_without_module_command_names_missing_module(worker):
     assert str(failed).startswith(("this host has no `module` command", "the module gromacs/2024 cannot be loaded"))
 
 
-async def test_partition_option_is_rejected_without_batch_system(worker):
-    failed = await worker.expect_failure(worker.make_assignment("true", options={"partition": "gpu"}))
-    assert failed.cause is FailureCause.REJECTED
-    assert str(failed) == "the job sets the option partition, but its worker has no batch system; remove `options`"
-
-
 @pytest.mark.parametrize(
     "script", ['mkfifo "o/$X"', 'ln -s "/$X" o/link', f'mkfifo "o/{"a" * 185}$X"'], ids=["pipe", "link", "long name"]
 )

@@ -143,6 +143,7 @@ class RunRequest(RequestModel):
         description="The maximum number of tasks that are active at once, including those of sub-workflows. "
         "The workflow's own `max_parallel` also applies.",
     )
+    target: NameText | None = Field(default=None, description="The name of the target for jobs that do not name one.")
     strict: bool = Field(default=False, description="Reject the run if one of its tasks matches no known worker.")
     force: bool = Field(
         default=False, description="Run every task even if its result is cached, and replace that result."
@@ -294,6 +295,7 @@ class RunView(ResponseModel):
     state: LongString
     priority: Int64 | None = None
     max_parallel: Int64 | None = Field(default=None, description="The limit that was set for this run, if any.")
+    target: str | None = Field(default=None, description="The target of jobs that name none, unless it is `local`.")
     logical_time: UtcDatetime | None = None
     not_before: UtcDatetime | None = Field(
         default=None, description="The earliest start time, while the run is waiting for it."

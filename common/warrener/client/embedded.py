@@ -14,14 +14,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from warrener.client.local_server import SHARED_SETTINGS, LocalServerSession, is_gateway_configured, preload_server
+from warrener.client.local_server import LocalServerSession, is_gateway_configured, preload_server
 from warrener.client.state_directory import SERVER_LOG, STATE_DIR_NAME
-from warrener.config.config_file import load_configuration
+from warrener.config.config_file import Configuration, load_configuration
+from warrener.config.target_address import LOCAL_TYPE
 from warrener.core.errors import InvalidSettingsError, WarrenerError
 
 if TYPE_CHECKING:
     from warrener.client.sync_client import Client
     from warrener.config.settings import Settings
+
+_MAX_SLOTS = 100_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,12 +35,16 @@ class Connection:
         client: The client for the server. If an embedded server dies, the client's next request restarts it.
         is_embedded: Whether the server stops when its last client has left. Unfinished runs are then interrupted.
         state_dir: The state directory of an embedded server or of `warrener up`, or `None` for a configured gateway.
+        target: The name of the target for new runs, or `None` to let the server decide.
+        is_target_chosen: Whether the user has asked for that target, with a flag or a setting.
     """
 
     client: Client
     is_embedded: bool
     state_dir: Path | None
     _session: LocalServerSession | None
+    target: str | None = None
+    is_target_chosen: bool = False
 
     def keep_running(self) -> None:
         """Make an embedded server keep running after this connection is closed, until its runs have finished."""
@@ -51,6 +58,8 @@ def connect(
     *,
     profile: str | None = None,
     slots: int | None = None,
+    target: str | None = None,
+    batch_options: str | None = None,
     keep_running: bool = False,
     read_only: bool = False,
 ) -> Iterator[Connection]:
@@ -66,18 +75,19 @@ def connect(
         profile: The profile of `warrener.toml` to use. The default is `WARRENER_PROFILE`.
         slots: The least number of slots for each kind of task, if a server is started. If one is already running on
             this host with fewer slots, a warning says so.
+        target: Where jobs run, instead of the setting `target`. On a shared server, it is the name of a target.
+        batch_options: Options for the batch system, which are added to the setting `batch_options`.
         keep_running: Whether an embedded server keeps running afterwards, until its runs have finished.
         read_only: Whether the client only reads. A new server then neither resumes runs nor starts scheduled ones.
 
     Raises:
-        InvalidSettingsError: If a setting or the state directory cannot be used, or if the server is already running
-            with another batch system or job host.
+        InvalidSettingsError: If a setting, the state directory or the target cannot be used.
         WarrenerError: If the embedded server fails to start for another reason.
     """
     configuration = load_configuration(directory, profile)
     session = None
     if not is_gateway_configured(configuration):
-        session = LocalServerSession(configuration, directory, creates_state=True, read_only=read_only, slots=slots)
+        session = _create_session(configuration, directory, target, slots, read_only=read_only)
     try:
         if session is not None and not session.connect():
             session = None
@@ -85,17 +95,23 @@ def connect(
         from warrener.client.sync_client import Client
         from warrener.config.settings import Settings
 
-        settings = configuration.read_settings(Settings, **({} if slots is None else {"slots": slots}))
+        settings = configuration.read_settings(Settings)
         with Client(build_gateway_address(settings, session=session)) as client:
             if session is None:
-                yield Connection(client, is_embedded=False, state_dir=None, _session=None)
+                name = _choose_shared_target(configuration, target, batch_options)
+                yield Connection(
+                    client, is_embedded=False, state_dir=None, _session=None, target=name, is_target_chosen=bool(name)
+                )
                 return
+            settings = apply_target_flags(settings, target, batch_options)
             session.get_gateway()
-            if not read_only:
-                _check_shared_settings(session, settings)
+            is_chosen = bool(target or configuration.get("target"))
+            name = _choose_own_target(session, settings, slots, is_chosen=is_chosen, read_only=read_only)
+            if batch_options and name is None:
+                raise InvalidSettingsError("--batch-options needs --target, even if `warrener up` has a target")
             if keep_running:
                 session.keep_running()
-            yield Connection(client, session.is_embedded, session.state_dir, session)
+            yield Connection(client, session.is_embedded, session.state_dir, session, name, is_chosen)
     finally:
         if session is not None:
             session.close(wait=not _is_second_interrupt(sys.exception()))
@@ -107,7 +123,9 @@ def _is_second_interrupt(error: BaseException | None) -> bool:
 
 
 @contextmanager
-def start_early(directory: Path, *, profile: str | None = None, slots: int | None = None) -> Iterator[None]:
+def start_early(
+    directory: Path, *, profile: str | None = None, slots: int | None = None, target: str | None = None
+) -> Iterator[None]:
     """Let a project's embedded server start while the caller prepares to `connect` with the same arguments.
 
     In a directory without state, the server only imports its modules, so that an invalid workflow leaves nothing
@@ -119,7 +137,7 @@ def start_early(directory: Path, *, profile: str | None = None, slots: int | Non
             state = Path(configuration.get("state") or directory / STATE_DIR_NAME)
             is_local = not is_gateway_configured(configuration)
             if is_local and os.path.lexists(state / SERVER_LOG):
-                session = LocalServerSession(configuration, directory, creates_state=True, read_only=False, slots=slots)
+                session = _create_session(configuration, directory, target, slots, read_only=False)
                 stack.callback(lambda: session.close(wait=not _is_second_interrupt(sys.exception())))
                 session.connect()
             elif is_local:
@@ -127,20 +145,69 @@ def start_early(directory: Path, *, profile: str | None = None, slots: int | Non
         yield
 
 
-def _check_shared_settings(session: LocalServerSession, settings: Settings) -> None:
-    """Raise `InvalidSettingsError` if a server that was already running would not run jobs as the user has asked."""
-    assert session.record is not None
-    server = f"{session.record.description} is already running on {session.state_dir}"
-    remedy = "wait until its runs have finished" if session.is_embedded else "restart it with the new value"
-    for name in SHARED_SETTINGS:
-        wanted, actual, is_set = getattr(settings, name), session.settings[name], name in settings.model_fields_set
-        if name == "slots":
-            if is_set and wanted > actual:
-                message = f"{server} with {actual} slots, so {wanted} jobs cannot run at once; for more, {remedy}"
-                warnings.warn(message, stacklevel=4)
-        # `warrener up` was configured on purpose. An embedded server has the settings of whichever command came first.
-        elif wanted != actual and (is_set or session.is_embedded):
-            raise InvalidSettingsError(
-                f"{server} with {name} = {actual!r}, so {name} = {wanted!r} cannot be used; use the same value, "
-                f"or {remedy}"
-            )
+def is_target_remote(directory: Path, profile: str | None, target: str | None) -> bool:
+    """Return whether a flag or a setting names a target on another host. Problems are left for `connect` to report."""
+    try:
+        return "://" in (target or load_configuration(directory, profile).get("target"))
+    except InvalidSettingsError:
+        return False
+
+
+def _create_session(
+    configuration: Configuration, directory: Path | None, target: str | None, slots: int | None, *, read_only: bool
+) -> LocalServerSession:
+    # Hundreds of slots that are meant for a cluster must not apply to this machine.
+    is_local = (target or configuration.get("target") or LOCAL_TYPE) == LOCAL_TYPE
+    slots = slots if is_local else None
+    return LocalServerSession(configuration, directory, creates_state=True, read_only=read_only, slots=slots)
+
+
+def apply_target_flags(settings: Settings, target: str | None, batch_options: str | None) -> Settings:
+    """Return the settings with `--target` and `--batch-options`. Raise `InvalidSettingsError` if one is invalid."""
+    if not (target or batch_options):
+        return settings
+    values = settings.dump_target_settings()
+    if target and target not in (settings.target, settings.target_name):
+        if not settings.target_address.is_local:  # These describe the configured target.
+            values = {name: value for name, value in values.items() if name not in ("target_name", "account", "slots")}
+        values["target"] = target
+    if batch_options:
+        values["batch_options"] = f"{settings.batch_options} {batch_options}".strip()
+    try:
+        return settings.replace_target_settings(values)
+    except InvalidSettingsError as error:
+        message = str(error).replace("WARRENER_TARGET:", "--target:")
+        raise InvalidSettingsError(message.replace("WARRENER_BATCH_OPTIONS:", "--batch-options:")) from error
+
+
+def _choose_shared_target(configuration: Configuration, target: str | None, batch_options: str | None) -> str | None:
+    """Return the name of the target to request from a shared server, whose workers only its administrators set up."""
+    # Outside a profile, the setting is meant for the workers or the embedded server on this host.
+    if not target and (value := configuration.values.get("target")) and value.profile:
+        target = value.text
+    if batch_options or ":" in (target or ""):
+        raise InvalidSettingsError(
+            "this command uses a shared server, which accepts neither a target's address nor --batch-options. Give "
+            "--target a name from `warrener admin targets`, or remove the setting `gateway` to use your own cluster"
+        )
+    return target or None
+
+
+def _choose_own_target(
+    session: LocalServerSession, settings: Settings, slots: int | None, *, is_chosen: bool, read_only: bool
+) -> str | None:
+    """Make the target available on the user's own server, and return its name, or `None` for the server's default."""
+    if not settings.target_address.is_local:
+        return session.add_target(settings.dump_target_settings(), 0 if read_only else min(slots or 1, _MAX_SLOTS))
+    # `warrener up` got its target on purpose. An embedded server has that of whichever command came first.
+    if session.settings["target"] and not (is_chosen or session.is_embedded):
+        return None
+    wanted = slots or (settings.slots if "slots" in settings.model_fields_set else 0)
+    if not read_only and session.record is not None and wanted > (actual := session.settings["slots"]):
+        remedy = "wait until its runs have finished" if session.is_embedded else "restart it with the new value"
+        warnings.warn(
+            f"{session.record.description} is already running on {session.state_dir} with {actual} slots, "
+            f"so {wanted} jobs cannot run at once; for more, {remedy}",
+            stacklevel=4,
+        )
+    return LOCAL_TYPE

@@ -6,6 +6,8 @@ embedded server stops when its last connection has closed. The messages on that 
     server  {"gateway": URL, ...}                 the server is ready
     server  {"error": TEXT, "is_invalid": BOOL}   the server has failed
     client  {"keep": [RUN, ...]}                  keep running until these runs, or all if none is given, have finished
+    client  {"target": SETTINGS, "slots": N}      check a target and start its workers; with 0 slots, only name it
+    server  {"target": NAME} or {"error": TEXT}   the reply
     client  {"leave": true}                       the client is done, and waits for a reply or the server's exit
     server  {"stays": true}                       the server is still needed
     server  {"warnings": [TEXT, ...]}             the stopping server could not deliver some notifications
@@ -45,8 +47,6 @@ from warrener.client.state_directory import ControlConnection, ServerMode, Serve
 from warrener.config.config_file import Configuration, ConfiguredValue, get_user_config_path
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
 
-SHARED_SETTINGS = ("slots", "batch_options", "target")
-"""The settings that decide where and how jobs run. A server tells its clients their values."""
 _SERVER_OPTIONS = ("-P", "-m", "warrener_services.cli.launch.embedded")
 """With -P, a file of the project, such as `queue.py`, cannot replace a module that the server imports."""
 _MAX_STARTS, _START_WINDOW_S = 5, 60.0
@@ -134,7 +134,7 @@ class LocalServerSession:
     Attributes:
         state_dir: The state directory of the server, once there is one.
         record: Describes the server, once there is one.
-        settings: The server's values of `SHARED_SETTINGS`, once it is ready.
+        settings: The server's `slots` and the name of its default `target`, once it is ready.
         is_automatic: Whether each request decides which kind of server is needed, and whether it keeps running.
         on_interrupted_runs: Called when a read-only server is ready, if some runs are unfinished.
     """
@@ -209,6 +209,29 @@ class LocalServerSession:
             self._detached_runs.add(tuple(runs))
             if self._connection is not None and self.live_gateway:
                 self._connection.send(keep=runs)
+
+    def add_target(self, values: Mapping[str, Any], slots: int) -> str:
+        """Have the server check a target and start its workers, and return the name by which runs can choose it.
+
+        Args:
+            values: The result of `Settings.dump_target_settings`.
+            slots: The least number of slots for the target. With 0, the target is not contacted.
+
+        Raises:
+            InvalidSettingsError: If the target cannot be used.
+            GatewayUnavailableError: If the server does not reply.
+        """
+        with self._lock:
+            reply = None
+            if self.get_gateway() and self._connection is not None:
+                self._connection.send(target=values, slots=slots)
+                with suppress(TimeoutError):
+                    reply = self._connection.wait_for_message()
+        if reply is None:
+            raise GatewayUnavailableError(f"the server on {self.state_dir} has stopped responding; repeat the command")
+        if "error" in reply:
+            raise InvalidSettingsError(reply["error"])
+        return str(reply["target"])
 
     def connect(self) -> bool:
         """Connect to a server, which is started if necessary but may not be ready yet. Return whether there is one.

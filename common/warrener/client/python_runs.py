@@ -8,9 +8,11 @@ import linecache
 import sys
 from collections.abc import Mapping
 from dataclasses import replace
+from pathlib import Path
 from types import FrameType
 from typing import Any
 
+from warrener.client.embedded import is_target_remote
 from warrener.client.results import load_run_result
 from warrener.client.run_progress import OutputLine, ProgressPrinter, RunProgress
 from warrener.client.run_summary import OMITTED_FRAMES, RunSummary
@@ -29,14 +31,16 @@ def run_workflow(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kw
     try:
         _check_caller(workflow)
         params = _bind(workflow, args, kwargs)
-        loaded = load_python_workflow(workflow, read_params=lambda _: params)
+        directory, options = Path(inspect.getfile(workflow.function)).parent, workflow.run_options
+        is_remote = is_target_remote(directory, options.get("profile"), options.get("target"))
+        loaded = load_python_workflow(workflow, read_params=lambda _: params, is_remote=is_remote)
         printer, printed = ProgressPrinter(), set[OutputLine]()
 
         def show(progress: RunProgress) -> None:
             printed.update(progress.output)
             printer(progress)
 
-        with run_to_end(loaded, on_progress=show, link_stream=sys.stderr, check=False) as finished:
+        with run_to_end(loaded, on_progress=show, link_stream=sys.stderr, check=False, **options) as finished:
             # The link stops working with an embedded server. Outside a terminal, it came with this command already.
             if finished.ui_hint and is_private_terminal(sys.stderr):
                 show(RunProgress(notices=[finished.ui_hint]))

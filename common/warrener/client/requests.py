@@ -169,6 +169,8 @@ def serialize_run(run: RunRequest) -> str:
         fields |= run.model_dump(include={"task_class", "project", "strict", "max_parallel"}, exclude_defaults=True)
     if run.logical_time or run.not_before or run.expires:
         fields |= run.model_dump(mode="json", include={"logical_time", "not_before", "expires"}, exclude_none=True)
+    if run.target:
+        fields["target"] = run.target
     if run.force:
         fields["force"] = True
     if run.tags:

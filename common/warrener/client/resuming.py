@@ -40,6 +40,7 @@ from warrener.client.sync_client import Client, Run
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.core.errors import ConflictError, WarrenerError
 from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
+from warrener.core.task_queues import LOCAL_TARGET
 from warrener.fs.safe_io import close_on_fork
 from warrener.messages.base import MAX_PARALLEL
 from warrener.workflows.sources import list_source_files
@@ -164,7 +165,13 @@ class RunStarter:
     """Starts, resumes and stops the run of one command."""
 
     def __init__(
-        self, follower: RunFollower, workflow: LoadedWorkflow, state_dir: Path, options: Mapping[str, Any]
+        self,
+        follower: RunFollower,
+        workflow: LoadedWorkflow,
+        state_dir: Path,
+        options: Mapping[str, Any],
+        *,
+        is_target_chosen: bool = False,
     ) -> None:
         """Create a starter.
 
@@ -173,7 +180,9 @@ class RunStarter:
             workflow: The workflow with its parameters.
             state_dir: The local directory in which the lock files are kept.
             options: Further arguments for `Client.submit`.
+            is_target_chosen: Whether the user has asked for the `target` in `options`.
         """
+        self._is_target_chosen = is_target_chosen
         self._follower, self._client, self._workflow, self._options = follower, follower.client, workflow, options
         self._owner = options.get("owner") or get_default_owner()
         self._place = _digest(self._owner, workflow.directory.resolve())
@@ -282,6 +291,10 @@ class RunStarter:
         """Return why continuing a run could give other results than a new run, or an empty string if it cannot."""
         if not run.key.startswith(key_prefix):
             return f"{_describe_change(sources, run)} since it started"
+        # Forgetting the flag must not cancel jobs that may have been in a cluster's queue for days.
+        is_elsewhere = self._options.get("target") not in (None, run.target or LOCAL_TARGET)
+        if is_elsewhere and (self._is_target_chosen or run.state in (RunState.CANCELLING, RunState.CANCELLED)):
+            return f"it has another target ({run.target or LOCAL_TARGET}) or other batch options"
         # A run that has published its results does not do so again.
         if (published := list_published_files(self._client, run.id)) is not None:
             if later := [other for other in self._list_runs(f"dir:{self._place}") if other.id != run.id]:
@@ -299,7 +312,7 @@ class RunStarter:
         if run.state == RunState.SUCCEEDED:
             self._follower.notify(f"Run {run.id} has finished since its command was interrupted.")
         elif takes_over:
-            self._follower.notify(f"Resuming run {run.id} of {run.workflow}.")
+            self._follower.notify(f"Resuming run {run.id} of {run.workflow}{_describe_target(run.target)}.")
         else:
             self._follower.notify(f"Run {run.id} of {run.workflow} is already doing the same work.")
         if (takes_over or jobs is not None) and run.max_parallel != (jobs or MAX_PARALLEL):
@@ -324,7 +337,7 @@ class RunStarter:
         run = self._run = submit_workflow(self._client, self._workflow, **options)
         if run.new:
             name = self._workflow.definition.name
-            self._follower.notify(f"Started run {run.id} of {name}.")
+            self._follower.notify(f"Started run {run.id} of {name}{_describe_target(self._options.get('target'))}.")
             for warning in run.note.splitlines():
                 self._follower.notify(f"warning: {warning}")
             if ids := [other.id for other in others if other.workflow == name]:
@@ -353,6 +366,10 @@ class RunStarter:
             self._client.get_run(run.id).wait()
         for key in keys:
             self._locks.remove(key)
+
+
+def _describe_target(name: str | None) -> str:
+    return "" if name in (None, LOCAL_TARGET) else f" on {name}"
 
 
 def _describe_change(sources: _SourceFiles, run: RunView) -> str:

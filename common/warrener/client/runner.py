@@ -12,7 +12,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
-from pathlib import Path
 from typing import Any, TextIO
 
 from warrener.api.runs import DryRunView
@@ -62,6 +61,8 @@ def run_to_end(
     jobs: int | None = None,
     force: bool = False,
     profile: str | None = None,
+    target: str | None = None,
+    batch_options: str | None = None,
     on_progress: ProgressCallback | None = None,
     show_output: bool = True,
     link_stream: TextIO | None = None,
@@ -78,6 +79,8 @@ def run_to_end(
         jobs: The maximum number of tasks that run at once. By default, only the workers' slots limit it.
         force: Whether to start a new run in any case, and to run the tasks whose results are cached.
         profile: The name of a profile in `warrener.toml`.
+        target: Where jobs run, such as `slurm+ssh://hpc`. The default is the setting `target`.
+        batch_options: Options for every submission to the batch system, such as `--partition=long`.
         on_progress: Receives updates while the run is active. `ProgressPrinter()` prints them to standard error.
         show_output: Whether the updates include what the tasks print.
         link_stream: The stream to which `on_progress` prints, if the updates are to link to the run's page. Only a
@@ -95,9 +98,11 @@ def run_to_end(
         KeyboardInterrupt: After one of the signals, once the tasks have stopped.
     """
     check_run(workflow, **options)
-    with connect(workflow.directory, profile=profile, slots=jobs) as connection:
+    with connect(
+        workflow.directory, profile=profile, target=target, batch_options=batch_options, slots=jobs
+    ) as connection:
         follower = _create_follower(connection, on_progress, show_output=show_output)
-        with RunStarter(follower, workflow, _get_local_dir(connection), options) as starter, _interrupt_on_signals():
+        with _create_starter(connection, follower, workflow, options) as starter, _interrupt_on_signals():
             start = partial(starter.start, jobs=jobs, force=force)
             connection.client.list_runs(limit=1)  # A server that is down from the start is an error, not an outage.
             run: StartedRun | None = None
@@ -126,15 +131,19 @@ def start_detached(
     jobs: int | None = None,
     force: bool = False,
     profile: str | None = None,
+    target: str | None = None,
+    batch_options: str | None = None,
     on_progress: ProgressCallback | None = None,
     link_stream: TextIO | None = None,
     **options: Any,
 ) -> StartedRun:
     """Start or resume a run like `run_to_end`, but return at once. An embedded server stays up for the run."""
     check_run(workflow, **options)
-    with connect(workflow.directory, profile=profile, slots=jobs) as connection:
+    with connect(
+        workflow.directory, profile=profile, target=target, batch_options=batch_options, slots=jobs
+    ) as connection:
         follower = _create_follower(connection, on_progress)
-        with RunStarter(follower, workflow, _get_local_dir(connection), options) as starter:
+        with _create_starter(connection, follower, workflow, options) as starter:
             run = starter.start(jobs=jobs, force=force, detach=True)
         connection.keep_running()
         has_link = _notify_of_page(follower, run, link_stream)
@@ -143,13 +152,24 @@ def start_detached(
         return run
 
 
-def preview_run(workflow: LoadedWorkflow, *, profile: str | None = None, **options: Any) -> DryRunView:
+def preview_run(
+    workflow: LoadedWorkflow,
+    *,
+    profile: str | None = None,
+    target: str | None = None,
+    batch_options: str | None = None,
+    **options: Any,
+) -> DryRunView:
     """Return which tasks a new run would execute, and why. The `options` are those of `Client.dry_run`."""
     check_run(workflow, **options)
-    with connect(workflow.directory, profile=profile, read_only=True) as connection:
+    with connect(
+        workflow.directory, profile=profile, target=target, batch_options=batch_options, read_only=True
+    ) as connection:
         if workflow.package is not None:
             connection.client.upload_package(workflow.package)
-        return connection.client.dry_run(workflow.definition.definition, workflow.params, **options)
+        return connection.client.dry_run(
+            workflow.definition.definition, workflow.params, target=connection.target, **options
+        )
 
 
 def check_run(workflow: LoadedWorkflow, *, logical_time: datetime | None = None, **_: Any) -> None:
@@ -165,8 +185,11 @@ def _notify_of_page(follower: RunFollower, run: StartedRun, stream: TextIO | Non
     return bool(lines)
 
 
-def _get_local_dir(connection: Connection) -> Path:
-    return connection.state_dir or Settings.read().state
+def _create_starter(
+    connection: Connection, follower: RunFollower, workflow: LoadedWorkflow, options: dict[str, Any]
+) -> RunStarter:
+    state_dir, options = connection.state_dir or Settings.read().state, options | {"target": connection.target}
+    return RunStarter(follower, workflow, state_dir, options, is_target_chosen=connection.is_target_chosen)
 
 
 def _create_follower(

@@ -47,6 +47,7 @@ def load_workflow_file(
     check: DefinitionCheck = lambda _: (),
     overrides: Mapping[str, Json] | None = None,
     code: CodePackage | None = None,
+    is_remote: bool = False,
 ) -> LoadedWorkflow:
     """Load and validate one workflow from a file.
 
@@ -58,6 +59,7 @@ def load_workflow_file(
         check: An additional check, which is applied only if the workflow is otherwise valid.
         overrides: Values that replace top-level fields of the workflow.
         code: The code package that `overrides` refers to, whose files can be inputs.
+        is_remote: Whether jobs run on another host, where absolute paths may exist that do not exist here.
 
     Raises:
         InvalidWorkflowError: If the file cannot be read, or the workflow is missing or invalid.
@@ -67,14 +69,16 @@ def load_workflow_file(
     if path.suffix == PYTHON_SUFFIX:
         workflow = find_python_workflow(path, name)
         with redirect_stdout(sys.stderr):
-            return load_python_workflow(workflow, read_params=read_params, check=check, overrides=overrides)
+            return load_python_workflow(
+                workflow, read_params=read_params, check=check, overrides=overrides, is_remote=is_remote
+            )
     params: dict[str, Json] = {}
 
     def check_run(definition: WorkflowDefinition) -> list[ValidationProblem]:
         if read_params is None or name not in (None, definition.name):
             return list(check(definition))
         params.update(read_params(definition.params))
-        return [*check(definition), *find_missing_inputs(definition, params, code)]
+        return [*check(definition), *find_missing_inputs(definition, params, code, is_remote=is_remote)]
 
     definition = load_workflow(path, check=check_run, overrides=overrides)
     if name not in (None, definition.name):
@@ -116,6 +120,7 @@ def load_python_workflow(
     read_params: ParamsReader | None = None,
     check: DefinitionCheck = lambda _: (),
     overrides: Mapping[str, Json] | None = None,
+    is_remote: bool = False,
 ) -> LoadedWorkflow:
     """Trace and validate a decorated workflow. The keyword arguments are those of `load_workflow_file`.
 
@@ -134,7 +139,11 @@ def load_python_workflow(
     directory = Path.cwd() if compiler.file is None else compiler.file.parent
     fields = compiled.definition if "directory" in overrides else set_directory(compiled.definition, directory)
     definition = WorkflowDefinition.parse({**fields, **overrides}, locate=compiled.locate)
-    missing = [] if read_params is None else find_missing_inputs(definition, compiled.params, compiled.package)
+    missing = (
+        []
+        if read_params is None
+        else find_missing_inputs(definition, compiled.params, compiled.package, is_remote=is_remote)
+    )
     if problems := [*check(definition), *missing]:
         raise InvalidWorkflowError(format_problems(problems, compiled.locate))
     return LoadedWorkflow(definition, compiled.package, directory, compiled.params)

@@ -69,8 +69,8 @@ class WorkerSettings(CommonSettings):
     target: str = LOCAL_TYPE
     """Where jobs run: `local`, `slurm`, `ssh://HOST`, `slurm+ssh://HOST`, or the name or URL scheme of a plug-in.
 
-    To specify a user, a port and a directory, write `ssh://ada@hpc.example.org:2222/scratch/warrener`. With Slurm,
-    `WARRENER_SLOTS` limits how many jobs may be queued or running there.
+    To specify a user, a port and a directory, write `ssh://ada@hpc.example.org:2222/scratch/warrener`. The default
+    directory is below `~/warrener-jobs`. With Slurm, `WARRENER_SLOTS` limits how many jobs may be queued or running.
     """
     target_python: str = "python3"
     """The name or path of Python 3.11 or newer on the host given by `WARRENER_TARGET`.
@@ -635,6 +635,11 @@ def _format_problem(problem: Mapping[str, Any]) -> str:
     return f"{variable} {message}" if message.startswith("must ") else f"{variable}: {message}"
 
 
+def _is_target_setting(name: str) -> bool:
+    others = ("account", "slots", "site_root", "orphan_after", "input_cache_size")
+    return name in others or name.startswith(("target", "batch_", "ssh"))
+
+
 class _FileVariableSource(InitSettingsSource):
     """Reads the files that `WARRENER_<SETTING>_FILE` variables name."""
 
@@ -699,6 +704,29 @@ class Settings(
     def extend(cls, settings: Settings) -> Self:
         """Return the given settings, with the additional fields of a plug-in's subclass read from the environment."""
         return cls.read(**vars(settings))
+
+    @property
+    def default_target(self) -> str | None:
+        """The name of the target for runs that choose none. Only a server that runs its own workers has one."""
+        return (self.target_name or None) if self.has_memory_broker and not self.target_address.is_local else None
+
+    def dump_target_settings(self) -> dict[str, Any]:
+        """Return the JSON values of the settings that describe the target, as far as the user has set them."""
+        return self.model_dump(mode="json", include=set(filter(_is_target_setting, self.model_fields_set)))
+
+    def replace_target_settings(self, values: Mapping[str, Any]) -> Self:
+        """Return these settings with another target's, as `dump_target_settings` returns them.
+
+        Raises:
+            InvalidSettingsError: If a value is invalid.
+        """
+        fields = type(self).model_fields
+        reset = {name for name in fields if _is_target_setting(name) and name != "site_root"}
+        defaults = {name: fields[name].get_default(call_default_factory=True) for name in reset}
+        parsed = self.read(**defaults | dict(values))
+        result = self.model_copy(update={name: getattr(parsed, name) for name in reset | values.keys()})
+        result.model_fields_set.difference_update(reset - values.keys())
+        return result
 
     @classmethod
     def _reject_unknown_variables(cls, environ: Mapping[str, str]) -> None:

@@ -142,6 +142,7 @@ class WorkflowFunction(Generic[P, R_co]):
         function: The undecorated function.
         settings: The options from the decorator.
         name: The name of the workflow.
+        run_options: The arguments of `options`.
     """
 
     __name__: str
@@ -151,9 +152,35 @@ class WorkflowFunction(Generic[P, R_co]):
         update_wrapper(self, function)
         self.function, self.settings = function, settings
         self.name: str = settings.get("name") or function.__name__.strip("_").replace("_", "-").lower()
+        self.run_options: dict[str, Any] = {}
 
     def __repr__(self) -> str:
         return f"<workflow {self.name}>"
+
+    def options(
+        self,
+        *,
+        target: str | None = None,
+        batch_options: str | None = None,
+        profile: str | None = None,
+        jobs: int | None = None,
+        force: bool | None = None,
+    ) -> WorkflowFunction[P, R_co]:
+        """Return the same workflow with options of `warrener run`, as in `sweep.options(target="slurm").run(10)`.
+
+        They apply to `run`, and not to a call from another workflow or to `Client.submit`.
+
+        Args:
+            target: Where jobs run: `local`, `slurm`, `ssh://HOST` or `slurm+ssh://HOST`.
+            batch_options: Options for every submission to the batch system, such as `--partition=long`.
+            profile: The profile of `warrener.toml` to use.
+            jobs: The maximum number of tasks that run at once.
+            force: Whether to start a new run, and ignore cached results.
+        """
+        given = {"target": target, "batch_options": batch_options, "profile": profile, "jobs": jobs, "force": force}
+        result: WorkflowFunction[P, R_co] = WorkflowFunction(self.function, self.settings)
+        result.run_options = self.run_options | {name: value for name, value in given.items() if value is not None}
+        return result
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
         """Add the workflow's tasks to the workflow that is being traced. Anywhere else, this is the same as `run`."""

@@ -26,7 +26,7 @@ import signal
 import socket
 import sys
 import weakref
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -228,7 +228,7 @@ class LocalTarget:
         self._write_pool = ThreadPoolExecutor(MAX_CONCURRENT_WRITES, "attempt-writer")
 
     async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:
-        _reject_cluster_options(job)
+        _reject_parallel_job(job)
         reject_target_config(job)
         try:
             return await self._start(ref, job, metadata)
@@ -416,23 +416,21 @@ class LocalTarget:
             return b""
 
 
-async def stop_all_jobs(attempts: Path) -> None:
+async def stop_all_jobs(attempts: Path, is_selected: Callable[[JobHandle], bool] = lambda _: True) -> None:
     """Stop the running jobs in an attempts directory, and wait until they have ended. Their worker must have stopped.
 
     The next worker reports these attempts as lost, so their tasks run again.
     """
     target = LocalTarget(attempts)
-    for job in (jobs := [job for job in await target.list_jobs() if disk.is_running(target.get_attempt_dir(job.ref))]):
+    selected = filter(is_selected, await target.list_jobs())
+    for job in (jobs := [job for job in selected if disk.is_running(target.get_attempt_dir(job.ref))]):
         await target.kill(job, "revoked")
     while jobs:
         states = await target.poll(jobs, STOP_TIMEOUT_S)
         jobs = [job for job in jobs if isinstance(states[job.ref], JobActive)]
 
 
-def _reject_cluster_options(job: Job) -> None:
-    if job.options:
-        message = f"the job sets the option {min(job.options)}, but its worker has no batch system; remove `options`"
-        raise TaskFailedError(FailureCause.REJECTED, message)
+def _reject_parallel_job(job: Job) -> None:
     for name, number in (("nodes", job.resources.nodes), ("tasks", job.resources.tasks)):
         if (number or 1) > 1:
             message = (

@@ -83,7 +83,11 @@ def list_source_files(definition: WorkflowDefinition, params: Mapping[str, Json]
 
 
 def find_missing_inputs(
-    definition: WorkflowDefinition, params: Mapping[str, Json] | None, code: CodePackage | None = None
+    definition: WorkflowDefinition,
+    params: Mapping[str, Json] | None,
+    code: CodePackage | None = None,
+    *,
+    is_remote: bool = False,
 ) -> list[ValidationProblem]:
     """Return a problem for each input that does not exist, and that nothing in the run may still create.
 
@@ -93,6 +97,7 @@ def find_missing_inputs(
         definition: The workflow.
         params: The parameters of the run, or None to check only the paths that do not depend on any.
         code: The workflow's code package.
+        is_remote: Whether jobs run on another host, where absolute paths may exist that do not exist here.
     """
     if definition.directory is not None and not Path(definition.directory).is_dir():
         return []  # The workflow names a directory on the workers.
@@ -104,7 +109,7 @@ def find_missing_inputs(
     code_files = [] if code is None else [file.name for file in list_package_files(code.content)]
     problems: dict[tuple[JsonPath, str], ValidationProblem] = {}
     for run in _iter_runs(definition, params):
-        for problem in run.find_missing_inputs(code_files):
+        for problem in run.find_missing_inputs(code_files, is_remote=is_remote):
             problems.setdefault((problem.path, problem.message), problem)
             if len(problems) > MAX_PROBLEMS:
                 return list(problems.values())
@@ -293,7 +298,7 @@ class _KnownRun:
         written = {to_wildcards(text) for text in (*job.spec.get("produced", ()), *job.spec.get("outputs", ()))}
         yield from (path for path in paths if "*" in path and path.strip("*/") and path not in written)
 
-    def find_missing_inputs(self, code_files: Collection[str]) -> Iterator[ValidationProblem]:
+    def find_missing_inputs(self, code_files: Collection[str], *, is_remote: bool) -> Iterator[ValidationProblem]:
         """Yield a problem for each declared input of a job, and each glob of a map, that matches nothing."""
         # The client knows neither the logical time nor the owner, and a sub-workflow may never start.
         if self._planning_problems and not self._prefix:
@@ -322,7 +327,7 @@ class _KnownRun:
             elif not (
                 has_overlap(code_files, [name])
                 or any(writers[other] != {n} and compare_paths(name, other) for other in index.iter_candidates(name))
-                or (name.startswith("/") and self._may_exist_only_on_workers(name))
+                or (name.startswith("/") and (is_remote or self._may_exist_only_on_workers(name)))
             ):
                 missing += [] if (location, name) in missing else [(location, name)]
         for location, name in missing:

@@ -16,8 +16,8 @@ Users only refer to targets and applications by name.
         hpc: {modules: [gromacs/2024], argv: [gmx]}
         local: {argv: [/opt/gmx]}
 
-`local` is the target of jobs that do not name one. The file does not say how a worker connects to its target; that
-belongs in the worker's settings.
+A job that names no target runs on its run's target, which is `local` by default. The file does not say how a worker
+connects to its target; that belongs in the worker's settings.
 
 This module also checks jobs against the file: the targets and applications that a job names must exist, and its
 requests must be within the target's limits. The file is applied to a plan before the plan is stored, so a run keeps the
@@ -74,7 +74,12 @@ from warrener.workflows.planning.target_settings import (
     validate_total_time,
 )
 from warrener.workflows.spec.base import NameSyntaxRule, SpecModel, validate_model, validate_name
-from warrener.workflows.spec.task_kinds import APPLICATION_NAME_REGEX, ResourcesSpec, validate_batch_option
+from warrener.workflows.spec.task_kinds import (
+    APPLICATION_NAME_REGEX,
+    ResourcesSpec,
+    parse_batch_options,
+    validate_batch_option,
+)
 from warrener.workflows.templates import TEMPLATE_OPEN
 
 if TYPE_CHECKING:
@@ -395,11 +400,13 @@ def apply_targets(plan: RunPlan, targets_config: TargetsConfig, *, defer_errors:
     Raises:
         InvalidWorkflowError: If a job does not fit its target. The error lists all problems.
     """
+    if plan.run.target is not None:
+        plan = replace(plan, tasks=_route_to_run_target(plan.tasks, plan.run.target))
     if not targets_config and not any(
         task.kind is TaskKind.JOB and _requires_targets_config(task) for task in plan.tasks
     ):
         return plan
-    applier = _TargetSettingsApplier(targets_config, defer_errors)
+    applier = _TargetSettingsApplier(targets_config, defer_errors, plan.run.target)
     tasks = tuple(applier.apply(task) if task.kind is TaskKind.JOB else task for task in plan.tasks)
     if not defer_errors and any(target.accounts for target in targets_config.targets.values()):
         tasks = tuple(_route_to_account(task, plan.run.owner, targets_config, applier.problems) for task in tasks)
@@ -421,7 +428,7 @@ def validate_jobs(definition: WorkflowDefinition, targets_config: TargetsConfig)
 
 
 def validate_sub_workflow_jobs(
-    definition: WorkflowDefinition, targets_config: TargetsConfig
+    definition: WorkflowDefinition, targets_config: TargetsConfig, run_target: str | None = None
 ) -> Iterator[ValidationProblem]:
     """Check the jobs of a workflow's sub-workflows against the targets file, and yield the problems.
 
@@ -429,16 +436,33 @@ def validate_sub_workflow_jobs(
     """
     # `children` already includes the nested sub-workflows, so do not recurse.
     for name, child in definition.children.items():
-        for problem in _validate_own_jobs(child, targets_config):
+        for problem in _validate_own_jobs(child, targets_config, run_target):
             yield replace(problem, path=("workflows", name, *problem.path))
 
 
-def _validate_own_jobs(definition: WorkflowDefinition, targets_config: TargetsConfig) -> Iterator[ValidationProblem]:
+def _validate_own_jobs(
+    definition: WorkflowDefinition, targets_config: TargetsConfig, run_target: str | None = None
+) -> Iterator[ValidationProblem]:
     for task in definition.task_templates:
         if task.kind is TaskKind.JOB:
             problems: list[ValidationProblem] = []
-            _resolve_target_settings(task, targets_config, problems)
+            _resolve_target_settings(task, targets_config, run_target, problems)
             yield from problems
+
+
+def _route_to_run_target(tasks: tuple[TaskPlan, ...], name: str) -> tuple[TaskPlan, ...]:
+    """Route the jobs that name no target to their run's target. Their specs, and so their cache keys, stay the same."""
+    policies: dict[int, TaskPolicy] = {}  # Many tasks share one policy.
+
+    def route(task: TaskPlan) -> TaskPlan:
+        if task.kind is not TaskKind.JOB or task.spec.get("template", task.spec).get("target"):
+            return task
+        if id(task.policy) not in policies:  # The job still uses its run's directory.
+            policies[id(task.policy)] = task.policy.model_copy(update={"allows_cross_site": True})
+        key = task.scheduling_key._replace(task_queue=get_job_queue(name))
+        return replace(task, scheduling_key=key, policy=policies[id(task.policy)])
+
+    return tuple(map(route, tasks))
 
 
 def _route_to_account(
@@ -473,6 +497,7 @@ class _TargetSettingsApplier:
 
     config: TargetsConfig
     defer_errors: bool
+    run_target: str | None
     problems: list[ValidationProblem] = field(default_factory=list)
     _task_cache: dict[tuple[int, int], TaskPlan] = field(default_factory=dict)
     _policy_cache: dict[tuple[int, str, float], TaskPolicy] = field(default_factory=dict)
@@ -491,7 +516,7 @@ class _TargetSettingsApplier:
         return result
 
     def _apply_uncached(self, task: TaskPlan, problems: list[ValidationProblem]) -> TaskPlan:
-        settings = _resolve_target_settings(task, self.config, problems)
+        settings = _resolve_target_settings(task, self.config, self.run_target, problems)
         if problems and self.defer_errors and "template" in task.spec:
             settings = TargetJobSettings(settings.target, rejection=problems[0].message)
             problems.clear()
@@ -513,12 +538,14 @@ class _TargetSettingsApplier:
 
 
 def _resolve_target_settings(
-    task: TaskPlan, targets_config: TargetsConfig, problems: list[ValidationProblem]
+    task: TaskPlan, targets_config: TargetsConfig, run_target: str | None, problems: list[ValidationProblem]
 ) -> TargetJobSettings:
     """Return the settings of a job's target, and validate the job against them as far as its templates allow."""
     raw_spec: Mapping[str, Json] = task.spec.get("template", task.spec)
     path = task.spec_path
-    name, application = raw_spec.get("target") or LOCAL_TARGET, raw_spec.get("application")
+    # A target from `--target` has a generated name, so the file's entry for the default target applies to it.
+    default = run_target if run_target is not None and run_target in targets_config.targets else LOCAL_TARGET
+    name, application = raw_spec.get("target") or default, raw_spec.get("application")
     installations = targets_config.applications.get(application or "", {})
     if application is not None and application not in targets_config.applications:
         message = f"there is no application '{format_name(application)}' in this installation"
@@ -553,7 +580,9 @@ def _resolve_target_settings(
         _get_max_timeout_s(task.policy, target, get_extra_time_s(raw_spec)),
         config=target.config,
     )
-    problems.extend(_validate_options(raw_spec.get("options") or {}, name, target, targets_config, path))
+    problems.extend(
+        _validate_options(parse_batch_options(raw_spec.get("options") or {}), name, target, targets_config, path)
+    )
     problems.extend(validate_resource_limits(_get_constant_resources(raw_spec.get("resources")), settings, path))
     problems.extend(_validate_growth_limits(task, name, target))
     problems.extend(validate_total_time(raw_spec, settings, path))
@@ -577,8 +606,6 @@ def _validate_options(
                 f"An admin can add `options: {{{option}: [{format_name(value)}]}}` under `targets: {name}:` in the "
                 "targets file, and apply it with `warrener admin targets apply FILE`"
             )
-            if not targets_config:
-                remedy += '. For your own cluster, set `target = "slurm"` in warrener.toml instead'
             yield ValidationProblem(
                 option_path, f"jobs on {name}{_format_target_hint(name)} cannot set {option}; {offers}. {remedy}"
             )

@@ -51,6 +51,7 @@ def read_workflow(
     params_file: Path | None,
     *,
     is_sweep: bool = False,
+    is_remote: bool = False,
 ) -> LoadedWorkflow:
     """Load the workflow for a run, with its code and parameters. This needs no server.
 
@@ -61,11 +62,14 @@ def read_workflow(
         pairs: Parameters as `name=value`.
         params_file: A file with further parameters.
         is_sweep: Whether the workflow is for several runs, which will set further parameters.
+        is_remote: Whether jobs run on another host, where absolute paths may exist that do not exist here.
     """
     read = partial(read_params, pairs=pairs, file=params_file)
     with prepare_attachments(code_dir, env) as attachments:
         if file == "-":
-            definition = read_definition(file, lambda d: find_missing_inputs(d, None, attachments.package), attachments)
+            definition = read_definition(
+                file, lambda d: find_missing_inputs(d, None, attachments.package, is_remote=is_remote), attachments
+            )
             return LoadedWorkflow(definition, attachments.package, Path.cwd(), read(definition.params))
         path, name = split_workflow_name(file)
         workflow = load_workflow_file(
@@ -75,6 +79,7 @@ def read_workflow(
             check=lambda definition: find_missing_inputs(definition, None, attachments.package) if is_sweep else (),
             overrides=attachments.workflow_fields,
             code=attachments.package,
+            is_remote=is_remote,
         )
     if is_sweep:
         workflow = replace(workflow, params=read(workflow.definition.params))

@@ -38,6 +38,10 @@ EnvOption = Annotated[
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 ProfileOption = Annotated[str | None, typer.Option(metavar="NAME", help="The profile of warrener.toml to use.")]
+TargetOption = Annotated[str | None, typer.Option(help="Where jobs run: local, slurm, ssh://HOST or slurm+ssh://HOST.")]
+BatchOptionsOption = Annotated[
+    str | None, typer.Option(metavar="TEXT", help="Options for sbatch, such as '--partition=long --account=lab'.")
+]
 ProjectOption = Annotated[str | None, typer.Option(help="The project.")]
 ReasonOption = Annotated[str, typer.Option(help="A reason to record.")]
 CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many entries to show.")]

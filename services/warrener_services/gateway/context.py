@@ -80,6 +80,11 @@ class EventSourceAndSubscriptionState:
 class LocalServer(Protocol):
     """The process around a gateway that `warrener up` or a client has started, which decides when to stop."""
 
+    targets: frozenset[str]
+    """The names of the targets for which the process runs workers when they are needed."""
+    default_target: str | None
+    """The target of runs that choose none."""
+
     @property
     def has_scheduler(self) -> bool:
         """Whether the process also runs a scheduler and workers. A read-only server does not."""
@@ -235,7 +240,10 @@ class GatewayContext:
                 )
             return self._known_targets
 
-        return TargetsAndSchedulingPolicy((await self._targets_cache(load)).config, self._scheduling.policy)
+        targets, server = (await self._targets_cache(load)).config, self.local_server
+        if server is None:
+            return TargetsAndSchedulingPolicy(targets, self._scheduling.policy)
+        return TargetsAndSchedulingPolicy(targets, self._scheduling.policy, server.default_target, server.targets)
 
     async def get_explainer_factory(self) -> Callable[[Transaction], PlacementExplainer]:
         """Return a function that takes a transaction and creates a `PlacementExplainer` for the current time."""

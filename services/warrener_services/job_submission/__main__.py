@@ -8,6 +8,7 @@ if __name__ == "__main__":
     begin_service_imports()
 
 import sys
+from collections.abc import Callable
 
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
@@ -15,13 +16,21 @@ from warrener.core.clock import SystemClock
 from warrener.runtime.service import run_service
 from warrener.worker.standby_takeover import WorkerFailoverCoordinator
 from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
+from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.factory import create_provider, get_served_targets, open_executor
 
 
 async def run(
-    settings: Settings, broker: Broker | None = None, slot_group: SlotSharingWorkerGroup | None = None
+    settings: Settings,
+    broker: Broker | None = None,
+    slot_group: SlotSharingWorkerGroup | None = None,
+    *,
+    on_executor: Callable[[JobExecutor], None] = lambda _: None,
 ) -> None:
-    """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
+    """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds.
+
+    `on_executor` receives the executor before the worker starts.
+    """
     async with create_provider(settings) as provider:
         target, failover = await provider.create_target(), None
         if (store := provider.get_failover_store(target)) is not None:
@@ -31,6 +40,7 @@ async def run(
             )
         open_cleaner = provider.open_cleaner if provider.is_remote else None
         async with open_executor(provider, target) as executor:
+            on_executor(executor)
             apps = get_served_targets(settings)
             await run_worker(
                 settings,

@@ -16,7 +16,7 @@ from typing import Any, Literal, TypeVar
 import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
-from warrener.core.ids import AttemptRef, InstanceId, WorkerName
+from warrener.core.ids import AttemptRef, InstanceId, RunId, WorkerName
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
@@ -135,6 +135,7 @@ class JobExecutor:
         self._handles: dict[AttemptRef, JobHandle] = {}
         self._lost: dict[AttemptRef, JobLost] = {}
         """The batch jobs that were lost while no worker monitored them."""
+        self._has_recovered = False
         self._redactors: dict[AttemptRef, SecretRedactor] = {}
         self._start_semaphore = asyncio.Semaphore(MAX_CONCURRENT_STARTS)
         self._build_semaphore = asyncio.Semaphore(_MAX_CONCURRENT_BUILDS)
@@ -333,7 +334,7 @@ class JobExecutor:
 
     async def recover(self) -> Sequence[AssignedAttempt]:
         recovered: list[AssignedAttempt] = []
-        existing = [handle for handle in await self._target.list_jobs() if _is_owned_by(self._worker, handle)]
+        existing = [handle for handle in await self._target.list_jobs() if is_owned_by(self._worker, handle)]
         states = await self._target.poll(existing, 0) if existing else {}
         for handle in existing:
             if isinstance(state := states[handle.ref], JobLost) and state.job_id:
@@ -350,7 +351,12 @@ class JobExecutor:
             except (ValueError, KeyError, TypeError, RecursionError) as error:
                 await self._discard_unreadable(handle, error)
         await self._stager.recover(self._handles)
+        self._has_recovered = True
         return recovered
+
+    def list_runs_with_jobs(self) -> set[RunId] | None:
+        """Return the runs for which this worker has jobs at its target, or `None` if it has not found out yet."""
+        return {ref.run for ref in self._handles} if self._has_recovered else None
 
     async def _discard_unreadable(self, handle: JobHandle, error: Exception) -> None:
         """Kill a job whose metadata is damaged. Its result could not be reported, so the task will be requeued."""
@@ -617,7 +623,7 @@ def _raise_if_stopped(assignment: AssignedAttempt) -> None:
         raise asyncio.CancelledError
 
 
-def _is_owned_by(worker: WorkerName, handle: JobHandle) -> bool:
+def is_owned_by(worker: WorkerName, handle: JobHandle) -> bool:
     """Return whether a job was started by this worker, according to the job's metadata.
 
     If the metadata is damaged and names no worker, a job on the local host counts as this worker's.

@@ -91,6 +91,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
             settings.site_lost_after,
             placement_strategy=placement_strategy,
             is_run_sampled=spans.is_sampled if spans else None,
+            default_target=settings.default_target,
         )
         archive = ArchiveWriter(settings.archive_dir, name)
         service = SchedulerService(

@@ -47,6 +47,8 @@ class SchedulerConfig:
     placement_strategy: str = DEFAULT_PLACEMENT_STRATEGY
     is_run_sampled: Callable[[RunId], bool] | None = None
     """Returns whether a run's trace is exported. It is `None` if tracing is off."""
+    default_target: str | None = None
+    """The target of the runs that schedules, triggers and messages create."""
 
     def copy_for_subprocess(self) -> SchedulerConfig:
         """Return a picklable copy for the planning subprocess, without the keys, because that process signs nothing."""

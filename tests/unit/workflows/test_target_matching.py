@@ -123,7 +123,6 @@ def test_any_option_is_accepted_only_where_that_is_allowed():
     assert JobSpec.model_validate(json.loads(task.spec_json)).options == {"partition": "main"}
     (problem,) = get_problems(job, EMPTY_TARGETS_CONFIG)
     assert "`options: {partition: [main]}` under `targets: local:`" in problem
-    assert 'set `target = "slurm"` in warrener.toml' in problem
 
 
 def test_timeout_over_time_limit_of_target_is_rejected():
@@ -317,3 +316,22 @@ def test_parallel_job_is_accepted_within_limits_or_without_targets_file(config):
 def test_task_count_of_job_is_checked_against_default_nodes(resources, description):
     config = parse_targets_config({"targets": {"local": {"defaults": {"nodes": 2}, "max": {"nodes": 8}}}})
     assert description in get_problems({"argv": ["x"], "resources": resources}, config)[0]
+
+
+@pytest.mark.parametrize("config", [EMPTY_TARGETS_CONFIG, TARGETS_CONFIG])
+@pytest.mark.parametrize("fields", [{}, {"for_each": [1, 2]}, {"cache": True}])
+@pytest.mark.parametrize(("own", "queue"), [(None, "job.hpc"), ("local", "job"), ("plain", "job.plain")])
+def test_target_of_run_applies_only_to_jobs_that_name_none(config, fields, own, queue):
+    job = {"argv": ["a"], **fields} | ({"target": own} if own else {})
+    definition = WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": job}})
+    (task,) = apply_targets(definition.plan({}, run=RunAttributes("0" * 16, "me", target="hpc")), config).tasks
+    assert task.scheduling_key.task_queue == queue
+    assert task.policy.timeout_s == (3600 if config and own is None else None)
+
+
+@pytest.mark.parametrize(
+    ("options", "advice"),
+    [({"mem_per_cpu": "1G"}, "mem-per-cpu"), ({"mem": "1G"}, "`memory` in `resources`"), ({"qos": True}, "valid qos")],
+)
+def test_mistaken_batch_option_is_explained(options, advice):
+    assert advice in get_problems({"argv": ["a"], "options": options})[0]

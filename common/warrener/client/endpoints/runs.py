@@ -113,7 +113,7 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             rescue: The completed work of an earlier run, from `get_rescue_file`. This run does not repeat it.
             force: Whether to run every task even if its result is cached. The new results replace the cached ones.
             **extra: Further fields of `RunRequest`: `task_class`, `project`, `strict`, `max_parallel`,
-                `not_before` and `expires`.
+                `target`, `not_before` and `expires`.
 
         Returns:
             A handle for the run.

@@ -300,6 +300,11 @@ class RunQueries(BaseQueries):
             conditions = [query.where(column.in_(sorted(ids))).exists() for column, query in queries]
         return bool(self._connection.scalar(select(or_(*conditions))))
 
+    def list_active_targets(self) -> set[str]:
+        """Return the names of the targets that unfinished runs have chosen for their jobs."""
+        query = select(runs.c.target).where(runs.c.finished_at.is_(None), runs.c.target.is_not(None)).distinct()
+        return set(self._connection.scalars(query))
+
     def count_unfinished_by_state(self) -> dict[str, int]:
         """Return the number of unfinished runs in each state."""
         query = select(runs.c.state, func.count()).where(runs.c.finished_at.is_(None))

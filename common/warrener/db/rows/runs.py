@@ -114,6 +114,8 @@ class RunRow:
     """Whether the run's tasks run even if their results are cached."""
     is_triggered: bool | None = None
     """Whether a data set or an event has started the run."""
+    target: str | None = None
+    """The name of the target for the jobs that do not name one. `None` stands for `local`."""
     revised: bool = field(default=False, init=False)
     """Whether the run's definition, parameters, priority or limits have changed since the row was read."""
 

@@ -73,6 +73,8 @@ class RunAttributes:
     """See `RunRow.retry_class`."""
     is_throttled: bool = False
     """Whether the run has its own `max_parallel`, against which all of its tasks count."""
+    target: str | None = None
+    """See `RunRow.target`."""
 
 
 @dataclass(frozen=True, slots=True)

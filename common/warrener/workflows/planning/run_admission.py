@@ -172,6 +172,7 @@ def get_run_context(run: RunRow) -> RunAttributes:
         run.parent is not None,
         run.retry_class,
         run.max_parallel is not None,
+        run.target,
     )
 
 

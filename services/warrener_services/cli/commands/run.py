@@ -25,7 +25,15 @@ from warrener_services.cli.commands.submit import (
     print_submitted_run,
 )
 from warrener_services.cli.formatting.terminal import format_block, format_one_line, print_json
-from warrener_services.cli.options import CodeDirOption, EnvOption, JsonOption, ParamOption, ProfileOption
+from warrener_services.cli.options import (
+    BatchOptionsOption,
+    CodeDirOption,
+    EnvOption,
+    JsonOption,
+    ParamOption,
+    ProfileOption,
+    TargetOption,
+)
 
 if TYPE_CHECKING:
     from warrener.client.runner import FinishedRun
@@ -42,6 +50,7 @@ _EPILOG = """
   warrener run hello.yaml
   warrener run variants.yaml --dry-run      # what would run, and why
   warrener run variants.yaml --jobs 4       # at most four tasks at once
+  warrener run variants.yaml --target slurm+ssh://hpc
   warrener run etl.py:daily_sales -p day=2026-11-21
   warrener run variants.yaml --detach       # continue in the background
 
@@ -62,6 +71,8 @@ def run(
     dry_run: Annotated[bool, typer.Option("--dry-run", "-n", help="Only show which tasks would run, and why.")] = False,
     force: Annotated[bool, typer.Option("--force", help="Start a new run, and ignore cached results.")] = False,
     detach: Annotated[bool, typer.Option("--detach", "-d", help="Print the run's ID, and do not wait.")] = False,
+    target: TargetOption = None,
+    batch_options: BatchOptionsOption = None,
     profile: ProfileOption = None,
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Show neither progress nor the tasks' output.")] = False,
     as_json: JsonOption = False,
@@ -80,11 +91,11 @@ def run(
 
     A task whose outputs are up to date does not run again. Ctrl-C stops the tasks; the same command resumes the run.
     """
-    from warrener.client.embedded import start_early
+    from warrener.client.embedded import is_target_remote, start_early
 
     # The server loads its modules while this process loads the workflow. It resumes runs, which a dry run must not do.
     if not dry_run and (path := Path(file)).is_file():
-        ctx.with_resource(start_early(path.absolute().parent, profile=profile, slots=jobs))
+        ctx.with_resource(start_early(path.absolute().parent, profile=profile, slots=jobs, target=target))
     from warrener.client.requests import build_run_request, is_python_workflow
     from warrener_services.cli.input_parsing import parse_datetime, read_workflow
 
@@ -101,8 +112,10 @@ def run(
         "tags": tag or (),
         "note": note,
     }
-    workflow = read_workflow(file, code_dir, env, param or [], params)
+    is_remote = is_target_remote(Path(file).absolute().parent, profile, target)
+    workflow = read_workflow(file, code_dir, env, param or [], params, is_remote=is_remote)
     build_run_request(workflow.params, **options)  # This reports invalid options before a server is started.
+    options |= {"target": target, "batch_options": batch_options}
     if dry_run:
         _show_dry_run(workflow, profile, options, as_json=as_json)
         return

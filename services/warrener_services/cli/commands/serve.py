@@ -13,7 +13,7 @@ import typer
 from warrener.core.errors import InvalidSettingsError
 from warrener.runtime.gc_tuning import begin_service_imports, end_service_imports
 from warrener_services.cli.command_groups import command, create_group
-from warrener_services.cli.options import ProfileOption, select_profile
+from warrener_services.cli.options import BatchOptionsOption, ProfileOption, TargetOption, select_profile
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
@@ -51,6 +51,8 @@ def up(
         Path | None, typer.Option(file_okay=False, help="The state directory. Default: the setting, or the project's.")
     ] = None,
     verbose: Annotated[bool, typer.Option("--verbose", "-v", help="Show the services' logs.")] = False,
+    target: TargetOption = None,
+    batch_options: BatchOptionsOption = None,
     profile: ProfileOption = None,
 ) -> None:
     """Start all services on this machine, in one process."""
@@ -63,7 +65,9 @@ def up(
         end_service_imports()
 
     select_profile(profile)
-    raise typer.Exit(run_all_in_one(app or [], slots=slots, state=state, verbose=verbose))
+    raise typer.Exit(
+        run_all_in_one(app or [], slots=slots, state=state, verbose=verbose, target=target, batch_options=batch_options)
+    )
 
 
 serve = create_group("Run one service of a cluster (needs RabbitMQ and a database).", _SERVE_EPILOG, has_default=False)

@@ -200,6 +200,8 @@ def print_headline(run: RunDetailView) -> None:
     elif run.paused_at is not None:
         print_line(f"paused   {format_age(run.paused_at)}; to resume it: warrener runs resume {run.id}")
     print_line(f"owner    {run.owner}, key {run.key}, accepted {format_age(run.accepted_at)}{ended}")
+    if run.target:
+        print_line(f"target   {run.target}")
     if run.site not in (None, "local"):
         print_line(f"site     {run.site}")
     if run.parent is not None:

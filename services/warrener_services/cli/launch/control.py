@@ -15,6 +15,7 @@ from warrener.core.errors import ConflictError, InvalidRequestError, WarrenerErr
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
+    from warrener_services.cli.launch.target_workers import TargetWorkers
 
 _DETACHED_POLL_S = 0.5
 
@@ -42,6 +43,9 @@ class ControlServer:
         self._detached_runs: set[str] = set()
         self._waits_for_all_runs = self._is_replaced = self._is_stopping = False
         self._changed, self._is_ready = asyncio.Event(), asyncio.Event()
+        self._target_requests: asyncio.Queue[tuple[ControlConnection, dict[str, Any]]] = asyncio.Queue()
+        self.targets: frozenset[str] = frozenset()
+        self.default_target: str | None = None
         claim.listener.setblocking(False)
 
     @property
@@ -158,6 +162,24 @@ class ControlServer:
             for client in (*self._clients, *self._watchers):
                 loop.remove_reader(client.socket.fileno())
 
+    async def serve_target_requests(self, workers: TargetWorkers) -> None:
+        """Register the targets that clients ask for, until cancelled."""
+
+        async def reply(client: ControlConnection, request: dict[str, Any]) -> None:
+            try:
+                values, slots = request["target"], request["slots"]
+                name = await workers.add(values, slots) if slots else workers.get_name(values)
+            except Exception as error:  # noqa: BLE001 - a broken plug-in must not stop the server
+                client.send(error=str(error) if isinstance(error, WarrenerError) else describe_error(error))
+            else:
+                self.targets |= {name}
+                client.send(target=name)
+
+        self.targets |= workers.names
+        async with asyncio.TaskGroup() as replies:
+            while True:
+                replies.create_task(reply(*await self._target_requests.get()))
+
     async def _is_needed(self, has_unfinished: UnfinishedCheck) -> bool:
         self._changed.clear()
         if self._is_replaced:
@@ -217,6 +239,8 @@ class ControlServer:
         for message in messages or ():
             if "keep" in message:
                 self._keep(message["keep"])
+            if "target" in message:
+                self._target_requests.put_nowait((client, message))
             if "watch" in message:
                 self._add_watcher(client, can_replace=message["can_replace"])
             if "stop" in message and self._claim.record.mode == "read-only":

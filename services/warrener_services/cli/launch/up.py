@@ -22,7 +22,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.broker.factory import open_broker
 from warrener.client import state_directory as states
-from warrener.client.local_server import SHARED_SETTINGS, find_state_dir
+from warrener.client.embedded import apply_target_flags
+from warrener.client.local_server import find_state_dir
 from warrener.client.state_directory import ServerClaim
 from warrener.config.config_file import load_configuration
 from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
@@ -35,7 +36,7 @@ from warrener.core.errors import (
     WarrenerError,
     describe_error,
 )
-from warrener.core.task_kinds import SERVICE_BY_KIND
+from warrener.core.task_kinds import SERVICE_BY_KIND, TaskKind
 from warrener.db.base import Store, Transaction
 from warrener.db.store import open_store
 from warrener.fs.safe_io import close_on_fork
@@ -51,6 +52,7 @@ from warrener.runtime.sockets import MAX_PATH_BYTES
 from warrener.runtime.ui_address import find_ui_url
 from warrener_services.cli.launch.control import ControlServer
 from warrener_services.cli.launch.disk_reserve import keep_reserve
+from warrener_services.cli.launch.target_workers import TargetWorkers, get_target_name
 
 if TYPE_CHECKING:  # The embedded server does not need these modules, and a user is waiting for it.
     from warrener.client.async_client import AsyncClient
@@ -125,7 +127,15 @@ def import_services(names: Collection[str] = (*_SERVICES, *_WORKERS)) -> dict[st
     return {name: import_module(f"warrener_services.{name}.__main__") for name in names}
 
 
-def run_all_in_one(app: Sequence[str], *, slots: int | None, state: Path | None, verbose: bool) -> int:
+def run_all_in_one(
+    app: Sequence[str],
+    *,
+    slots: int | None,
+    state: Path | None,
+    verbose: bool,
+    target: str | None,
+    batch_options: str | None,
+) -> int:
     """Run `warrener up` until Ctrl-C, and return the exit code.
 
     Raises:
@@ -141,6 +151,7 @@ def run_all_in_one(app: Sequence[str], *, slots: int | None, state: Path | None,
     settings = _load_local_settings(
         slots, state, verbose=verbose, project=state.parent if state and is_project else None
     )
+    settings = apply_target_flags(settings, target, batch_options).model_copy(update={"slots": slots} if slots else {})
     apps = load_apps(app)
     plugin_workers = _load_plugin_workers(settings, apps)
     with _lock_state_dir(settings.state) as claim:
@@ -159,18 +170,34 @@ def run_embedded(claim: ServerClaim, control: ControlServer, state: Path, projec
         # Looking at a cloned project must not open the ports, or create keys in the places, that its file names.
         settings = settings.model_copy(update={"listen": "", "health": "", "gateway": "", "keys": None})
     settings = _use_socket_dir(settings, claim)
-    if slots is not None and slots > settings.slots:  # A lower `--jobs` limits only its own run.
-        settings = settings.model_copy(update={"slots": slots})
     if "stop_timeout" not in settings.model_fields_set:
         settings = settings.model_copy(update={"stop_timeout": _EMBEDDED_STOP_TIMEOUT})
     if claim.record.mode == "read-only":
         return _run(settings, claim, control, (), ())
-    exit_code = _run(settings, claim, control, (), _load_plugin_workers(settings, ()))
-    if settings.target_address.is_local:
-        from warrener.targets.local import stop_all_jobs
-
-        asyncio.run(stop_all_jobs(SiteLayout(settings.site, settings.site_dir).attempts_dir))
+    exit_code = _run(settings, claim, control, (), _load_plugin_workers(settings, ()), min_slots=slots or 1)
+    _stop_local_jobs(_get_local_settings(settings))
     return exit_code
+
+
+def _stop_local_jobs(settings: Settings) -> None:
+    """Stop the jobs on this machine. Those in Slurm use the same directory on a login node, and must continue."""
+    from warrener.targets.local import stop_all_jobs
+    from warrener.worker.startup import get_site, get_worker_name
+    from warrener_services.job_submission.executor import is_owned_by
+    from warrener_services.job_submission.factory import get_served_targets
+
+    worker = get_worker_name(settings, TaskKind.JOB, get_served_targets(settings))
+    asyncio.run(stop_all_jobs(get_site(settings).attempts_dir, partial(is_owned_by, worker)))
+
+
+def _get_local_settings(settings: Settings, min_slots: int = 1) -> Settings:
+    """Return the settings of the workers for this machine. If the server has a target, `slots` is meant for that."""
+    if not settings.target_address.is_local:
+        fields = {name: Settings.model_fields[name] for name in ("target", "target_name", "account", "slots")}
+        defaults = {name: field.get_default(call_default_factory=True) for name, field in fields.items()}
+        settings = settings.model_copy(update=defaults)
+    # A lower `--jobs` limits only its own run.
+    return settings.model_copy(update={"slots": max(settings.slots, min_slots)})
 
 
 def _run(
@@ -179,10 +206,16 @@ def _run(
     control: ControlServer,
     apps: Sequence[Worker],
     plugin_workers: Sequence[_PluginWorker],
+    *,
+    min_slots: int = 1,
 ) -> int:
+    if not settings.target_address.is_local:
+        settings = settings.model_copy(update={"target_name": get_target_name(settings)})
+        control.default_target = settings.default_target
+
     async def main() -> None:
         try:
-            await _run_services(settings, claim.record.mode, control, apps, plugin_workers)
+            await _run_services(settings, claim.record.mode, control, apps, plugin_workers, min_slots=min_slots)
         except Exception as error:
             control.announce_failure(error)
             raise
@@ -307,11 +340,13 @@ async def _run_services(
     control: ControlServer,
     apps: Sequence[Worker],
     plugin_workers: Sequence[_PluginWorker],
+    *,
+    min_slots: int,
 ) -> None:
     """Run all services. At shutdown, the workers stop first so that the scheduler receives their last reports."""
     # The process has one health endpoint for all services.
     without_health = settings.model_copy(update={"health": OFF})
-    started_at = datetime.now(UTC)
+    local, started_at = _get_local_settings(without_health, min_slots), datetime.now(UTC)
     is_ready = partial(_is_ready, expected=len(_WORKERS) + len(apps) + len(plugin_workers), since=started_at)
     check_ready = partial(_check_ready, settings, is_ready)
     service_names, worker_names = (("gateway",), ()) if mode == "read-only" else (_SERVICES, _WORKERS)
@@ -329,11 +364,11 @@ async def _run_services(
             options["ui_url"] = find_ui_url(settings)
         if mode == "read-only":
             options["read_full_log"] = partial(_read_full_log, settings)
-        await modules[name].run(without_health, **options)
+        await modules[name].run(local if name in _WORKERS else without_health, **options)
 
     async with (
         nullcontext() if mode == "read-only" else keep_reserve(settings.state),
-        _open_database(settings, mode) as store,
+        _open_database(settings) as store,
         # This connection keeps the in-process broker alive while services start and stop.
         open_broker(BROKER, name="up") as broker,
         monitor_service(settings, "up", "up", broker=broker, extra_checks={"services": check_ready}),
@@ -341,16 +376,21 @@ async def _run_services(
     ):
         modules = import_services(started)
         end_service_imports()
+        targets = TargetWorkers(without_health, store)
+        if mode != "read-only":
+            await targets.add_default(check=mode == "up")
         service_tasks = [services.create_task(run_service(name), name=name) for name in service_names]
-        service_tasks.append(services.create_task(_announce_when_ready(settings, store, control, started)))
+        service_tasks.append(services.create_task(_announce_when_ready(settings, local.slots, store, control, started)))
         if mode == "up":
             services.create_task(_print_banner_when_ready(settings, apps, plugin_workers, is_ready))
         async with asyncio.TaskGroup() as workers:
             worker_tasks = [workers.create_task(run_service(name), name=name) for name in worker_names]
-            worker_tasks += [workers.create_task(app.serve(without_health), name=app.app) for app in apps]
-            worker_tasks += [workers.create_task(_run_plugin_worker(without_health, item)) for item in plugin_workers]
+            worker_tasks += [workers.create_task(app.serve(local), name=app.app) for app in apps]
+            worker_tasks += [workers.create_task(_run_plugin_worker(local, item)) for item in plugin_workers]
+            worker_tasks += [workers.create_task(control.serve_target_requests(targets))]
+            worker_tasks += [workers.create_task(targets.run(started["scheduler"]))] if worker_names else []
             try:
-                await control.serve(partial(_has_unfinished, store))
+                await control.serve(partial(_is_busy, store, targets))
             except asyncio.CancelledError:
                 # Otherwise, a service has failed and its error is printed instead.
                 if mode == "up" and not any(task.done() for task in (*service_tasks[:-1], *worker_tasks)):
@@ -397,7 +437,7 @@ def _create_cache_probe_handler(settings: Settings) -> CacheProbeHandler:
 
 
 @asynccontextmanager
-async def _open_database(settings: Settings, mode: states.ServerMode) -> AsyncIterator[Store]:
+async def _open_database(settings: Settings) -> AsyncIterator[Store]:
     """Open and migrate the database. The services would wait for one that is unavailable, but a file stays so."""
     async with open_store(settings.store_url) as store:
         try:
@@ -410,9 +450,8 @@ async def _open_database(settings: Settings, mode: states.ServerMode) -> AsyncIt
             hint = f"To start afresh, without the earlier runs and the cache, delete {settings.state}"
             raise InvalidSettingsError(f"{str(error).rstrip('.')}. {hint}") from error
         # The user's own batch system decides what the user may request there.
-        defaults = None if settings.target_address.is_local else {"allow_any_options": True}
-        if mode != "read-only" or defaults:  # A dry run needs them too.
-            await store.transact(lambda tx: tx.targets.set_default(defaults, datetime.now(UTC)))
+        if await store.read(lambda tx: tx.targets.get_latest()) is None:
+            await store.transact(lambda tx: tx.targets.set_default({"allow_any_options": True}, datetime.now(UTC)))
         yield store
 
 
@@ -431,7 +470,7 @@ async def _run_plugin_worker(settings: Settings, worker: _PluginWorker) -> None:
 
 
 async def _announce_when_ready(
-    settings: Settings, store: Store, control: ControlServer, started: dict[str, asyncio.Event]
+    settings: Settings, slots: int, store: Store, control: ControlServer, started: dict[str, asyncio.Event]
 ) -> None:
     for name in started.keys() & {"gateway", "scheduler"}:
         await started[name].wait()
@@ -439,9 +478,14 @@ async def _announce_when_ready(
         async with asyncio.timeout(_WORKER_START_TIMEOUT_S):
             for name in started.keys() & set(_WORKERS):
                 await started[name].wait()
-    shared = {name: getattr(settings, name) for name in SHARED_SETTINGS}
+    shared = {"slots": slots, "target": settings.default_target}
     has_interrupted_runs = "scheduler" not in started and await _has_unfinished(store, None)
     control.announce_ready(gateway=settings.listen_url, settings=shared, has_interrupted_runs=has_interrupted_runs)
+
+
+async def _is_busy(store: Store, targets: TargetWorkers, references: Collection[str] | None) -> bool:
+    """Return whether some runs are unfinished, or were cancelled before their targets could be told."""
+    return await _has_unfinished(store, references) or await targets.is_stopping_jobs()
 
 
 async def _has_unfinished(store: Store, references: Collection[str] | None) -> bool:
@@ -518,7 +562,7 @@ def format_banner(
     settings: Settings, apps: Sequence[Worker], plugin_workers: Sequence[_PluginWorker] = (), link: Sequence[str] = ()
 ) -> list[str]:
     """Return the lines of the startup banner. `link` has the lines that say how to open the web UI."""
-    slots = "1 slot" if settings.slots == 1 else f"{settings.slots} slots"
+    slots = "1 slot" if (count := _get_local_settings(settings).slots) == 1 else f"{count} slots"
     default = Settings.model_fields["state"].get_default(call_default_factory=True)
     is_custom_dir = settings.state not in (
         default,

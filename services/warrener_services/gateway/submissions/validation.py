@@ -17,6 +17,7 @@ from warrener.core.caches import TextCache
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import new_token
 from warrener.core.json_utils import dump_json
+from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.validation_messages import MAX_PROBLEMS, format_problems
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow, build_annotations
@@ -54,6 +55,10 @@ class TargetsAndSchedulingPolicy(NamedTuple):
 
     targets: TargetsConfig = EMPTY_TARGETS_CONFIG
     scheduling: SchedulingPolicy = DEFAULT_POLICY
+    default_target: str | None = None
+    """The target of runs that choose none."""
+    own_targets: frozenset[str] = frozenset()
+    """The targets that a single user's server has registered, which need no entry in the file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,8 +104,9 @@ def parse_submission(
     annotations: list[RunTagOrNoteRow] = []
     commands: list[NewRunCommand] = []
     problems: list[str] = []
+    first_target = run_requests[0].target or files.default_target
     violations = format_problems(
-        [*validate_sub_workflow_jobs(definition, files.targets), *find_uses_without_directory(definition)]
+        [*validate_sub_workflow_jobs(definition, files.targets, first_target), *find_uses_without_directory(definition)]
     )
     constrained_tasks: list[TaskPlan] = []
     for n, run_request in enumerate(run_requests):
@@ -123,6 +129,7 @@ def parse_submission(
             row = planner.create_run(
                 submission.owner, request, now=now, shards=shards, rng=_rng, project=run_request.project or project
             )
+            row.target = _choose_target(run_request.target, files)
             rows.append(row)
             annotations += build_annotations(row.id, run_request.tags, run_request.note)
             if run_request.rescue is None:
@@ -159,6 +166,16 @@ def parse_submission(
         windows=windows,
         directory_needs=list_directory_needs(definition),
     )
+
+
+def _choose_target(name: str | None, files: TargetsAndSchedulingPolicy) -> str | None:
+    """Return the value of `RunRow.target` for a request. Raise `InvalidWorkflowError` if there is no such target."""
+    if name is None:
+        return files.default_target
+    known = {LOCAL_TARGET, *files.targets.targets, *files.own_targets}
+    if name not in known:
+        raise InvalidWorkflowError([f"target: this server has no target '{name}'; it has {', '.join(sorted(known))}"])
+    return None if name == LOCAL_TARGET else name
 
 
 def _plan_rescue(

@@ -155,6 +155,7 @@ class RunCreationContext:
 
     shards: int
     rng: Random
+    default_target: str | None = None
     quota_tracker: RunQuotaTracker = field(default_factory=RunQuotaTracker)
     active_policy: ActiveSchedulingPolicy = field(default_factory=ActiveSchedulingPolicy)
 
@@ -316,7 +317,7 @@ class EventConsumerActions:
             journal.cost += planner.cost + _RUN_COST
         if self._is_latest:  # Admission enforces the limit, because an earlier run may restart at the same time.
             run.origin, run.origin_max, run.waits_for = RunOrigin("trigger", self._consumer.name), 1, "origin"
-        run.is_triggered = True
+        run.is_triggered, run.target = True, run_factory.default_target
         self.runs.append(run)
         self._reads += [
             DatasetReadRow(run.id, entry.version, journal.offset) for entry in entries if entry.version is not None

@@ -219,10 +219,10 @@ class EventProcessor:
 
     def __init__(
         self, store: Store, now: Callable[[], datetime], shards: int, rng: Random,
-        cpu_clock: CpuClock = stopped_cpu_clock,
+        cpu_clock: CpuClock = stopped_cpu_clock, *, default_target: str | None = None,
     ) -> None:  # fmt: skip
         self._cpu_clock = cpu_clock
-        self._store, self._now, self._run_factory = store, now, RunCreationContext(shards, rng)
+        self._store, self._now, self._run_factory = store, now, RunCreationContext(shards, rng, default_target)
         self.sensors = SensorCache()
         self.shards_to_wake: set[int] = set()
         """The shards whose leaders should be woken."""

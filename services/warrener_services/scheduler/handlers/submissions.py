@@ -168,6 +168,7 @@ def _accept_run(
         run = planner.create_run(
             message.owner, request, now=tick.now, shards=config.shards, rng=config.rng, project=project
         )
+        run.target = config.default_target
         plan = tick.prepare_plan(planner.plan(run, request.params))
     except InvalidWorkflowError as error:
         return SubmissionResult(key=request.key, problems=list(error.problems))

@@ -45,7 +45,9 @@ class EventProcessorLoop:
         self, engine: SchedulerEngine, store: Store, broker: Broker, clock: Clock, config: SchedulerConfig
     ) -> None:
         self._engine, self._broker, self._clock, self._config = engine, broker, clock, config
-        self._processor = EventProcessor(store, clock.now, config.shards, config.rng, config.cpu_clock)
+        self._processor = EventProcessor(
+            store, clock.now, config.shards, config.rng, config.cpu_clock, default_target=config.default_target
+        )
         self.signal, self._has_wakeups = asyncio.Event(), asyncio.Event()
         self._in_flight: list[Mapping[str, SensorRequest]] = []
         self._results: dict[str, tuple[SensorRequest, SensorResult]] = {}

@@ -163,6 +163,7 @@ class ScheduleOccurrenceBatch:
             tick.cost.planning += work.cost + planner.cost
         # Including the run's ID guarantees that no other run has this key.
         run.key = f"{run.workflow}@{format_timestamp(occurrence.logical_time)}/{run.id}"
+        run.target = config.default_target
         run.origin = SCHEDULE_ORIGIN if backfill is None else backfill.origin
         if backfill is not None:
             run.origin_max, run.when_full = backfill.parallel, None

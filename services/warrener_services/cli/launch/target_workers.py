@@ -1,0 +1,273 @@
+"""Runs the workers for the targets of a single user's server: the embedded server, or `warrener up`.
+
+Such a server always has workers for this machine. A target such as `slurm+ssh://hpc` belongs to a *run*, which stores
+only the target's name. The settings behind each name are kept in the state directory:
+
+    targets/NAME.json   the settings of the target's workers
+    targets/NAME.busy   exists while the target may have jobs
+
+The server starts the workers of every target that has an unfinished run or may have jobs, whichever command started the
+server. The second case covers a run that was cancelled while its target was unreachable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import re
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import structlog
+
+from warrener.config.settings import Settings
+from warrener.core.concurrency import raise_if_cancelled
+from warrener.core.doctor_findings import DoctorCheckStatus
+from warrener.core.errors import InvalidSettingsError, StoreUnavailableError, UnavailableError, describe_error
+from warrener.core.ids import RunId
+from warrener.db.base import Store, Transaction
+from warrener.fs.safe_io import open_directory, write_atomically
+from warrener.plugins import PluginError
+from warrener.runtime.readiness import READY_CALLBACK
+
+if TYPE_CHECKING:
+    from warrener_services.job_submission.executor import JobExecutor
+
+log = structlog.get_logger(__name__)
+
+_POLL_S = 0.5
+_RESTART_DELAY_S = 60.0
+_CHECK_TIMEOUT_S = 90.0
+_LINGER_S = 120.0
+"""How long after a worker's start a server without clients stays up for jobs whose runs have finished."""
+_BUSY_EXPIRY_S = 7 * 86_400.0
+"""When to give up on such jobs if their target stays unreachable. By default, they have stopped by then."""
+
+
+def get_target_name(settings: Settings) -> str:
+    """Return the name under which runs refer to the target of these settings, such as `slurm` or `hpc-3fa2c1d0`.
+
+    Each set of batch options has its own name, so that a run keeps its options. The name of a remote target also
+    depends on the project, so that a copy of a project does not use the original's remote directory.
+    """
+    address = settings.target_address
+    if settings.target_name:
+        return settings.target_name
+    label = re.sub("[^a-z0-9]+", "-", (address.host or address.type).lower())[:24].strip("-") or "target"
+    if label == settings.target and not settings.batch_options:
+        return label
+    identity = [address, settings.batch_options, _get_project_id(settings)]
+    return f"{label}-{hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:8]}"
+
+
+def _get_project_id(settings: Settings) -> str:
+    from warrener.worker.host.site_inventory import get_site_fingerprint
+
+    return get_site_fingerprint(settings.site_dir)
+
+
+@dataclass
+class _RunningTarget:
+    task: asyncio.Task[None] = field(init=False)
+    executor: JobExecutor | None = None
+    started_s: float = field(default_factory=time.monotonic)
+
+
+class TargetWorkers:
+    """Registers targets, and runs their workers when they are needed.
+
+    Args:
+        settings: The server's settings. If they have a target, it must have a name.
+        store: The server's database.
+    """
+
+    def __init__(self, settings: Settings, store: Store) -> None:
+        self._settings, self._store, self._directory = settings, store, settings.state / "targets"
+        self.names = {path.stem for path in self._directory.glob("*.json")}
+        self._running: dict[str, _RunningTarget] = {}
+        self._wanted: set[str] = set()
+        self._changed, self._lock = asyncio.Event(), asyncio.Lock()
+        for path in self._directory.glob("*.busy"):
+            if time.time() - path.stat().st_mtime < _BUSY_EXPIRY_S:
+                self._wanted.add(path.stem)
+
+    async def is_stopping_jobs(self) -> bool:
+        """Return whether a target may have jobs of finished runs. Its worker stops them once it has connected."""
+        for name in self._wanted & self.names:
+            if (target := self._running.get(name)) is None:
+                return True
+            if time.monotonic() - target.started_s < _LINGER_S:
+                if target.executor is None or (runs := target.executor.list_runs_with_jobs()) is None:
+                    return True
+                with suppress(StoreUnavailableError):
+                    if await self._store.read(partial(_has_inactive, runs)):
+                        return True
+        return False
+
+    def get_name(self, values: Mapping[str, Any]) -> str:
+        """Return the name of a target without contacting it. `values` come from `Settings.dump_target_settings`."""
+        return get_target_name(self._build_settings(values))
+
+    async def add(self, values: Mapping[str, Any], min_slots: int = 1) -> str:
+        """Check that a target can run jobs, start its workers, and return its name.
+
+        Args:
+            values: The result of `Settings.dump_target_settings`.
+            min_slots: The least number of jobs that may be queued or running at once.
+
+        Raises:
+            InvalidSettingsError: If the target is invalid, is unreachable, or cannot run jobs.
+        """
+        settings = self._build_settings(values)
+        if settings.site_dir != self._settings.site_dir:
+            raise InvalidSettingsError(
+                f"a server is already running on {settings.state} with site_root = {self._settings.site_dir}; "
+                "use the same value, or wait until it has stopped"
+            )
+        name = get_target_name(settings)
+        values = {**values, **await _check_target(settings), "target_name": name}
+        values["slots"] = max(values["slots"], min_slots)
+        async with self._lock:
+            old = self._read(name)
+            if old is not None and name in await self._list_active():
+                if old["target"] not in (values["target"], settings.target):
+                    raise InvalidSettingsError(
+                        f"the target {name} still has unfinished runs on {old['target']}; wait for them, cancel them, "
+                        "or choose another target_name"
+                    )
+                values["slots"] = max(values["slots"], old.get("slots", 1))
+                values["worker"] = old.get("worker", values["worker"])  # The project may have been moved.
+            self._write(name, values)
+            if name in self._running and old != values:  # The jobs keep running meanwhile.
+                self._running[name].task.cancel()
+                await asyncio.wait([self._running[name].task])
+                del self._running[name]
+            self._wanted.add(name)
+            self._changed.set()
+        return name
+
+    async def add_default(self, *, check: bool) -> None:
+        """Register the server's own target, if it has one.
+
+        Args:
+            check: Whether to check the target and start its workers now. Unfinished runs need the server even if their
+                target is down, so a failure is then only logged.
+        """
+        name, values = self._settings.default_target, self._settings.dump_target_settings()
+        if name is None:
+            return
+        if self._read(name) is not None and (name in self._wanted or name in await self._list_active()):
+            if check:
+                try:
+                    await self.add(values)
+                except InvalidSettingsError as error:
+                    log.warning("continuing with the target's previous settings", reason=str(error))
+        elif check:
+            await self.add(values)
+        else:
+            self._write(name, values)
+
+    async def run(self, scheduler_started: asyncio.Event) -> None:
+        """Start workers as runs come to need them, until cancelled."""
+        await scheduler_started.wait()
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                self._changed.clear()
+                async with self._lock:
+                    if idle := self.names - self._running.keys():
+                        with suppress(StoreUnavailableError):
+                            self._wanted |= await self._list_active()
+                    for name in idle & self._wanted:
+                        target = self._running[name] = _RunningTarget()
+                        target.task = tasks.create_task(self._supervise(name, target), name=f"target {name}")
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_POLL_S if idle else None):
+                        await self._changed.wait()
+
+    async def _supervise(self, name: str, target: _RunningTarget) -> None:
+        """Run the workers of one target. Their failure must not stop the runs on other targets."""
+        marker = self._directory / f"{name}.busy"
+        READY_CALLBACK.set(lambda: None)
+        try:
+            while True:
+                try:
+                    await self._run_workers(name, target)
+                except Exception as error:  # noqa: BLE001 - a plug-in can raise anything
+                    log.warning("the workers of a target have failed", target=name, error=describe_error(error))
+                raise_if_cancelled()
+                await asyncio.sleep(_RESTART_DELAY_S)
+        finally:
+            if target.executor is not None and target.executor.list_runs_with_jobs() == set():
+                marker.unlink(missing_ok=True)
+
+    async def _run_workers(self, name: str, target: _RunningTarget) -> None:
+        from warrener_services.job_submission import __main__ as job_submission
+
+        values = self._read(name)
+        if values is None:
+            raise InvalidSettingsError(f"{self._directory}/{name}.json is damaged; repeat `warrener run` with --target")
+        settings = self._build_settings(values)
+        if "worker" not in values:  # The server's own target has not been checked yet.
+            self._write(name, values := {**values, **await _check_target(settings)})
+            settings = self._build_settings(values)
+
+        def set_executor(executor: JobExecutor) -> None:
+            target.executor = executor
+            READY_CALLBACK.set((self._directory / f"{name}.busy").touch)
+
+        await job_submission.run(settings, on_executor=set_executor)
+
+    async def _list_active(self) -> set[str]:
+        return await self._store.read(lambda tx: tx.runs.list_active_targets())
+
+    def _build_settings(self, values: Mapping[str, Any]) -> Settings:
+        return self._settings.replace_target_settings(values)
+
+    def _read(self, name: str) -> dict[str, Any] | None:
+        try:
+            return dict(json.loads((self._directory / f"{name}.json").read_bytes()))
+        except (OSError, ValueError):
+            return None
+
+    def _write(self, name: str, values: Mapping[str, Any]) -> None:
+        self._directory.mkdir(exist_ok=True)
+        with open_directory(self._directory) as directory_fd:
+            write_atomically(directory_fd, f"{name}.json", json.dumps(values, indent=2).encode(), sync=True)
+        self.names.add(name)
+
+
+def _has_inactive(runs: set[RunId], tx: Transaction) -> bool:
+    return not all(tx.runs.is_any_active([run]) for run in runs)
+
+
+async def _check_target(settings: Settings) -> dict[str, Any]:
+    """Contact a target, and return the settings of its workers that the user has left open.
+
+    Raises:
+        InvalidSettingsError: If the target cannot be used.
+    """
+    from warrener_services.job_submission.factory import create_provider
+
+    prefix = f"cannot use the target {settings.target}"
+    try:
+        async with asyncio.timeout(_CHECK_TIMEOUT_S), create_provider(settings) as provider:
+            await provider.prepare()
+            findings = await provider.check_readiness()
+    except PluginError as error:
+        raise InvalidSettingsError(f"{prefix}: {error} For a host, write ssh://HOST or slurm+ssh://HOST.") from error
+    except TimeoutError:
+        raise InvalidSettingsError(f"{prefix}: it did not respond within {_CHECK_TIMEOUT_S:g} s") from None
+    except (UnavailableError, OSError) as error:
+        raise InvalidSettingsError(f"{prefix}: {error}") from error
+    for finding in findings:
+        if finding.status is DoctorCheckStatus.FAULT:
+            raise InvalidSettingsError(f"{prefix}: {finding.message.rstrip('.')}; {finding.remedy}")
+    # The name omits this host's, because a laptop's name changes, and a cluster has several login nodes.
+    worker = f"job-{get_target_name(settings)[:40]}-{_get_project_id(settings)}"
+    slots = settings.slots if "slots" in settings.model_fields_set else provider.default_slots
+    return {"target": provider.settings.target, "slots": slots, "worker": worker}

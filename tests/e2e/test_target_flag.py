@@ -1,0 +1,235 @@
+"""`--target`, used by an ordinary account with real SSH and Slurm servers."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.support.account import get_ordinary_account
+from tests.support.servers.slurm import SlurmServer
+from tests.support.servers.sshd import SshServer
+from tests.support.waiting import wait_until_sync
+from warrener.client.state_directory import read_record
+
+pytestmark = [pytest.mark.ssh, pytest.mark.timeout(600)]
+
+EXAMPLES = Path(__file__).parents[2] / "examples"
+CLUSTER = "slurm+ssh://HPC"
+WHERE = 'echo "${SLURM_JOB_ID:+slurm} $HOME"'
+
+
+@dataclass
+class Project:
+    """A directory on the user's machine. The SSH alias `HPC` leads to a host with another home directory."""
+
+    directory: Path
+    remote_home: Path
+    env: dict[str, str]
+
+    def start(self, *argv: object, **env: str) -> subprocess.Popen[str]:
+        account = get_ordinary_account()
+        argv = (account.python, "-m", "warrener_services.cli", *argv[1:]) if argv[0] == "warrener" else argv
+        return subprocess.Popen(
+            account.wrap_command(*argv), cwd=self.directory, env=self.env | env, text=True, stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+        )  # fmt: skip
+
+    def run(self, *argv: object, exit_code: int = 0, **env: str) -> str:
+        process = self.start(*argv, **env)
+        try:
+            output, _ = process.communicate(timeout=300)
+        finally:
+            process.kill()
+        print(*argv, f"\n{output}")  # noqa: T201
+        assert process.returncode == exit_code, output
+        return output
+
+    def write(self, name: str, **workflow: object) -> None:
+        (self.directory / name).write_text(json.dumps({"workflow": "w", **workflow}))
+
+    def read_lines(self, name: str) -> list[str]:
+        path = self.directory / name
+        return path.read_text().splitlines() if path.exists() else []
+
+    def kill_server(self) -> None:
+        if record := read_record(self.directory / ".warrener"):
+            with suppress(ProcessLookupError):
+                os.kill(record.pid, signal.SIGKILL)
+
+    def wait_for_server_exit(self) -> None:
+        wait_until_sync(lambda: read_record(self.directory / ".warrener") is None, timeout_s=200)
+
+
+@pytest.fixture
+def project(slurm: SlurmServer) -> Iterator[Project]:
+    account = get_ordinary_account()
+    directory, remote = account.make_directory(), account.make_directory()
+    sshd = SshServer(remote / "sshd", user=account.name, SetEnv=f"HOME={remote} SLURM_CONF={slurm.env['SLURM_CONF']}")
+    sshd.start()
+    config = sshd.client / "config"
+    config.write_text(f"Host HPC\n  HostName 127.0.0.1\n  Port {sshd.port}\n{config.read_text()}")
+    subprocess.run(["chown", "-R", account.name, sshd.client], check=True)
+    env = {"HOME": str(directory), "PATH": f"{account.python.parent}:/usr/bin:/bin", "WARRENER_SSH": str(sshd.client)}
+    project = Project(directory, remote, {**slurm.env, **env, "WARRENER_LOAD_THROTTLE": "false", "COLUMNS": "200"})
+    try:
+        yield project
+    finally:
+        (directory / "go").touch()
+        project.kill_server()
+        sshd.stop()
+        print(*project.read_lines(".warrener/server.log"), sep="\n")  # noqa: T201
+
+
+@pytest.mark.samtools
+def test_variant_calling_gives_the_same_results_on_every_target(project: Project) -> None:
+    project.run("cp", "-r", EXAMPLES / "variant-calling", "original")
+    project.run("original/prepare.sh")
+    results = []
+    for n, target in enumerate(("local", "ssh://HPC", CLUSTER, "slurm")):
+        project.run("cp", "-r", "original", n)
+        project.run("warrener", "run", f"{n}/variants.yaml", "--target", target, "--quiet")
+        results.append([line for line in project.read_lines(f"{n}/results/calls/all.vcf") if "Date=" not in line])
+        assert "seq2:1344" in (project.directory / f"{n}/results/plots/quality.svg").read_text()
+    assert [line.split()[1] for line in results[0] if line[0] != "#"] == ["548", "1294", "505", "1344"]
+    assert results == [results[0]] * 4
+    assert sorted(path.name[0] for path in (project.remote_home / "warrener-jobs").iterdir()) == ["1", "2"]
+
+
+def test_local_and_cluster_tasks_share_files_and_the_cache(project: Project, slurm: SlurmServer) -> None:
+    options = {"mem-per-cpu": 7, "comment": "of-the-task", "contiguous": True}
+    tasks = {
+        "a": {"shell": f"{WHERE} >a", "outputs": "a", "options": options},
+        "b": {"shell": f"(cat a; {WHERE}) >b", "inputs": "a", "outputs": "b", "target": "local", "options": options},
+        "c": {"shell": f"(cat b; {WHERE}) >c", "inputs": "b", "outputs": "c", "resources": {"cpus": 2}},
+        "child": {"workflow": "inner"},
+    }
+    inner = {"tasks": {"t": {"shell": f"{WHERE} >>{project.directory}/children"}}}
+    project.write("w.yaml", publish=["c"], tasks=tasks, workflows={"inner": inner})
+    flags = ("--target", f"{CLUSTER}/~/my%20jobs/a b", "--batch-options", "--comment=of-the-run")
+    project.run("warrener", "run", "w.yaml", *flags, WARRENER_CPUS="1")
+    there, here = f"slurm {project.remote_home}", f" {project.directory}"
+    assert project.read_lines("results/c") == [there, here, there]
+    assert (project.remote_home / "my jobs/a b/bin").is_dir()
+    jobs = slurm.run("squeue", "-h", "-t", "all", "-o", "%k %m %O")
+    assert "of-the-task 7M 1" in jobs
+    assert "of-the-run" in jobs
+
+    shutil.rmtree(project.directory / "results")
+    project.run("warrener", "run", "w.yaml", WARRENER_CPUS="1")
+    assert project.read_lines("results/c") == [there, here, there]
+    assert project.read_lines("children") == [there, here]
+
+
+@pytest.mark.parametrize("target", ["slurm", CLUSTER])
+def test_run_keeps_its_target_for_commands_without_the_flag(project: Project, slurm: SlurmServer, target: str) -> None:
+    script = f'cd {project.directory}; echo "${{SLURM_JOB_ID:-local}}" >>starts; until [ -e go ]; do sleep 0.2; done'
+    project.write("w.yaml", tasks={"t": {"shell": script}})
+
+    def wait_for_job(count: int) -> str:
+        wait_until_sync(lambda: len(project.read_lines("starts")) == count, timeout_s=200)
+        job = project.read_lines("starts")[-1]
+        assert job.isdecimal()
+        return job
+
+    def is_running(job: str) -> bool:
+        return job in slurm.run("squeue", "-h", "-t", "running", "-o", "%A").split()
+
+    with project.start("warrener", "run", "w.yaml", "--target", target) as command:
+        try:
+            job = wait_for_job(1)
+        finally:
+            command.kill()
+    project.wait_for_server_exit()
+    assert "\ntarget " in project.run("warrener", "status", "last")
+    with project.start("warrener", "run", "w.yaml") as command:
+        try:
+            assert any("Resuming run" in line for line in command.stdout)
+            assert is_running(job)
+        finally:
+            command.send_signal(signal.SIGINT)
+        command.communicate()
+    wait_until_sync(lambda: not is_running(job), timeout_s=200)
+
+    project.run("warrener", "rerun", "last")
+    job = wait_for_job(2)
+    project.kill_server()
+    project.run("warrener", "cancel", "last")
+    project.wait_for_server_exit()
+    wait_until_sync(lambda: not is_running(job), timeout_s=200)
+    assert len(project.read_lines("starts")) == 2
+
+
+def test_up_has_a_default_target_and_serves_others(project: Project) -> None:
+    project.write("w.yaml", tasks={"t": {"shell": f"{WHERE} >>{project.directory}/places"}})
+    (project.directory / "warrener.toml").write_text('[profiles.remote]\ntarget = "ssh://HPC"')
+    with project.start("warrener", "up", "--target", CLUSTER) as up:
+        try:
+            gateway = next(line.split()[1] for line in up.stdout if line.startswith("  gateway"))
+            for flags in ((), ("--target", "local"), ("--profile", "remote")):
+                project.run("warrener", "run", "w.yaml", *flags)
+            for target, message in ((CLUSTER, "uses a shared server"), ("slurm", "has no target 'slurm'")):
+                flags = ("--target", target)
+                assert message in project.run(
+                    "warrener", "run", "w.yaml", *flags, exit_code=2, WARRENER_GATEWAY=gateway
+                )
+        finally:
+            up.terminate()
+            print(up.communicate()[0])  # noqa: T201
+    home = project.remote_home
+    assert project.read_lines("places") == [f"slurm {home}", f" {project.directory}", f" {home}"]
+
+
+FLOW = """
+import importlib.util, os
+from warrener import task, workflow
+
+@task
+def produce(n: int) -> bytes:
+    assert "SLURM_JOB_ID" in os.environ and not importlib.util.find_spec("warrener_services")
+    return bytes(n)
+
+@task(target="local")
+def double(data: bytes) -> bytes:
+    assert "SLURM_JOB_ID" not in os.environ
+    return data * 2
+
+@task
+def extend(data: bytes) -> bytes:
+    return data + b"!"
+
+@workflow
+def flow(n: int) -> bytes:
+    return extend(double(produce(n)))
+
+if __name__ == "__main__":
+    print("size", len(flow.options(target="slurm+ssh://HPC").run(1_000_000)))
+"""
+
+
+def test_python_tasks_run_on_a_cluster_without_warrener(project: Project) -> None:
+    (project.directory / "flow.py").write_text(FLOW)
+    assert "size 2000001" in project.run("python", "flow.py")
+
+
+def test_unusable_target_is_reported_before_a_run_starts(project: Project) -> None:
+    project.write("w.yaml", tasks={"t": {"shell": "true"}})
+    for flags, message in {
+        ("slrum",): "installed: local, slurm",
+        ("hpc:/scratch",): "--target: write local, slurm",
+        ("ssh://127.0.0.1:1",): "refused",
+        ("ssh://HPC/root/jobs",): "Permission denied",
+        (CLUSTER, "--batch-options=--partiton=x"): "unrecognized option",
+    }.items():
+        assert message in project.run("warrener", "run", "w.yaml", "--target", *flags, exit_code=2)
+    without_slurm = ("env", "PATH=/nowhere", get_ordinary_account().python, "-m", "warrener_services.cli")
+    assert "sbatch cannot be started" in project.run(*without_slurm, "up", "--target", "slurm", exit_code=2)
+    assert "no runs" in project.run("warrener", "runs").lower()
