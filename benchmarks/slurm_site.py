@@ -27,8 +27,9 @@ from warrener.core.task_kinds import TaskKind
 from warrener.messages.dispatches import Dispatch
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.startup import get_site
+from warrener.worker.targets import create_provider
 from warrener_services.job_submission.executor import JobExecutor
-from warrener_services.job_submission.factory import create_provider, open_executor
+from warrener_services.job_submission.factory import open_executor
 
 _STEADY_S: Final = 120
 _SETTLES_S: Final = 25

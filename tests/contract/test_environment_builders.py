@@ -1,4 +1,4 @@
-"""Runs the conformance suite against the venv builder with each installer, and against a builder without Python."""
+"""Runs the conformance suite against the pip builder with each installer, and against a builder without Python."""
 
 from __future__ import annotations
 
@@ -9,19 +9,20 @@ from pathlib import Path
 import pytest
 
 from tests.support.plugins import register_plugin
-from warrener.config.settings import SiteSettings
+from warrener.config.settings import Settings
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import InstanceId, RunId
 from warrener.core.task_kinds import TaskKind
 from warrener.environments.base import (
-    EnvironmentBuildContext,
     EnvironmentBuilder,
     EnvironmentBuildPlan,
     EnvironmentRequest,
 )
+from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost
 from warrener.messages.dispatches import Dispatch
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.startup import get_site
+from warrener.worker.targets import create_provider
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_plugins.testing.environment_builders import EnvironmentBuilderTestCase, EnvironmentBuilderTestSuite
@@ -29,11 +30,11 @@ from warrener_services.env_setup.executor import EnvironmentTaskExecutor
 
 
 @pytest.mark.integration
-class TestVenv(EnvironmentBuilderTestSuite):
+class TestPip(EnvironmentBuilderTestSuite):
     @pytest.fixture(params=["uv", "pip"])
     def case(self, request: pytest.FixtureRequest, tmp_path: Path) -> EnvironmentBuilderTestCase:
         return EnvironmentBuilderTestCase(
-            EnvironmentRequest("venv", ("six==1.16.0",)),
+            EnvironmentRequest("pip", ("six==1.16.0",)),
             check_command=["python", "-c", "import six"],
             failing_requirement=f"missing @ file://{tmp_path}/missing",
             settings={"venv_installer": request.param},
@@ -48,12 +49,13 @@ class LinkBuilder(EnvironmentBuilder):
         if not re.fullmatch("host::[a-z]+", requirement):
             raise ValueError("write host::PROGRAM")
 
-    async def plan(self, request: EnvironmentRequest) -> EnvironmentBuildPlan:
-        async def install(build: EnvironmentBuildContext) -> None:
+    async def plan(self, request: EnvironmentRequest, host: EnvironmentHost) -> EnvironmentBuildPlan:
+        async def install(build: EnvironmentBuildContext) -> list[str]:
             await build.run(["sh", "-c", "mkdir bin && env > variables"])
             for requirement in request.requirements:
                 program = f"/bin/{requirement.removeprefix('host::')}"
                 await build.run(["sh", "-c", 'test -x "$0" && ln -s "$0" bin', program])
+            return [*request.requirements]
 
         return EnvironmentBuildPlan(sys.platform, install)
 
@@ -65,15 +67,15 @@ class TestThirdPartyBuilder(EnvironmentBuilderTestSuite):
         return EnvironmentBuilderTestCase(EnvironmentRequest("links", ("host::true",)), ["true"], "host::missing")
 
     async def test_workflow_is_validated_with_builders_own_syntax(self, case: EnvironmentBuilderTestCase) -> None:
-        load_workflow("workflow: w\ntasks: {t: {env: {manager: links, requirements: ['host::true']}}}")
-        with pytest.raises(InvalidWorkflowError, match=r"requirements\[0\]: write host::PROGRAM"):
-            load_workflow("workflow: w\ntasks: {t: {env: {manager: links, requirements: [numpy]}}}")
+        load_workflow("workflow: w\ntasks: {t: {argv: [x], packages: {links: ['host::true']}}}")
+        with pytest.raises(InvalidWorkflowError, match="packages: write host::PROGRAM"):
+            load_workflow("workflow: w\ntasks: {t: {argv: [x], packages: {links: [numpy]}}}")
 
     async def test_task_builds_environment_for_jobs_without_exposing_settings(
         self, case: EnvironmentBuilderTestCase, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setenv("WARRENER_BROKER", "amqp://u:s3cr3t@h/")
-        settings = SiteSettings(state=tmp_path)
+        settings = Settings(state=tmp_path)
         dispatch = Dispatch(
             run=RunId("0123456789abcdef"),
             n=0,
@@ -81,11 +83,11 @@ class TestThirdPartyBuilder(EnvironmentBuilderTestSuite):
             task_name="env",
             workflow="w",
             task_kind=TaskKind.ENV,
-            body={"manager": "links", "requirements": ["host::true"]},
+            body={"packages": {"links": ["host::true"]}},
         )
         assignment = AssignedAttempt(dispatch, get_site(settings), "", InstanceId("b"), None, lambda *_: None)
-        output = await EnvironmentTaskExecutor(settings).execute(assignment)
-        assert (output["python"], output["site_packages"]) == (None, None)
+        output = await EnvironmentTaskExecutor(create_provider(settings)).execute(assignment)
+        assert (output["python"], output["packages"]) == (None, ["host::true"])
         assert JobSpec.model_validate({"argv": ["true"], "environment": output}).environment.path == output["path"]
         variables = Path(output["path"], "variables").read_text()
         assert "PATH=" in variables

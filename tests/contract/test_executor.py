@@ -20,7 +20,7 @@ from tests.support.waiting import wait_until
 from tests.support.web_server import FakeResponse, WebServer
 from tests.support.worker_harness import FakeScheduler
 from warrener import Worker
-from warrener.config.settings import SiteSettings
+from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import InstanceId, WorkerName
 from warrener.core.json_utils import Json
@@ -36,6 +36,7 @@ from warrener.worker.executor import (
 )
 from warrener.worker.functions.thread_pool import FunctionThreadPool
 from warrener.worker.functions.worker import FunctionCallExecutor
+from warrener.worker.targets import create_provider
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.env_setup.executor import EnvironmentTaskExecutor
 from warrener_services.job_submission.executor import JobExecutor
@@ -167,11 +168,10 @@ def environments(directory: Path) -> Iterator[ExecutorTestbed]:
         (directory / name).mkdir()
         (directory / name / "setup.py").write_text(build)
     specs: list[Spec] = [
-        {"requirements": some}
-        for some in ([], [f"broken @ file://{directory}/broken"], [f"slow @ file://{directory}/slow"])
+        {"pip": some} for some in ([], [f"broken @ file://{directory}/broken"], [f"slow @ file://{directory}/slow"])
     ]
     yield ExecutorTestbed(
-        site, lambda: EnvironmentTaskExecutor(SiteSettings(site_root=site.root)), *specs,
+        site, lambda: EnvironmentTaskExecutor(create_provider(Settings(site_root=site.root))), *specs,
         busy=lambda: pid.exists() and pid.read_text() != "" and _is_alive(int(pid.read_text())),
     )  # fmt: skip
 

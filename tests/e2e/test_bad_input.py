@@ -169,7 +169,7 @@ def test_failing_staging_environment_and_call_tasks_report_reason(terminal: Mist
   corrupt: {{stage: [{{from: "file:there.txt", to: c, sha256: {"ab" * 32}}}]}}
   outside: {{stage: [{{from: "file:/etc/hostname", to: d}}]}}
   private: {{stage: [{{from: "http://169.254.169.254/latest", to: e}}]}}
-  nopython: {{env: {{requirements: [], python: "3.19"}}}}
+  nopython: {{env: {{pip: {{python: "3.19"}}}}}}
   badlock: {{env: {{lock: "numpy==1.0 --hash=sha256:000"}}}}
   arguments: {{call: {{function: numbers.double, args: {{y: 1}}}}}}
   function: {{call: {{function: numbers.triple, args: {{x: 1}}}}}}

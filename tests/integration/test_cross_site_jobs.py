@@ -29,9 +29,10 @@ from warrener.sdk.storage import ValueStore
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.host.site_inventory import get_site_dir_id
+from warrener.worker.targets import create_provider
 from warrener_plugins.hpc.remote.site_client import CrossSiteJob, RemoteSiteClient
 from warrener_services.cli.doctor.targets import check_target_host
-from warrener_services.job_submission.factory import create_provider, open_executor
+from warrener_services.job_submission.factory import open_executor
 
 MIB = 1024 * 1024
 

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from warrener.config.settings import SiteSettings
+from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import InstanceId, RunId
 from warrener.core.json_utils import Json
@@ -18,9 +17,11 @@ from warrener.environments.base import EnvironmentRequest
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.worker.executor import AssignedAttempt
-from warrener_services.env_setup.builders.venv import VenvBuilder
+from warrener.worker.targets import create_provider
+from warrener_plugins.testing.environment_builders import open_local_host
+from warrener_services.env_setup.builders.pip import PipBuilder
 from warrener_services.env_setup.executor import EnvironmentTaskExecutor
-from warrener_services.env_setup.store import BuiltEnvironment, EnvironmentStore
+from warrener_services.env_setup.store import BuiltEnvironment, get_or_build
 
 
 def assignment(site: SiteLayout, body: dict[str, Json], printed: list[str]) -> AssignedAttempt:
@@ -33,24 +34,22 @@ def assignment(site: SiteLayout, body: dict[str, Json], printed: list[str]) -> A
 
 async def test_env_task_returns_usable_environment(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
-    executor = EnvironmentTaskExecutor(SiteSettings(site_root=site.root))
+    executor = EnvironmentTaskExecutor(create_provider(Settings(site_root=site.root)))
     printed: list[str] = []
-    outputs = [await executor.execute(assignment(site, {"requirements": ["six==1.16.0"]}, printed)) for _ in range(2)]
+    outputs = [await executor.execute(assignment(site, {"pip": ["six==1.16.0"]}, printed)) for _ in range(2)]
     assert [output.pop("reused") for output in outputs] == [False, True]
     assert outputs[0] == outputs[1]
-    assert sorted(outputs[0]) == ["digest", "path", "python", "site_packages"]
+    assert outputs[0]["packages"][1:] == ["six==1.16.0"]
     subprocess.run([outputs[0]["python"], "-c", "import six"], check=True)
     assert Path(outputs[0]["path"]).parent == site.environments_dir
-    assert Path(outputs[0]["site_packages"], "six.py").is_file()
     assert "built in" in "".join(printed)
     assert printed[-1].startswith("reused ")
 
 
 async def test_damaged_environment_is_kept_for_its_runs_and_new_one_is_built(tmp_path: Path) -> None:
-    store, builder = EnvironmentStore(tmp_path / "envs"), VenvBuilder(os.environ)
-
     async def built(run: str) -> BuiltEnvironment:
-        return await store.get_or_build(builder, EnvironmentRequest("venv"), log=lambda *_: None, run=RunId(run * 16))
+        async with open_local_host(tmp_path / "envs", run_id=RunId(run * 16)) as host:
+            return await get_or_build(PipBuilder(), EnvironmentRequest("pip"), host)
 
     first = await built("a")
     (first.path / "pyvenv.cfg").unlink()
@@ -65,19 +64,19 @@ async def test_damaged_environment_is_kept_for_its_runs_and_new_one_is_built(tmp
 async def test_unknown_manager_is_rejected_and_error_lists_known_ones(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
     with pytest.raises(
-        TaskFailedError, match=r"No environment builder named 'conda' is installed \(installed: venv\)"
+        TaskFailedError, match=r"No environment builder named 'spack' is installed \(installed: conda,"
     ) as failed:
-        await EnvironmentTaskExecutor(SiteSettings(site_root=site.root)).execute(
-            assignment(site, {"manager": "conda"}, [])
+        await EnvironmentTaskExecutor(create_provider(Settings(site_root=site.root))).execute(
+            assignment(site, {"packages": {"spack": ["a"]}}, [])
         )
     assert failed.value.cause is FailureCause.REJECTED
 
 
 async def test_cancelled_task_leaves_no_partial_environment(tmp_path: Path) -> None:
     site = SiteLayout("here", tmp_path)
-    executor = EnvironmentTaskExecutor(SiteSettings(site_root=site.root, venv_installer="pip"))
+    executor = EnvironmentTaskExecutor(create_provider(Settings(site_root=site.root, venv_installer="pip")))
     begun, printed = asyncio.Event(), []
-    request = assignment(site, {"requirements": ["six==1.16.0"]}, [])
+    request = assignment(site, {"pip": ["six==1.16.0"]}, [])
     request.log = lambda _stream, text: (printed.append(text), begun.set())
     execution = asyncio.create_task(executor.execute(request))
     await begun.wait()

@@ -189,5 +189,6 @@ async def test_async_multiprocessing_and_progress_work(worker: JobExecutorHarnes
 
 async def test_function_needs_only_the_standard_library(worker: JobExecutorHarness, tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", env := str(tmp_path / "env")], check=True)
+    (tmp_path / "env/.complete").touch()
     found = await call(worker, "list_modules", environment={"path": env, "digest": "d"})
     assert (found[0], {*found[1]} - {"sitecustomize"}) == (env, {"__main__", "etl", "warrener"})

@@ -29,7 +29,7 @@ from warrener.messages.base import decode, encode
 from warrener.messages.control import RunCompletionRequest, RunCompletionResponse, RunCompletionStatus
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner, create_keys, read_keys, read_verifier
 from warrener.worker.host.site_cleaner import PeriodicSiteCleaner
-from warrener_services.job_submission.factory import create_provider
+from warrener.worker.targets import create_provider
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.loop.retention import serve_run_end_requests
 

@@ -19,10 +19,10 @@ from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, TaskFailedError, UnavailableError
 from warrener.fs.secrets import read_secret
 from warrener.ssh.connections import SshConnectionPool
+from warrener.worker.targets import create_provider
 from warrener_plugins.hpc.providers import SshTargetProvider
 from warrener_plugins.hpc.remote import diagnostics
 from warrener_services.cli.host_keys import OfferedHostKey, pin_host_key, verify_and_pin_host_key
-from warrener_services.job_submission.factory import create_provider
 
 OTHER_KEY = asyncssh.generate_private_key("ssh-ed25519")
 

@@ -21,11 +21,12 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.fs.site_layout import SiteLayout
 from warrener.targets.base import Job, JobFinished, JobHandle, JobOutputChunk, JobStatus, Target
 from warrener.targets.provider import TargetProvider, TargetTypeConfig
+from warrener.worker.targets import create_provider
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.targets_config import apply_targets, parse_targets_config
 from warrener_services.cli.doctor.targets import check_target, check_target_host
-from warrener_services.job_submission.factory import create_provider, open_executor
+from warrener_services.job_submission.factory import open_executor
 
 DOCS = Path(__file__).parents[2] / "docs"
 

@@ -28,7 +28,7 @@ from warrener import File, shell, task, workflow
 class Total:
     value: int
 
-@task(wait_for=File("incoming/{day}.csv"), requirements=["no-such-package"], target="hpc", secrets={"KEY": "key"})
+@task(wait_for=File("incoming/{day}.csv"), pip=["no-such-package"], target="hpc", secrets={"KEY": "key"})
 def extract(day: date) -> list[int]:
     raise RuntimeError("this must not run")
 

@@ -19,7 +19,7 @@ def printed_by(code: str) -> str:
 
 @pytest.mark.parametrize("worker", ["warrener_services.job_submission.__main__", "warrener.worker.startup"])
 def test_worker_does_not_import_modules_of_other_services(worker: str) -> None:
-    others = ("warrener.db", "warrener_services.env_setup.builders.venv", "httpx")
+    others = ("warrener.db", "warrener_services.env_setup.builders.pip", "httpx")
     script = f"import sys, {worker}; print([name for name in {others} if name in sys.modules])"
     assert printed_by(script) == "[]"
 

@@ -22,7 +22,7 @@ from warrener.client.sync_client import Client
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, is_environment_task
 from warrener.core.task_states import TaskState
 
 LOG_TAIL_LINES = 20
@@ -149,6 +149,8 @@ def _count_tasks(client: Client, run: RunDetailView, noted: list[TaskView]) -> C
     """Count a run's tasks, and append those that succeeded with a warning to `noted`."""
     counts = Counter[str]()
     for task in list_top_level_tasks(run):
+        if is_environment_task(task.name):
+            continue
         if task.items is None:
             counts += _count_task(client, task, noted)
             continue

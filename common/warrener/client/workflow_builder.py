@@ -3,8 +3,7 @@
 People write workflows with the decorators of `warrener.sdk` instead.
 
     wf = WorkflowBuilder("seattle-weather", params={"year": 2012})
-    python = wf.task("python", env={"requirements": ["matplotlib==3.9.4"]})
-    plot = wf.task("plot", argv=["python", "plot.py", wf.params["year"]], environment=python)
+    plot = wf.task("plot", argv=["python", "plot.py", wf.params["year"]], pip=["matplotlib==3.9.4"])
     wf.call("images.thumbnail", path=plot.output["path"])
     print(wf.to_yaml())
 
@@ -193,7 +192,11 @@ class BuilderTask:
     function: str | None = None
     kwargs: Mapping[str, Any] | None = None
     args: Iterable[Any] | TemplateReference | str | None = None
-    environment: BuilderTask | str | None = None
+    pip: Iterable[Any] | bool | None = None
+    conda: Iterable[Any] | bool | None = None
+    packages: Mapping[str, Any] | bool | None = None
+    container: TemplateReference | str | bool | None = None
+    modules: Iterable[Any] | bool | None = None
     files: Mapping[str, str] | None = None
     before: Mapping[str, Any] | None = None
     after: Mapping[str, Any] | None = None
@@ -562,7 +565,7 @@ def _format_case_key(value: Any) -> str:
 
 
 _TASK_NAME_FIELDS = frozenset({
-    ("needs",), ("needs", "task"), ("generated_by",), ("environment",), ("job", "environment"),
+    ("needs",), ("needs", "task"), ("generated_by",),
     ("for_each", "made_by"), ("cleanup", "of"), ("together", "with"),
 })  # fmt: skip
 """The fields of a task that name another task. Anywhere else, a task stands for its output."""

@@ -302,9 +302,9 @@ class SiteSettings(CommonSettings):
     because workflows cannot refer to secrets in a subdirectory.
     """
     venv_installer: Literal["auto", "uv", "pip"] = "auto"
-    """The tool that builds the environments of `manager: venv`.
+    """The tool that installs the packages of `pip`.
 
-    `auto` uses uv if it is installed, and otherwise `python -m venv` and pip, which is slower.
+    `auto` uses uv if the host that builds the environment has it, and otherwise pip, which is slower.
     """
     secrets: OptionalPath = None
     """The directory of secrets, with one file per secret.

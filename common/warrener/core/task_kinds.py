@@ -52,3 +52,11 @@ RECREATE_SUFFIX, DELETE_SUFFIX = "[recreate]", "[delete][]"
 
 PUBLISH_TASK_NAME = "warrener.publish"
 """The name of the stage task that is added to a workflow with `publish`."""
+
+GENERATED_TASK_PREFIX = "warrener."
+"""Starts the names of the tasks that Warrener adds to a workflow."""
+
+
+def is_environment_task(name: str) -> bool:
+    """Return whether a task was added to build the software of jobs."""
+    return name.startswith(GENERATED_TASK_PREFIX) and name != PUBLISH_TASK_NAME

@@ -4,7 +4,7 @@ A task queue carries dispatches to workers. Workers share the queue of their tas
 also has a queue of its own:
 
 * `job`, `stage` and `env` are the queues of those task kinds.
-* `job.hpc` holds the jobs for the target `hpc`.
+* `job.hpc` holds the jobs for the target `hpc`, and `env.hpc` the tasks that build their environments.
 * `job.hpc--ada` holds the jobs for the account `ada`, if owners have their own accounts on that target.
 * `call.plots` holds the function calls of the app `plots`.
 * `worker.w1` holds the dispatches for the worker `w1`.
@@ -48,7 +48,12 @@ def get_app_queue(app: str) -> TaskQueue:
 
 def get_job_queue(target: str | None) -> TaskQueue:
     """Return the task queue for a target's jobs. `None` and `local` both select the default job queue."""
-    return TaskQueue(TaskKind.JOB.value if target in (None, LOCAL_TARGET) else f"{TaskKind.JOB}.{target}")
+    return get_target_queue(TaskKind.JOB, target)
+
+
+def get_target_queue(kind: TaskKind, target: str | None) -> TaskQueue:
+    """Return the task queue for the jobs or the env tasks of a target."""
+    return TaskQueue(kind.value if target in (None, LOCAL_TARGET) else f"{kind}.{target}")
 
 
 def qualify_with_account(target: str, account: str) -> str:
@@ -58,7 +63,8 @@ def qualify_with_account(target: str, account: str) -> str:
 
 def remove_account(task_queue: str) -> str:
     """Return the queue of a target for the queue of one of its accounts, and any other task queue unchanged."""
-    return task_queue.partition(ACCOUNT_SEPARATOR)[0] if task_queue.startswith(f"{TaskKind.JOB}.") else task_queue
+    has_target = task_queue.startswith((f"{TaskKind.JOB}.", f"{TaskKind.ENV}."))
+    return task_queue.partition(ACCOUNT_SEPARATOR)[0] if has_target else task_queue
 
 
 def is_target_name(text: str) -> bool:

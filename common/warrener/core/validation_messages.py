@@ -257,7 +257,7 @@ _FOREIGN_FIELD_HINTS = {
     **dict.fromkeys(("vars", "variables", "inputs", "parameters", "arguments", "with"), "write params: {NAME: VALUE}"),
     **dict.fromkeys(("time_limit", "walltime", "max_time", "timeout_s", "time"), "write timeout: 10m"),
     **dict.fromkeys(("docker", "singularity", "apptainer"), "containers are not supported yet"),
-    **dict.fromkeys(("pip", "dependencies_file", "pip_install"), "write env: {requirements: [PACKAGE==VERSION]}"),
+    **dict.fromkeys(("requirements", "dependencies_file", "pip_install"), "write pip: [PACKAGE==VERSION]"),
     "name": "names are written as workflow: NAME and tasks: {NAME: …}",
     "id": "names are written as workflow: NAME and tasks: {NAME: …}",
 }

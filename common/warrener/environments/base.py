@@ -3,92 +3,75 @@
 A builder only installs software into an empty directory. The `env_setup` service does everything else for all builders:
 it names the directory after a digest of the request, builds it once however many tasks request it concurrently, removes
 it if the build fails or is killed, and rebuilds it if it is damaged. A job that uses the environment has its `bin`
-directory at the front of `PATH`. See docs/reference/plugins.md.
+directory at the front of `PATH`. The directory may be on another host, so builders reach it only through
+`EnvironmentHost`. See docs/reference/plugins.md.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
-from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal, Self
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final, Self
 
 from warrener.plugins import PluginGroup
 
 if TYPE_CHECKING:
     from warrener.config.settings import SiteSettings
+    from warrener.core.json_utils import Json
+    from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost
 
-BuildLogCallback = Callable[[Literal["stdout", "stderr"], str], None]
-"""Receives the build output line by line. It must be fast and must never block."""
+ACTIVATION_SCRIPT: Final = ".activate"
+"""The name of an optional Bash script in an environment, which is sourced before each command of a job."""
 
 
 @dataclass(frozen=True, slots=True)
 class EnvironmentRequest:
-    """The fields of an `env` task.
+    """The software that a task asks for. The builder of a plug-in gets only `manager` and `requirements`.
 
     Attributes:
         manager: The name under which the builder is registered.
         requirements: The packages to install, in the builder's own syntax. Their order must not matter.
-        lock: The text of a lock file, in the builder's own format. It overrides `requirements`.
+        text: The content of a requirements file or a lock file.
+        constraints: The content of a pip constraints file.
         python: The requested Python version, such as `3.11`.
+        channels: The conda channels, in order of priority.
+        variables: The variables that activating a conda environment sets.
+        pip: The Python packages to install into a conda environment.
     """
 
     manager: str
     requirements: tuple[str, ...] = ()
-    lock: str | None = None
+    text: str = ""
+    constraints: str = ""
     python: str | None = None
-
-
-class EnvironmentBuildContext(ABC):
-    """The directory of a running build, and the means to run commands in it. The service implements this class.
-
-    Attributes:
-        directory: The final location of the environment, which is empty when the build starts.
-        log: Writes a line, including its line break, to the task's log.
-    """
-
-    directory: Path
-    log: BuildLogCallback
-
-    @abstractmethod
-    async def run(self, argv: Sequence[str], environ: Mapping[str, str] | None = None) -> None:
-        """Run a command in `directory`, and copy its output to the task's log.
-
-        Start all processes through this method. It kills them when the command ends or the task is cancelled, and it
-        keeps other builds out of the directory if they outlive the worker.
-
-        Args:
-            argv: The program and its arguments.
-            environ: The environment variables, by default those of the worker. `WARRENER_` variables are always
-                removed, because they contain passwords and installers run third-party code.
-
-        Raises:
-            TaskFailedError: If the command fails. The cause is `ENV`, and the message has the last lines of the output.
-        """
+    channels: tuple[str, ...] = ()
+    variables: dict[str, str] = field(default_factory=dict)
+    pip: EnvironmentRequest | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class EnvironmentBuildPlan:
-    """How to build a requested environment on this host.
+    """How to build a requested environment on a host.
 
     Attributes:
-        platform: A text with everything other than the requirements and the lock file that determines the content,
-            such as the Python version and the CPU architecture. Hosts with the same text share the environment.
-        install: Installs the software. It is not called if the environment already exists. It raises `TaskFailedError`
-            with the cause `ENV` if it fails.
+        platform: A text with everything other than the request that determines the content, such as the Python version
+            and the CPU architecture. Hosts with the same text share the environment.
+        install: Installs the software, unless the environment already exists. It returns the exact packages, without
+            any path of the site. They identify the environment in cache keys and in the provenance. It raises
+            `TaskFailedError` with the cause `ENV` if it fails.
         python: The path of the Python interpreter relative to the environment, if it has one.
-        site_packages: The path of its `site-packages` directory relative to the environment, if it has one.
+        details: Values that jobs need in order to use the environment.
     """
 
     platform: str
-    install: Callable[[EnvironmentBuildContext], Awaitable[None]]
+    install: Callable[[EnvironmentBuildContext], Awaitable[Sequence[str]]]
     python: str | None = None
-    site_packages: str | None = None
+    details: Mapping[str, Json] = field(default_factory=dict)
 
 
 class EnvironmentBuilder(ABC):
-    """Builds the environments of one package manager, which workflows select with `manager`.
+    """Builds the environments of one package manager.
 
     A worker creates one instance when it first needs the builder, and all of its tasks use that instance concurrently.
     Every process that validates workflows imports the class, so import slow libraries inside the methods.
@@ -106,7 +89,7 @@ class EnvironmentBuilder(ABC):
     @classmethod
     @abstractmethod
     def validate_requirement(cls, requirement: str) -> None:
-        """Check one entry of `requirements` while a workflow is validated.
+        """Check one requested package while a workflow is validated.
 
         The text may come from a run's parameters, so reject anything that the installer could interpret as an option.
         This also runs on clients, gateways and schedulers, so it must not depend on settings or do any I/O.
@@ -116,15 +99,23 @@ class EnvironmentBuilder(ABC):
         """
 
     @abstractmethod
-    async def plan(self, request: EnvironmentRequest) -> EnvironmentBuildPlan:
+    async def plan(self, request: EnvironmentRequest, host: EnvironmentHost) -> EnvironmentBuildPlan:
         """Return the plan for a request. This is called for every task, so it must be fast and install nothing.
 
         Raises:
-            TaskFailedError: If this host cannot build the environment. The cause is `ENV`.
+            TaskFailedError: If the host cannot build the environment. The cause is `ENV`.
         """
+
+    def pin(self, request: EnvironmentRequest, packages: Sequence[str]) -> EnvironmentRequest:
+        """Return a request for exactly the packages that an earlier build of `request` has returned.
+
+        It is used when a run is resumed after its environment was removed. By default, the request is resolved again.
+        """
+        del packages
+        return request
 
 
 ENVIRONMENT_BUILDERS: Final = PluginGroup[EnvironmentBuilder](
     "warrener.environment_builders", "environment builder", EnvironmentBuilder
 )
-"""The installed builders, by the name that workflows use for `manager`."""
+"""The installed builders, by the name that workflows use."""

@@ -19,13 +19,12 @@ completion marker and then checks the uses again. At least one of the two theref
 
 from __future__ import annotations
 
-import asyncio
 import fcntl
 import os
 import shutil
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager, suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from warrener.core.ids import RunId
@@ -39,14 +38,13 @@ from warrener.fs.safe_io import (
     write_atomically,
 )
 
-_COMPLETE_MARKER = ".complete"
-_DAMAGED_MARKER = f"{_COMPLETE_MARKER}.damaged"
+COMPLETE_MARKER = ".complete"
+_DAMAGED_MARKER = f"{COMPLETE_MARKER}.damaged"
 _FILE_LIST = ".files"
 _BYTECODE_DIR = "__pycache__"  # Python may rewrite these files at any time.
 _MAX_MARKER_BYTES = 1 << 10
 _MAX_FILE_LIST_BYTES = 1 << 26  # Enough for about 700,000 files.
 _SHARED_MODE = 0o666
-_LOCK_POLL_INTERVAL_S = 0.1
 _FULL_CHECK_INTERVAL_S = 60.0
 """For this long after a full check, unchanged directory modification times count as proof of integrity."""
 
@@ -54,7 +52,7 @@ _FULL_CHECK_INTERVAL_S = 60.0
 def is_complete(directory: Path, digest: str) -> bool:
     """Return whether the directory is a complete environment with this digest."""
     try:
-        return read_regular_file(directory / _COMPLETE_MARKER, _MAX_MARKER_BYTES).decode("ascii").strip() == digest
+        return read_regular_file(directory / COMPLETE_MARKER, _MAX_MARKER_BYTES).decode("ascii").strip() == digest
     except (OSError, UnicodeDecodeError):
         return False
 
@@ -62,7 +60,7 @@ def is_complete(directory: Path, digest: str) -> bool:
 def mark_damaged(directory: Path) -> None:
     """Mark an environment as damaged so that no new run uses it. Runs that already use it are not affected."""
     with suppress(FileNotFoundError):
-        (directory / _COMPLETE_MARKER).rename(directory / _DAMAGED_MARKER)
+        (directory / COMPLETE_MARKER).rename(directory / _DAMAGED_MARKER)
 
 
 def is_damaged(directory: Path) -> bool:
@@ -107,12 +105,12 @@ def _get_mtime_ns(path: str) -> int:
 def _compare_with_file_list(directory: Path) -> str:
     """Return a description of the first file that differs from the file list, or an empty string.
 
-    Added files do not count as damage. If the list is unreadable, no damage is reported.
+    Added files do not count as damage.
     """
     try:
         listed = read_regular_file(directory / _FILE_LIST, _MAX_FILE_LIST_BYTES).split(b"\0")[:-1]
     except OSError:
-        return ""
+        return f"{_FILE_LIST} cannot be read"
     existing = set(_iter_file_entries(directory))
     lost = next((entry for entry in listed if entry not in existing), None)
     if lost is None:
@@ -125,7 +123,7 @@ def _iter_file_entries(directory: Path) -> Iterator[bytes]:
     """Yield one entry per file, consisting of its size in bytes and its relative path."""
     for current_dir, _, names in _walk(directory):
         for name in names:
-            if not (current_dir == str(directory) and name.startswith((_COMPLETE_MARKER, _FILE_LIST))):
+            if not (current_dir == str(directory) and name.startswith((COMPLETE_MARKER, _FILE_LIST))):
                 path = os.path.join(current_dir, name)  # noqa: PTH118 - called for tens of thousands of files
                 try:
                     size_bytes = os.lstat(path).st_size
@@ -148,44 +146,29 @@ def publish(directory: Path, digest: str) -> None:
             dir_fd, _FILE_LIST, b"".join(entry + b"\0" for entry in _iter_file_entries(directory)), mode=_SHARED_MODE
         )
         sync_filesystem(dir_fd)
-        write_atomically(dir_fd, _COMPLETE_MARKER, f"{digest}\n".encode("ascii"), mode=_SHARED_MODE, sync=True)
+        write_atomically(dir_fd, COMPLETE_MARKER, f"{digest}\n".encode("ascii"), mode=_SHARED_MODE, sync=True)
         os.fsync(dir_fd)
 
 
 def remove_environment(directory: Path) -> None:
     """Remove an environment directory if it exists, starting with its completion marker."""
     with suppress(FileNotFoundError, NotADirectoryError):
-        (directory / _COMPLETE_MARKER).unlink()
+        (directory / COMPLETE_MARKER).unlink()
     if directory.is_dir() and not directory.is_symlink():
         shutil.rmtree(directory)
     else:
         directory.unlink(missing_ok=True)
 
 
-@asynccontextmanager
-async def hold_build_lock(directory: Path, *, on_wait: Callable[[], None]) -> AsyncIterator[int]:
-    """Acquire the directory's build lock and yield its descriptor.
-
-    The lock is polled instead of awaited in a blocking call, so that the wait can be cancelled. `on_wait` is called
-    once if another build holds the lock.
-    """
+@contextmanager
+def try_build_lock(directory: Path) -> Iterator[int | None]:
+    """Try to acquire the directory's build lock without waiting. Yield its descriptor, or `None` if it is held."""
     with close_on_fork(_open_lock_file(directory)) as lock:
         try:
-            if not try_lock(lock):
-                on_wait()
-                while not try_lock(lock):  # noqa: ASYNC110 - the lock may be held by another process
-                    await asyncio.sleep(_LOCK_POLL_INTERVAL_S)
-            yield lock
+            yield lock if try_lock(lock) else None
         finally:
             # Closing the descriptor is not enough, because a daemon started by the installer may have inherited it.
             fcntl.flock(lock, fcntl.LOCK_UN)
-
-
-@contextmanager
-def try_build_lock(directory: Path) -> Iterator[bool]:
-    """Try to acquire the directory's build lock without waiting, and yield whether that succeeded."""
-    with close_on_fork(_open_lock_file(directory)) as lock:
-        yield try_lock(lock)
 
 
 def _open_lock_file(directory: Path) -> int:
@@ -237,12 +220,12 @@ def lock_if_unused(directory: Path, known: Mapping[str, float]) -> Iterator[bool
     It may be removed if it is not being built and the runs that use it still equal `known`. In that case it is marked
     as incomplete so that no task uses it, and it cannot be rebuilt until the context exits.
     """
-    with try_build_lock(directory) as locked:
-        yield locked and _unpublish_if_unused(directory, known)
+    with try_build_lock(directory) as lock:
+        yield lock is not None and _unpublish_if_unused(directory, known)
 
 
 def _unpublish_if_unused(directory: Path, known: Mapping[str, float]) -> bool:
-    marker, withdrawn_marker = directory / _COMPLETE_MARKER, directory / f"{_COMPLETE_MARKER}.withdrawn"
+    marker, withdrawn_marker = directory / COMPLETE_MARKER, directory / f"{COMPLETE_MARKER}.withdrawn"
     with suppress(FileNotFoundError, NotADirectoryError):
         marker.rename(withdrawn_marker)
     if list_uses(directory) == known:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Literal, TypedDict
 
 if TYPE_CHECKING:
+    import os
     from collections.abc import Mapping, Sequence
     from datetime import timedelta
     from os import PathLike
@@ -112,8 +113,16 @@ class TaskOptions(TypedDict, total=False):
     """Environment variables."""
     secrets: Mapping[str, str] | None
     """Environment variables that the worker fills from its secrets, each with the name of the secret."""
-    requirements: Sequence[str] | None
-    """Python packages, such as `"pandas==3.1.1"`. The task runs in an environment that has them."""
+    pip: Sequence[str] | os.PathLike[str] | Mapping[str, Any] | Literal[False] | None
+    """Python packages, such as `["pandas==3.1.1"]`, or the name of a requirements file or a lock file."""
+    conda: Sequence[str] | os.PathLike[str] | Mapping[str, Any] | Literal[False] | None
+    """Conda packages, such as `["gdal=3.10"]`, or the name of an `environment.yml` or an explicit lock file."""
+    packages: Mapping[str, Sequence[str]] | Literal[False] | None
+    """Packages for a package manager from a plug-in, by its name."""
+    container: str | Literal[False] | None
+    """The container image to run in."""
+    modules: Sequence[str] | Literal[False] | None
+    """The environment modules to load."""
     inputs: Files | None
     """The files that the task reads. Paths can contain placeholders for the task's arguments, such as `{day}`."""
     outputs: Files | None

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path
 from typing import Any, ClassVar, Final, Protocol
@@ -19,7 +19,7 @@ from pydantic import BaseModel, ConfigDict
 from warrener.config.settings import Settings
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.doctor_findings import DoctorFinding, ok
-from warrener.core.errors import InvalidSettingsError
+from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.ids import AttemptRef, WorkerName
 from warrener.fs.cleanup_policy import Cleaner, CoroutineRunner, RunStatusLookup
 from warrener.fs.job_files import WaitReporter
@@ -181,6 +181,18 @@ class TargetProvider(ABC, AsyncCloseable):
         """
         del argv
         return None
+
+    def open_environment_agent(self) -> AbstractAsyncContextManager[Callable[..., Awaitable[Any]]]:
+        """Open an `EnvironmentAgent` on the host that builds a remote target's environments, and yield its `call`.
+
+        It is called for each env task, and only if `is_remote` is set. Leaving the context closes the agent.
+
+        Raises:
+            UnavailableError: If the host cannot be reached. The task then waits.
+            TaskFailedError: If the target cannot build environments, which is the default.
+        """
+        message = "this type of target cannot build environments; use software that is installed there"
+        raise TaskFailedError(FailureCause.REJECTED, message)
 
     def open_cleaner(
         self, get_statuses: RunStatusLookup, wait: CoroutineRunner

@@ -13,6 +13,7 @@ A workflow can reference files in its directory. Their contents are embedded in 
     for_each: {lines: days.txt}           each line is an item, as a string
     for_each: {json_lines: cities.jsonl}  each line is an item, as JSON
     workflows: {clean: clean.yaml}        the file is a sub-workflow
+    conda: environment.yml                the file lists a job's packages, as it can for `pip`
 
 The client that submits the workflow reads these files, and only from within the workflow's directory, because the
 workflow may be untrusted. The gateway never reads them. A file with `made_by` does not exist yet at submission, and is
@@ -46,6 +47,7 @@ from warrener.core.validation_messages import (
 from warrener.fs.confined_reader import ConfinedFileReader, UnreadableFileError
 from warrener.fs.safe_io import read_text_limited
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.software_files import SoftwareFileInliner
 from warrener.workflows.sources import find_source_paths
 from warrener.workflows.spec.directory import MAX_SOURCE_PATHS
 from warrener.workflows.spec.params import STRING_PARAM_TYPES, ParamSpec
@@ -77,6 +79,14 @@ def inline_files(
         }
     lists = dict(_inline_item_files(definition.get("tasks"), directory, problems))
     return definition if not lists else {**definition, "tasks": {**definition["tasks"], **lists}}
+
+
+def inline_software_files(
+    definition: dict[str, Json], directory: ConfinedFileReader, problems: list[ValidationProblem]
+) -> dict[str, Json]:
+    """Return the definition with the content of the files that `pip` and `conda` name."""
+    inliner = SoftwareFileInliner(directory, lambda name: parse_yaml(directory.read(name), name)[0], problems)
+    return inliner.inline(definition)
 
 
 def _load_sub_workflow(
@@ -253,6 +263,7 @@ def load_workflow(
         problems: list[ValidationProblem] = []
         directory = ConfinedFileReader(path_or_text.parent)
         value = inline_files(value, directory, lambda other: parse_yaml(directory.read(other), other)[0], problems)
+        value = inline_software_files(value, directory, problems)
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
         if "directory" not in (overrides or {}):
@@ -521,8 +532,6 @@ def _within_workflow(path: JsonPath) -> JsonPath:
 def _is_command_argument(path: JsonPath) -> bool:
     """Return whether a path leads to an argument or an environment variable of a job, in either form."""
     match _within_workflow(path):
-        case ("tasks", _, "env", "python"):  # This is the version in an env task.
-            return False
         case ("tasks", _, "job", *inner) | ("tasks", _, *inner):
             match inner:
                 case ["argv" | "args" | "env", _] | ["before" | "after", "argv", _]:

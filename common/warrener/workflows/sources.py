@@ -70,7 +70,7 @@ def list_source_files(definition: WorkflowDefinition, params: Mapping[str, Json]
             is_open = False
             for item in run.list_items(job.n):
                 with suppress(ValidationError, TaskFailedError, OSError):
-                    rendered = {name: value for name, value in run.render(job, item).items() if name != "environment"}
+                    rendered = run.render(job, item)
                     is_open = is_open or TEMPLATE_OPEN in repr([rendered.get(name) for name in _PATH_FIELDS])
                     spec = JobSpec.model_validate(rendered, context=UNRENDERED_CONTEXT)
                     inputs = resolve_inputs(spec, None, _OWN_FILES, missing_ok=True)

@@ -46,6 +46,7 @@ from warrener.core.task_queues import (
     LOCAL_TARGET,
     get_job_queue,
     get_queue_target,
+    get_target_queue,
     is_target_name,
     qualify_with_account,
 )
@@ -410,6 +411,7 @@ def apply_targets(plan: RunPlan, targets_config: TargetsConfig, *, defer_errors:
     tasks = tuple(applier.apply(task) if task.kind is TaskKind.JOB else task for task in plan.tasks)
     if not defer_errors and any(target.accounts for target in targets_config.targets.values()):
         tasks = tuple(_route_to_account(task, plan.run.owner, targets_config, applier.problems) for task in tasks)
+    tasks = tuple(_apply_to_env_task(task, plan.run.owner, targets_config) for task in tasks)
     size = plan.size_bytes + sum(
         len(task.spec_json) - len(old.spec_json) for task, old in zip(tasks, plan.tasks, strict=True)
     )
@@ -451,15 +453,15 @@ def _validate_own_jobs(
 
 
 def _route_to_run_target(tasks: tuple[TaskPlan, ...], name: str) -> tuple[TaskPlan, ...]:
-    """Route the jobs that name no target to their run's target. Their specs, and so their cache keys, stay the same."""
+    """Route the jobs and env tasks that name no target to their run's target. Their cache keys stay the same."""
     policies: dict[int, TaskPolicy] = {}  # Many tasks share one policy.
 
     def route(task: TaskPlan) -> TaskPlan:
-        if task.kind is not TaskKind.JOB or task.spec.get("template", task.spec).get("target"):
+        if task.kind not in (TaskKind.JOB, TaskKind.ENV) or task.spec.get("template", task.spec).get("target"):
             return task
         if id(task.policy) not in policies:  # The job still uses its run's directory.
             policies[id(task.policy)] = task.policy.model_copy(update={"allows_cross_site": True})
-        key = task.scheduling_key._replace(task_queue=get_job_queue(name))
+        key = task.scheduling_key._replace(task_queue=get_target_queue(task.kind, name))
         return replace(task, scheduling_key=key, policy=policies[id(task.policy)])
 
     return tuple(map(route, tasks))
@@ -480,6 +482,22 @@ def _route_to_account(
         message = f"the owner '{format_name(owner)}' has no account on {name}; an admin can add one to the targets file"
         problems.append(ValidationProblem((*task.spec_path, "target"), message))
     return task
+
+
+def _apply_to_env_task(task: TaskPlan, owner: str, targets_config: TargetsConfig) -> TaskPlan:
+    """Give an env task the account and the `init` lines that the jobs of its target get."""
+    if task.kind is not TaskKind.ENV:
+        return task
+    name = task.scheduling_key.task_queue.partition(".")[2]
+    target = targets_config.targets.get(name) or targets_config.targets.get(LOCAL_TARGET) or TargetSpec()
+    if owner in target.accounts:
+        task_queue = get_target_queue(task.kind, qualify_with_account(name, target.accounts[owner]))
+        task = replace(task, scheduling_key=task.scheduling_key._replace(task_queue=task_queue))
+    if not target.init:
+        return task
+    fields = {**task.spec.get("template", task.spec), "init": [*target.init]}
+    spec = {**task.spec, "template": fields} if task.is_unresolved else fields
+    return replace(task, spec=spec, spec_json=dump_json(spec))
 
 
 def _requires_targets_config(task: TaskPlan) -> bool:

@@ -7,7 +7,7 @@ import shlex
 import time
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager, closing
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from pathlib import Path
 from random import SystemRandom
 from typing import Any
@@ -19,6 +19,7 @@ from warrener.core.backoff import Backoff
 from warrener.core.doctor_findings import DoctorFinding, ok, skipped, warning
 from warrener.core.errors import InvalidSettingsError, UnavailableError
 from warrener.core.ids import WorkerName
+from warrener.environments.host import AgentCall
 from warrener.fs.cleanup_policy import Cleaner, CoroutineRunner, RunStatusLookup
 from warrener.fs.site_layout import SiteLayout
 from warrener.scheduling.retries import format_duration
@@ -33,11 +34,12 @@ from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.target import STOP_POLL_INTERVAL_S, BatchTarget
 from warrener_plugins.hpc.host_probe import TargetProbe
-from warrener_plugins.hpc.remote import cleanup_server, diagnostics
+from warrener_plugins.hpc.remote import cleanup_server, diagnostics, environment_server
 from warrener_plugins.hpc.remote.cleanup import RemoteSiteCleaner
 from warrener_plugins.hpc.remote.cross_site import SshCrossSiteStager
+from warrener_plugins.hpc.remote.environments import RemoteEnvironmentAgents
 from warrener_plugins.hpc.remote.file_cache import DEFAULT_CACHE_BYTES
-from warrener_plugins.hpc.remote.rpc_channel import ChannelFactory
+from warrener_plugins.hpc.remote.rpc_channel import ChannelFactory, RemoteHelperRpcChannel
 from warrener_plugins.hpc.remote.ssh import build_url_connector
 from warrener_plugins.hpc.remote.target import RemoteTarget
 from warrener_plugins.hpc.slurm_checks import check_sbatch, check_slurm, check_slurm_options
@@ -139,6 +141,7 @@ class SshTargetProvider(_HpcTargetProvider):
         if not url.directory:
             self._set_directory(_get_default_directory(settings))
         self._probe: TargetProbe | None = None
+        self._environment_agents = RemoteEnvironmentAgents(self._connect_environment_server)
 
     async def prepare(self) -> None:
         if not self.site.root.is_absolute():
@@ -179,6 +182,12 @@ class SshTargetProvider(_HpcTargetProvider):
     async def open_cleaner(self, get_statuses: RunStatusLookup, wait: CoroutineRunner) -> AsyncIterator[Cleaner]:
         with closing(await self.build_connector(module=cleanup_server.__name__, root_must_exist=True)()) as channel:
             yield RemoteSiteCleaner(channel, get_statuses, wait)
+
+    def open_environment_agent(self) -> AbstractAsyncContextManager[AgentCall]:
+        return self._environment_agents.open()
+
+    async def _connect_environment_server(self) -> RemoteHelperRpcChannel:
+        return await self.build_connector(module=environment_server.__name__)()
 
     @classmethod
     def create_cross_site_stager(cls, settings: Settings, worker: WorkerName) -> CrossSiteStager:

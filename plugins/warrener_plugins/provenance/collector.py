@@ -175,7 +175,8 @@ class RunProvenance:
                 spec_text = self._format_spec(row, spec)
                 if row.kind == TaskKind.ENV and isinstance(output := json.loads(row.output or "null"), dict):
                     built[row.name] = str(output.get("digest"))
-                    self.environments[built[row.name]] = spec_text
+                    packages = self._redactor.redact_value(output.get("packages") or [spec_text])
+                    self.environments[built[row.name]] = "\n".join(map(str, packages))
                 if row.kind == TaskKind.WORKFLOW and (child := self._tx.runs.get_child(row.ref)):
                     self._runs += self._apply_limit("runs", [(child, f"{step}/")])
                 for item in self._apply_limit("attempts", [*self._list_attempts(row)]):

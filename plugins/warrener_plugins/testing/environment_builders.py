@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -17,8 +18,11 @@ import pytest
 
 from warrener.config.settings import SiteSettings
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import RunId
+from warrener.environments.agent import EnvironmentAgent
 from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder, EnvironmentRequest
-from warrener_services.env_setup.store import BuiltEnvironment, EnvironmentStore
+from warrener.environments.host import BuildLogCallback, EnvironmentHost
+from warrener_services.env_setup.store import BuiltEnvironment, get_or_build
 
 
 @dataclass(frozen=True)
@@ -66,9 +70,10 @@ class EnvironmentBuilderTestSuite:
             builder.validate_requirement(requirement)
 
     async def test_platform_does_not_change_between_plans(
-        self, builder: EnvironmentBuilder, case: EnvironmentBuilderTestCase
+        self, builder: EnvironmentBuilder, case: EnvironmentBuilderTestCase, tmp_path: Path
     ) -> None:
-        first, second = await builder.plan(case.request), await builder.plan(case.request)
+        async with open_local_host(tmp_path) as host:
+            first, second = await builder.plan(case.request, host), await builder.plan(case.request, host)
         assert first.platform == second.platform
 
     async def test_environment_is_built_once_and_stays_reusable_after_use(
@@ -78,7 +83,8 @@ class EnvironmentBuilderTestSuite:
         assert built.path == other.path
         assert built.reused != other.reused
         assert built.python is None or os.access(built.python, os.X_OK)
-        assert built.site_packages is None or built.site_packages.is_dir()
+        assert built.packages
+        assert str(built.path) not in " ".join(built.packages)
         program, *arguments = case.check_command
         process = await asyncio.create_subprocess_exec(built.path / "bin" / program, *arguments)
         assert await process.wait() == 0
@@ -88,7 +94,7 @@ class EnvironmentBuilderTestSuite:
         self, builder: EnvironmentBuilder, case: EnvironmentBuilderTestCase, tmp_path: Path
     ) -> None:
         with pytest.raises(TaskFailedError) as failed:
-            await _build(builder, replace(case.request, requirements=(case.failing_requirement,), lock=None), tmp_path)
+            await _build(builder, replace(case.request, requirements=(case.failing_requirement,), text=""), tmp_path)
         assert failed.value.cause is FailureCause.ENV
         assert _list_environments(tmp_path) == []
 
@@ -105,7 +111,20 @@ class EnvironmentBuilderTestSuite:
 
 
 async def _build(builder: EnvironmentBuilder, request: EnvironmentRequest, directory: Path) -> BuiltEnvironment:
-    return await EnvironmentStore(directory / "envs").get_or_build(builder, request, log=lambda _stream, _line: None)
+    async with open_local_host(directory / "envs") as host:
+        return await get_or_build(builder, request, host)
+
+
+@asynccontextmanager
+async def open_local_host(
+    envs_dir: Path, log: BuildLogCallback = lambda _stream, _line: None, run_id: RunId | None = None
+) -> AsyncIterator[EnvironmentHost]:
+    """Yield this host for one attempt that builds environments in a directory."""
+    agent = EnvironmentAgent(envs_dir)
+    try:
+        yield await EnvironmentHost.connect(agent.call, log, run_id=run_id)
+    finally:
+        await agent.close()
 
 
 def _list_environments(directory: Path) -> list[Path]:

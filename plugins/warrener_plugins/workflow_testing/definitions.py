@@ -15,6 +15,7 @@ from warrener.client.tracing.task_fields import map_leaves
 from warrener.core.json_utils import dump_json
 from warrener.core.yaml_shorthands import ensure_list
 from warrener.workflows.spec.job_forms import to_long_form
+from warrener.workflows.spec.software import SOFTWARE_FIELDS
 
 STUB_APP = "test-stubs"
 _INSTALLATION_FIELDS = frozenset({"site", "class", "limits", "requires", "prefer", "spread", "together"})
@@ -55,10 +56,6 @@ def _adapt_workflow(body: Mapping[str, Any], stubbed: Collection[str], published
         for name, task in tasks.items():
             if not (name in stubbed or name in body.get("finally", ()) or task.get("needs") or task.get("cleanup")):
                 task["awaits"] = [*ensure_list(task.get("awaits") or []), *ensure_list(awaits)]
-    # Building an environment can take minutes, so it is left out if only stubbed tasks would use it.
-    for name in {originals[name].get("job", {}).get("environment") for name in stubbed} - {None}:
-        if name not in dump_json([task for other, task in tasks.items() if other != name]):
-            del tasks[name]
     defaults = _without(body.get("defaults", {}), _INSTALLATION_FIELDS)
     fields |= {"tasks": tasks, "defaults": {**defaults, "retry": _adapt_retry(defaults.get("retry")), "cache": False}}
     if (publish := body.get("publish")) is not None:
@@ -89,7 +86,7 @@ def _adapt_stubbed_task(original: Fields) -> Fields:
         retry = {"retry": _without(task["retry"], {"child"})} if "retry" in task else {}
         return _convert_to_call(_without(task, {"workflow", "params"}) | retry, task.get("params"))
     if "job" in task:
-        job = task["job"] = _without(task["job"], {"environment"})
+        job = task["job"] = task["job"] | dict.fromkeys(SOFTWARE_FIELDS, False)
         if "application" in job:
             job["argv"] = [job.pop("application"), *ensure_list(job.pop("args", []))]
         if "resources." not in dump_json(task):  # No worker here may have the GPUs or the nodes.

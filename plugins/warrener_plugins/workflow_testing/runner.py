@@ -25,7 +25,7 @@ from warrener.core.errors import NotFoundError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
+from warrener.core.task_kinds import GENERATED_TASK_PREFIX
 from warrener.core.task_states import TaskState
 from warrener.fs.code_package import CodePackage, build_package
 from warrener.fs.site_layout import SiteLayout
@@ -170,7 +170,7 @@ class _ResultReader:
     def read_run(self, run: str, value: Any = None) -> RunResult:
         detail = self._client.get_status(run, max_tasks=0)
         directory = self._site.get_run_dir(RunId(run))
-        views = [view for view in self._iter_tasks(run) if view.name != PUBLISH_TASK_NAME]
+        views = [view for view in self._iter_tasks(run) if not view.name.startswith(GENERATED_TASK_PREFIX)]
         prefix = self._stubs.get_prefix(detail.workflow)
         self.names += [prefix + view.name for view in views]
         tasks = {view.name: self._read_task(run, prefix, view, views) for view in views}

@@ -13,6 +13,7 @@ from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.runtime.service import run_service
 from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
+from warrener.worker.targets import create_provider, get_served_targets
 from warrener_services.env_setup.executor import EnvironmentTaskExecutor
 
 
@@ -20,7 +21,9 @@ async def run(
     settings: Settings, broker: Broker | None = None, slot_group: SlotSharingWorkerGroup | None = None
 ) -> None:
     """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
-    await run_worker(settings, broker, EnvironmentTaskExecutor(settings), slot_group=slot_group)
+    async with create_provider(settings) as provider:
+        executor = EnvironmentTaskExecutor(provider)
+        await run_worker(settings, broker, executor, apps=get_served_targets(settings), slot_group=slot_group)
 
 
 if __name__ == "__main__":

@@ -1,21 +1,29 @@
-"""The executor of env tasks, which build an environment from its spec or reuse an existing one."""
+"""The executor of env tasks, which build an environment where the jobs run, or reuse an existing one."""
 
 from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
-from warrener.config.settings import SiteSettings
-from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
-from warrener.core.json_utils import Json
-from warrener.core.task_kinds import TaskKind
-from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder, EnvironmentRequest
+from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError, UnavailableError
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
+from warrener.environments.agent import EnvironmentAgent
+from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder
+from warrener.environments.host import AgentCall, EnvironmentHost, build_failure
+from warrener.environments.lifecycle import EnvironmentIntegrityChecker
+from warrener.scheduling.attempt_progress import AttemptProgressSample, sanitize_progress_message
 from warrener.scheduling.placement.resources import get_cache_keys
+from warrener.targets.provider import TargetProvider
+from warrener.targets.shell_setup import wrap_with_setup
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.host.site_inventory import register_environment
-from warrener.worker.startup import get_site
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
-from warrener_services.env_setup.store import EnvironmentStore
+from warrener_services.env_setup.store import BuiltEnvironment, get_or_build
+
+_RECONNECT_DELAY_S = 5.0
 
 
 class EnvironmentTaskExecutor:
@@ -23,33 +31,82 @@ class EnvironmentTaskExecutor:
 
     kind = TaskKind.ENV
 
-    def __init__(self, settings: SiteSettings) -> None:
-        self._settings = settings
-        self._store = EnvironmentStore(get_site(settings).environments_dir)
+    def __init__(self, provider: TargetProvider) -> None:
+        self._provider = provider
+        self._checker = EnvironmentIntegrityChecker()
         self._builders: dict[str, EnvironmentBuilder] = {}
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
         spec, started_s = assignment.parse_spec(EnvironmentTaskSpec), time.monotonic()
-        request = EnvironmentRequest(spec.manager, spec.requirements, spec.lock, spec.python)
-        built = await self._store.get_or_build(
-            self._get_builder(spec.manager), request, log=assignment.log, run=assignment.dispatch.run
-        )
-        (key,) = get_cache_keys(self.kind, assignment.dispatch.body)
-        await asyncio.to_thread(register_environment, assignment.site, key, built.path)
+        built = await self._build_when_reachable(assignment, spec)
+        if not self._provider.is_remote:
+            (key,) = get_cache_keys(self.kind, assignment.dispatch.body)
+            await asyncio.to_thread(register_environment, assignment.site, key, built.path)
         summary = "reused" if built.reused else f"built in {time.monotonic() - started_s:.1f} s:"
         assignment.log("stdout", f"{summary} {built.path}\n")
-        return {
+        output = {
+            "manager": spec.to_request().manager,
             "path": str(built.path),
             "python": built.python and str(built.python),
-            "site_packages": built.site_packages and str(built.site_packages),
             "digest": built.digest,
+            "details": dict(built.details),
             "reused": built.reused,
         }
+        listed = output | {"packages": [*built.packages]}
+        return listed if len(dump_json(listed)) <= MAX_OUTPUT_BYTES else output
+
+    async def _build_when_reachable(self, assignment: AssignedAttempt, spec: EnvironmentTaskSpec) -> BuiltEnvironment:
+        """Build the environment, and start again whenever the connection to the target is lost."""
+        request, reason = spec.to_request(), ""
+        builder = self._get_builder(request.manager)
+        while True:
+            try:
+                async with self._open_agent() as call:
+                    host = await EnvironmentHost.connect(
+                        call, assignment.log, is_remote=self._provider.is_remote, run_id=assignment.dispatch.run
+                    )
+                    assignment.progress = None
+                    await _apply_shell_setup(host, spec)
+                    return await get_or_build(builder, request, host, spec.pinned)
+            except UnavailableError as error:
+                if reason != (reason := f"waiting for the target: {error}"):
+                    assignment.log("stderr", f"{reason}\n")
+                assignment.progress = AttemptProgressSample(
+                    None, sanitize_progress_message(reason), time.monotonic(), is_waiting=True
+                )
+            except OSError as error:
+                advice = "Check that the directory is writable, and that its file system supports flock."
+                raise build_failure("its directory cannot be written", str(error), advice) from error
+            await asyncio.sleep(_RECONNECT_DELAY_S)
+
+    @asynccontextmanager
+    async def _open_agent(self) -> AsyncIterator[AgentCall]:
+        if self._provider.is_remote:
+            async with self._provider.open_environment_agent() as call:
+                yield call
+            return
+        agent = EnvironmentAgent(self._provider.site.environments_dir, self._checker)
+        try:
+            yield agent.call
+        finally:
+            await agent.close()
 
     def _get_builder(self, manager: str) -> EnvironmentBuilder:
         if manager not in self._builders:
             try:
-                self._builders[manager] = ENVIRONMENT_BUILDERS.load(manager).from_settings(self._settings)
+                self._builders[manager] = ENVIRONMENT_BUILDERS.load(manager).from_settings(self._provider.settings)
             except InvalidRequestError as error:
                 raise TaskFailedError(FailureCause.REJECTED, str(error)) from error
         return self._builders[manager]
+
+
+async def _apply_shell_setup(host: EnvironmentHost, spec: EnvironmentTaskSpec) -> None:
+    """Give the build the variables and the Python that the target's `init` lines and the job's modules provide."""
+    if not (spec.init or spec.modules):
+        return
+    python = await host.which("python3")
+    argv = wrap_with_setup(["bash", "-c", r"printf '\0'; env -0"], spec.init, spec.modules)
+    _, *variables, _ = (await host.run(argv, tool="the shell setup")).stdout.split("\0")
+    host.environ = dict(variable.partition("=")[::2] for variable in variables)
+    if (loaded := await host.which("python3")) and loaded != python:
+        host.python = loaded

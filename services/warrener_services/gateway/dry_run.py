@@ -14,6 +14,7 @@ import sys
 from bisect import bisect_left, insort
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from graphlib import TopologicalSorter
 from typing import Any
 
@@ -21,13 +22,13 @@ from warrener.api.runs import DryRunAction, DryRunTaskView
 from warrener.core.errors import ConflictError, InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind, is_environment_task
 from warrener.core.task_states import FINAL_TASK_STATES, NO_RESULT_REASON, TaskState
 from warrener.core.timezones import SECOND
 from warrener.core.validation_messages import has_scheme
 from warrener.db.base import Transaction
 from warrener.db.rows.events import ResultCacheEntryRow
-from warrener.db.rows.runs import RunRow
+from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.events.cache_keys import (
     CacheKey,
     compute_cache_key,
@@ -217,6 +218,11 @@ class _RunPredictor:
             if task.name == PUBLISH_TASK_NAME:  # Warrener adds this task, and the summary of a run omits it too.
                 self._outcomes[task.n] = _TaskOutcome([_Prediction(task.name, "run")])
                 continue
+            if is_environment_task(task.name):
+                output = await self._dry_run.gateway.read(partial(self._find_built_environment, task))
+                built = _Prediction("its environment, which is new", "run", output=output, is_repeatable=True)
+                self._outcomes[task.n] = _TaskOutcome([built])
+                continue
             ancestors = sum(1 << n for n in self._outcomes) if task.policy.is_finally else 0
             for need in task.needs:
                 ancestors |= self._outcomes[need].ancestors | 1 << need
@@ -226,6 +232,20 @@ class _RunPredictor:
                 self._writers.add(task.n, prediction)
                 prediction.producers = self._list_producers(task, None if outcome.items is None else index)
                 _predict_recreation(prediction)
+
+    def _find_built_environment(self, task: TaskPlan, tx: Transaction) -> str | None:
+        """Return the output that an env task had in a recent run. Its environment is assumed to exist still."""
+        for run in tx.runs.search(RunFilter(workflow=self._definition.name))[0]:
+            numbers = tx.tasks.get_numbers_by_name(run.id, [task.name]).values()
+            for row in tx.tasks.load([TaskRef(run.id, n) for n in numbers]).values():
+                spec = {name: value for name, value in row.parse_spec().items() if name != "pinned"}
+                is_same_place = (run.project, row.task_queue) == (
+                    self._dry_run.root.project,
+                    task.scheduling_key.task_queue,
+                )
+                if row.state is TaskState.SUCCEEDED and is_same_place and spec == task.spec:
+                    return row.output
+        return None
 
     def _list_producers(self, task: TaskPlan, index: int | None) -> list[_Prediction]:
         """Return the predictions for the tasks and items whose deleted temporary outputs a task or item may read."""

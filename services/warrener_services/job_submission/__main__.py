@@ -16,8 +16,9 @@ from warrener.core.clock import SystemClock
 from warrener.runtime.service import run_service
 from warrener.worker.standby_takeover import WorkerFailoverCoordinator
 from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
+from warrener.worker.targets import create_provider, get_served_targets
 from warrener_services.job_submission.executor import JobExecutor
-from warrener_services.job_submission.factory import create_provider, get_served_targets, open_executor
+from warrener_services.job_submission.factory import open_executor
 
 
 async def run(

@@ -397,10 +397,6 @@ class JobExecutor:
         directory = (self._remote_site or assignment.site).get_run_dir(dispatch.run, dispatch.project)
         try:
             spec = assignment.parse_spec(JobSpec)
-            if self._remote_site is not None:
-                _reject_local_environment(spec)
-            elif spec.environment is not None and existing is None:
-                await asyncio.to_thread(_require_environment, spec.environment.path)
             building = self._build_job(dispatch, spec, directory)
             job = await (building if existing is None else _shield_from_stop(assignment, building))
             return self._stager.locate_job(job, dispatch.ref, get_staging_spec(spec))
@@ -578,25 +574,6 @@ async def _poll_output(log_follower: JobLogFollower, progress: JobProgressTracke
     await progress.read_with_retry(read)
     log_follower.flush()
     progress.flush()
-
-
-def _reject_local_environment(spec: JobSpec) -> None:
-    """Reject a remote job that needs an environment, because environments exist only on this host."""
-    if spec.environment is not None:
-        message = (
-            "environments cannot be built on remote targets; use an `application` that the target defines, "
-            "or a command that is installed on it"
-        )
-        raise TaskFailedError(FailureCause.REJECTED, message)
-
-
-def _require_environment(environment: str) -> None:
-    """Reject a job whose environment is missing, because it would run with the host's software instead."""
-    if not Path(environment).is_dir():
-        message = "it was removed, or built at another site; use `site` to choose where an env task runs"
-        raise TaskFailedError(
-            FailureCause.REJECTED, f"the job's environment {environment} is not on this host: {message}"
-        )
 
 
 def _build_usage(ended: JobFinished | JobLost, job: Job) -> ResourceUsage | None:

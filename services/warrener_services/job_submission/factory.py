@@ -8,34 +8,15 @@ from urllib.parse import urlsplit
 
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
-from warrener.core.task_kinds import TaskKind
-from warrener.core.task_queues import LOCAL_TARGET, qualify_with_account
 from warrener.targets.base import Target
 from warrener.targets.host_checks import get_base_env
 from warrener.targets.provider import TARGET_PROVIDERS, CrossSiteStager, TargetProvider
 from warrener.transfers.local_access import LocalAccess
-from warrener.worker.startup import get_site, get_worker_name
+from warrener.worker.startup import get_site
 from warrener_services.job_submission.cache_attempts import CacheProber
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.file_stager import JobFileStager
-
-
-def get_served_targets(settings: Settings) -> tuple[str, ...]:
-    """Return the name of the target whose jobs this worker accepts, or an empty tuple for the local target."""
-    name = settings.target_name
-    return () if name in ("", LOCAL_TARGET) else (qualify_with_account(name, settings.account),)
-
-
-def create_provider(settings: Settings) -> TargetProvider:
-    """Return the plug-in for a worker's target.
-
-    Raises:
-        PluginError: If the plug-in is not installed or cannot be loaded.
-        InvalidSettingsError: If the plug-in rejects the settings.
-    """
-    worker = get_worker_name(settings, TaskKind.JOB, get_served_targets(settings))
-    return TARGET_PROVIDERS.load(settings.target_address.type)(settings, worker)
 
 
 def open_cross_site_stager(provider: TargetProvider) -> AbstractAsyncContextManager[CrossSiteStager | None]:

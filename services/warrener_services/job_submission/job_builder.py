@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import signal
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -10,12 +11,14 @@ from pathlib import Path, PurePosixPath
 
 from warrener.core.shell_and_paths import add_shell_fallback
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
+from warrener.environments.base import ACTIVATION_SCRIPT
+from warrener.environments.lifecycle import COMPLETE_MARKER
 from warrener.fs.secrets import read_secret
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
 from warrener.targets.base import AfterCommand, BeforeCommand, CheckpointConfig, Job, JobFinished
 from warrener.targets.shell_setup import SETUP_ERROR_PREFIX, SETUP_FAILED_EXIT_CODE, wrap_with_setup
-from warrener.workflows.spec.task_kinds import JobSpec, TargetSetupSpec
+from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput, JobSpec, TargetSetupSpec
 
 CHECKPOINTS_DIR = ".checkpoints"
 """The subdirectory of the run directory in which jobs save their state, under `<task number>/<first attempt>`."""
@@ -24,7 +27,27 @@ CHECKPOINTS_DIR = ".checkpoints"
 def _wrap_command(spec: JobSpec, argv: Sequence[str]) -> Sequence[str]:
     """Return one of a job's commands with the shell setup that it needs."""
     setup = spec.setup or TargetSetupSpec()
-    return wrap_with_setup(add_shell_fallback(argv), setup.init, setup.modules)
+    return wrap_with_setup(activate_environment(spec.environment, add_shell_fallback(argv)), setup.init, setup.modules)
+
+
+def activate_environment(environment: EnvironmentTaskOutput | None, argv: Sequence[str]) -> Sequence[str]:
+    """Return a command that executes `argv` in an environment. It fails instead of using the host's own software."""
+    if environment is None or environment.manager == "container":
+        return argv
+    path = shlex.quote(environment.path)
+    message = (
+        f"{SETUP_ERROR_PREFIX}the job's environment {environment.path} or its Python is not on this host; if it was "
+        "removed, `warrener rerun` rebuilds it; otherwise check that this host shares them with the one that built it"
+    )
+    lines = [
+        f'warrener_command=("$@") warrener_markers=({path}/{COMPLETE_MARKER}*); set --',
+        f'[ -e "$warrener_markers" ] && [ -x {shlex.quote(environment.python or environment.path)} ] ||',
+        f"  {{ echo {shlex.quote(message)} >&2; exit {SETUP_FAILED_EXIT_CODE}; }}",
+        f'export PATH={path}/bin:"$PATH" PYTHONNOUSERSITE=1; unset PYTHONHOME VIRTUAL_ENV',
+        f"[ ! -e {path}/{ACTIVATION_SCRIPT} ] || . {path}/{ACTIVATION_SCRIPT} >&2",
+        'exec -- "${warrener_command[@]}"',
+    ]
+    return ("bash", "-c", "\n".join(lines), "bash", *argv)
 
 
 def extract_setup_error(ended: JobFinished, stderr_tail: str) -> tuple[JobFinished, str]:
@@ -45,10 +68,6 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
     """
     trace_env = {TRACEPARENT_VARIABLE: dispatch.traceparent} if dispatch.traceparent else {}
     env = {**base, **trace_env, **spec.env}
-    if spec.environment is not None:
-        home = spec.environment.path
-        env |= {"VIRTUAL_ENV": home, "PATH": f"{home}/bin:{env['PATH']}"}
-        env.pop("PYTHONHOME", None)
     task_env = {
         "WARRENER_RUN": dispatch.run,
         "WARRENER_TASK": dispatch.task_name,

@@ -67,7 +67,7 @@ def files(history: str) -> WorkflowDict:
 @cache
 def whole(history: str) -> WorkflowDict:
     """Return a workflow that builds an empty environment, stages a file from it, and runs two jobs in it."""
-    tasks = _two_jobs(history, "[ -s data/file ] || exit 9; ", environment="python")
+    tasks = _two_jobs(history, "[ -s data/file ] || exit 9; ", pip=[])
     tasks["first"]["needs"] = ["file"]
     return _make_workflow("whole", {**_environment_and_file(), **tasks})
 
@@ -247,7 +247,7 @@ def _make_workflow(name: str, tasks: WorkflowDict) -> WorkflowDict:
 
 def _environment_and_file() -> WorkflowDict:
     source = "file:{{ tasks.python.output.path }}/pyvenv.cfg"
-    return {"python": {"env": {"requirements": []}}, "file": {"stage": [{"from": source, "to": "data/file"}]}}
+    return {"python": {"env": {"pip": []}}, "file": {"stage": [{"from": source, "to": "data/file"}]}}
 
 
 def _two_jobs(history: str, before: str = "", **job_fields: Any) -> dict[str, Any]:

@@ -26,12 +26,12 @@ params: {year: 2012}
 defaults: {timeout: 600}
 tasks:
   python:
-    env: {requirements: [numpy==2.1.3]}
+    env: {pip: [numpy==2.1.3]}
   plot:
     retry: {count: 2, delay: 5}
     job:
       argv: [python, plot.py, "{{ params.year }}", "run-{{ run.id }}"]
-      environment: python
+      conda: [gdal]
       files: {plot.py: "import numpy\\n\\nprint('{{}}')\\n"}
     needs: [python]
   thumb:
@@ -44,14 +44,14 @@ tasks:
 
 def weather():
     flow = WorkflowBuilder("weather", version="1", params={"year": 2012}, defaults={"timeout": timedelta(minutes=10)})
-    python = flow.task("python", env={"requirements": ["numpy==2.1.3"]})
+    python = flow.task("python", env={"pip": ["numpy==2.1.3"]})
     plot = BuilderTask(
         "plot",
         needs=[python],
         retry={"count": 2, "delay": timedelta(seconds=5)},
         job={
             "argv": ["python", "plot.py", flow.params["year"], f"run-{flow.run['id']}"],
-            "environment": python,
+            "conda": ["gdal"],
             "files": {"plot.py": "import numpy\n\nprint('{{}}')\n"},
         },
     )
@@ -278,10 +278,9 @@ def test_workflow_and_task_have_short_repr() -> None:
 
 def test_task_used_as_a_value_stands_for_its_output() -> None:
     wf = WorkflowBuilder("etl")
-    python = wf.task("python", env={"requirements": []})
     rows = wf.call("etl.extract")
     wf.call("etl.transform", rows=rows, environment=[rows], label=f"of {rows}")
-    wf.task("each", for_each=rows, job={"argv": ["echo", rows], "environment": python})
+    wf.task("each", for_each=rows, job={"argv": ["echo", rows]})
     tasks, output = wf.parse().definition["tasks"], "{{ tasks.extract.output }}"
     assert tasks["transform"]["call"]["args"] == {"rows": output, "environment": [output], "label": f"of {output}"}
-    assert tasks["each"] == {"for_each": output, "job": {"argv": ["echo", output], "environment": "python"}}
+    assert tasks["each"] == {"for_each": output, "job": {"argv": ["echo", output]}}

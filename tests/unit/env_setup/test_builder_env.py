@@ -6,7 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from warrener_services.env_setup.builders.venv import build_installer_env
+from warrener_services.env_setup.builders import pip
+from warrener_services.env_setup.builders.pip_config import translate_pip_config_to_uv
+
+
+def build_installer_env(environ: dict[str, str]) -> dict[str, str]:
+    """Return the variables that uv gets from the builder and from its launcher."""
+    kept = {name: value for name, value in pip.build_installer_env(environ).items() if value is not None}
+    return translate_pip_config_to_uv(kept) | kept
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener_plugins.provenance.cli import write_document
 from warrener_plugins.provenance.collector import RECORD_LIMITS
 
-BUILT = {"path": "/e", "python": "/e/python", "site_packages": "/e/lib", "digest": "e" * 64}
+BUILT = {"path": "/e", "python": "/e/python", "packages": ["numpy==2.1.3"], "digest": "e" * 64}
 
 
 @pytest.fixture
@@ -27,8 +27,7 @@ def run(events_harness: EventsHarness) -> str:
     events_harness.add_workers(FakeWorker("builder", TaskKind.ENV))
     events_harness.client.announce("raw/1", digest="abc")
     tasks = {
-        "fit": {"job": {"argv": ["fit"], "environment": "python"}, "retry": 1, "awaits": {"dataset": "raw/1"}},
-        "python": {"env": {"requirements": ["numpy"]}},
+        "fit": {"job": {"argv": ["fit"], "pip": ["numpy"]}, "retry": 1, "awaits": {"dataset": "raw/1"}},
         "each": call(needs=["fit"], for_each=[1, 2]),
         "inner": {"needs": ["fit"], "workflow": "other"},
         "never": call(when="params.n > 1"),
@@ -59,7 +58,7 @@ def test_crate_includes_attempts_workers_environments_and_dataset_versions(
     assert "numpy" in crate[second["object"]["@id"]]["description"]
     assert {crate[item["@id"]]["name"] for item in crate["workflow.json"]["step"]} == {
         "fit",
-        "python",
+        "warrener.pip-9ed5155cb3",
         "each",
         "inner",
         "inner/a",

@@ -7,8 +7,8 @@ import pytest
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
 from warrener.targets.provider import LocalTargetProvider
+from warrener.worker.targets import create_provider
 from warrener_plugins.hpc.providers import SlurmTargetProvider, SshTargetProvider
-from warrener_services.job_submission.factory import create_provider
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,6 @@ from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_builder import build_job
 
 BASE = {"PATH": "/usr/bin", "LANG": "C.UTF-8"}
-BUILT = {"path": "/site/envs/abc", "python": "/site/envs/abc/bin/python", "site_packages": "/x", "digest": "abc"}
 
 
 def make_dispatch(**body):
@@ -53,12 +52,6 @@ def test_job_env_has_run_task_and_attempt(tmp_path):
         "WARRENER_ATTEMPT": "2",
     }
     assert job.timeout_s == 9
-
-
-def test_virtual_environment_comes_first_on_path(tmp_path):
-    job = make_job(tmp_path, environment=BUILT, env={"PATH": "/mine"})
-    assert job.env["PATH"] == "/site/envs/abc/bin:/mine"
-    assert job.env["VIRTUAL_ENV"] == "/site/envs/abc"
 
 
 def test_secrets_are_kept_separate_from_env(tmp_path):

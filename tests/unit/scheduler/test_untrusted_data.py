@@ -164,9 +164,7 @@ def test_generated_tasks_that_could_never_run_are_rejected(
 
 @pytest.mark.parametrize("version", ["1;\r--index-url=http://a", "1; os_name\u2028-e .", "1; x --hash=a", "1; x\\"])
 def test_value_cannot_inject_option_into_requirements_file(events_harness: EventsHarness, version: str) -> None:
-    run = events_harness.start_run(
-        {"a": call(), "b": {"env": {"requirements": ["numpy=={{ tasks.a.output }}", "six"]}}}
-    )
+    run = events_harness.start_run({"a": call(), "b": {"env": {"pip": ["numpy=={{ tasks.a.output }}", "six"]}}})
     events_harness.finish_attempts(run, output=version)
     assert "options do not belong here" in (events_harness.get_task(run, 1).message or "")
 

@@ -22,7 +22,9 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import JsonPath, ValidationProblem, format_path, format_problems, suggest_name
 from warrener.fs.code_package import CodePackage
+from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.sdk.decorators import ACTIVE_TRACER, WorkflowFunction
+from warrener.workflows.loader import inline_software_files
 from warrener.workflows.spec.params import ParamSpec, parse_params, resolve_params
 
 _WORKFLOW_OPTION_NAMES = {"on": "on_dataset", "notify": "on_failure", "workflow": "name"}
@@ -94,6 +96,10 @@ class WorkflowCompiler:
             "tasks": {name: task.fields for name, task in tasks.items()},
             **({} if returns is None else {"returns": returns}),
         }
+        problems, directory = list[ValidationProblem](), self.file.parent if self.file else Path.cwd()
+        definition = inline_software_files(definition, ConfinedFileReader(directory), problems)
+        if problems:
+            raise InvalidWorkflowError(format_problems(problems, lambda path: self._locate(tasks, path)))
         functions = {name: task.function for name, task in tasks.items() if task.function is not None}
         return CompiledWorkflow(definition, package, values, lambda path: self._locate(tasks, path), functions)
 

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator, Mapping
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from warrener.client.tracing.pending import DeclaredFile, Pending, get_reference
 from warrener.client.tracing.placeholders import Placeholders, Text, UsageError, escape, iter_fields, quote
@@ -15,6 +15,7 @@ from warrener.core.json_utils import Json
 from warrener.core.redaction import SECRET_PREFIX
 from warrener.core.validation_messages import has_scheme
 from warrener.sdk.options import Dataset, File, TaskOptions
+from warrener.workflows.spec.software import SOFTWARE_FIELDS, merge_software
 
 OPTION_NAMES = {
     "retry": "retries",
@@ -56,6 +57,12 @@ def drop_empty(fields: Mapping[str, Json]) -> dict[str, Json]:
     return {name: value for name, value in fields.items() if value not in (None, [], {})}
 
 
+def apply_defaults(defaults: TaskOptions, options: TaskOptions) -> TaskOptions:
+    """Return a task's options, completed with the workflow's defaults."""
+    software = dict.fromkeys(SOFTWARE_FIELDS) | merge_software(defaults, options)
+    return cast("TaskOptions", {**defaults, **options, **software})
+
+
 def build_task_fields(options: TaskOptions, placeholders: Placeholders) -> dict[str, Json]:
     """Return the fields for the options that apply to the task as a whole."""
     cache, limits = to_json(options.get("cache")), to_json(options.get("limits"))
@@ -74,7 +81,7 @@ def build_task_fields(options: TaskOptions, placeholders: Placeholders) -> dict[
 
 
 def build_job_fields(options: TaskOptions, placeholders: Placeholders) -> dict[str, Json]:
-    """Return the fields for the options that apply to the job, except for its files and its environment."""
+    """Return the fields for the options that apply to the job, except for its files."""
     env = {
         name: placeholders.to_text(value, label=f"env[{name!r}]").template
         for name, value in (options.get("env") or {}).items()
@@ -85,7 +92,11 @@ def build_job_fields(options: TaskOptions, placeholders: Placeholders) -> dict[s
         for name in ("cpus", "memory", "gpus", "disk")
         if (value := options.get(name)) is not None
     }
-    return drop_empty({
+    software = {
+        name: os.fspath(value) if isinstance(value, os.PathLike) else to_json(value)
+        for name, value in merge_software({}, options).items()
+    }
+    return software | drop_empty({
         "env": env | secrets,
         "resources": resources,
         "target": to_json(options.get("target")),

@@ -37,6 +37,7 @@ from warrener.sdk.conversion import get_field_types, get_item_type, get_part_typ
 from warrener.sdk.decorators import TaskFunction, WorkflowFunction, choose
 from warrener.sdk.options import TaskOptions
 from warrener.sdk.values import ConstantStore, SerializationError, Source, build_argument, build_for_each
+from warrener.workflows.spec.software import SOFTWARE_FIELDS
 from warrener.workflows.templates import TEMPLATE_OPEN
 
 _MAX_NAME_LENGTH = 120
@@ -100,7 +101,6 @@ class WorkflowTracer:
         self._workflow_file, self._defaults, self._prefix = workflow_file, defaults, ""
         self._branches: tuple[tuple[str, str], ...] = ()
         self._name_counts: dict[str, int] = {}
-        self._environments: dict[tuple[str, ...], str] = {}
         self._converted_parameters: dict[str, Reference] = {}
 
     # ── Pending values ──────────────────────────────────────────────────────────────────────────────────────
@@ -210,7 +210,7 @@ class WorkflowTracer:
                     pending = next(value for value in iter_leaves(captured) if isinstance(value, Pending))
                     raise self.reject(get_reference(pending), "used in the closure of a task", advice)
             hints = get_field_types(inspect.unwrap(task.function))
-            call = _Call({**self._defaults, **task.settings})
+            call = _Call(task_fields.apply_defaults(self._defaults, task.settings))
             if items is not None:
                 with _explain_binding(task, kwargs):
                     item_name = task.get_item_parameter(kwargs).name
@@ -242,7 +242,7 @@ class WorkflowTracer:
         with self._record("shell: "):
             if not isinstance(command, str):
                 raise UsageError('the command must be a string; pass values as in shell("echo {x}", x=value)')
-            call, given = _Call({**self._defaults, **options}), [*values]
+            call, given = _Call(task_fields.apply_defaults(self._defaults, options)), [*values]
             if items is not None:
                 if "item" in values:
                     raise UsageError("{item} is the current item of the map; choose another name for this value")
@@ -279,7 +279,7 @@ class WorkflowTracer:
             inspect.signature(workflow.function).bind(*args, **kwargs)
         outer = self._prefix, self._defaults
         self._prefix = f"{self._make_name(workflow.name)}."
-        self._defaults = {**self._defaults, **(workflow.settings.get("defaults") or {})}
+        self._defaults = task_fields.apply_defaults(self._defaults, workflow.settings.get("defaults") or {})
         try:
             return self._call_inline(lambda: workflow.function(*args, **kwargs), workflow.name)
         finally:
@@ -292,7 +292,7 @@ class WorkflowTracer:
             return result
         added = [*self.tasks.items()][first:]
         # The job for the result of a branch waits for the tasks inside it, which may be skipped.
-        names = tuple(name for name, task in added if task.branches == self._branches and "env" not in task.fields)
+        names = tuple(name for name, task in added if task.branches == self._branches)
         reference = Reference(self, Source("none"), f"the result of {label}", waits_for=names, branches=self._branches)
         return Pending(reference) if names else None
 
@@ -378,12 +378,6 @@ class WorkflowTracer:
         """Return the task fields and the job fields for a call's options, and the inputs that the call implies."""
         fields = task_fields.build_task_fields(call.options, placeholders)
         job = task_fields.build_job_fields(call.options, placeholders)
-        if requirements := tuple(task_fields.as_list(task_fields.to_json(call.options.get("requirements")))):
-            if requirements not in self._environments:
-                name = self._environments[requirements] = self._make_name("environment")
-                environment = {"env": {"requirements": [*requirements]}}
-                self.tasks[name] = TracedTask(environment, locate_caller(self._workflow_file), is_optional=True)
-            job["environment"] = self._environments[requirements]
         others = (pending for n, pending in enumerate(call.used) if n not in call.in_inputs)
         implied = [path for pending in others for path in task_fields.list_declared_paths(pending)]
         return fields, job, [*implied, *task_fields.list_awaited_inputs(fields)]
@@ -405,21 +399,20 @@ class WorkflowTracer:
                 fields["group"], self.groups[name] = name, {"max": maximum}
             else:
                 call.for_each["max_parallel"] = maximum
-        uses = _list_tasks([*call.used, *after]) | {*task_fields.as_list(fields.get("job", {}).get("environment"))}
+        uses = _list_tasks([*call.used, *after])
         fields = drop_empty({"needs": needs, "for_each": call.for_each, **fields})
         self.tasks[name] = TracedTask(fields, locate_caller(self._workflow_file), function, uses, self._branches)
         return name
 
     def _add_choice(self, preferred_name: str, case: str, results: Mapping[str, Json]) -> str:
         name = self._make_name(preferred_name)
-        options: TaskOptions = {key: self._defaults.get(key) for key in ("requirements", "target")}  # type: ignore[assignment]
+        options: TaskOptions = {key: self._defaults.get(key) for key in (*SOFTWARE_FIELDS, "target")}  # type: ignore[assignment]
         # The job must be able to import the classes in the values, like the other tasks.
         call = _Call(options)
         _, job, _ = self._build_fields(call, self._create_placeholders(call, {}))
-        uses = {*task_fields.as_list(job.get("environment"))}
         fields = {"job": {"kwargs": {"case": case, **results}, **job}}
         self.tasks[name] = TracedTask(
-            fields, locate_caller(self._workflow_file), choose, uses, self._branches, is_optional=True
+            fields, locate_caller(self._workflow_file), choose, set(), self._branches, is_optional=True
         )
         return name
 

@@ -33,7 +33,6 @@ from warrener.core.validation_messages import (
 )
 from warrener.scheduling.joins import ON_EACH
 from warrener.scheduling.limits import LimitUse
-from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.cleanup_tasks import add_cleanup_edges, find_cache_conflicts
 from warrener.workflows.planning.default_cache import apply_default_cache
 from warrener.workflows.planning.file_conflicts import find_file_conflicts
@@ -45,6 +44,7 @@ from warrener.workflows.planning.file_dependencies import (
 from warrener.workflows.planning.graph import (
     TaskEdges,
     TaskTemplateReferences,
+    add_environment_edges,
     build_edges,
     collect_references,
     compute_reachability,
@@ -79,7 +79,7 @@ from warrener.workflows.planning.sub_workflow_validation import (
     validate_call_params,
 )
 from warrener.workflows.planning.temporary_outputs import find_temporary_problems, list_temporary_needs
-from warrener.workflows.planning.unresolved_spec import validate_spec
+from warrener.workflows.planning.unresolved_spec import render_spec, validate_spec
 from warrener.workflows.spec import workflow as fields
 from warrener.workflows.spec.data_fields import split_map_data
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS, get_glob_path
@@ -87,6 +87,7 @@ from warrener.workflows.spec.external_jobs import has_external_jobs
 from warrener.workflows.spec.params import ParamSpec, resolve_params
 from warrener.workflows.spec.schedule import parse_schedule, validate_schedule_params, validate_templated_params
 from warrener.workflows.spec.secrets import extract_secrets, validate_secret_params
+from warrener.workflows.spec.software import merge_software
 from warrener.workflows.spec.task import TaskSpec, apply_inheritance, get_limit_family
 from warrener.workflows.spec.template_checks import (
     find_constant_date_formats,
@@ -359,6 +360,16 @@ class WorkflowDefinition:
             resolve,
             is_uncached=task in self._uncached_tasks,
         )
+        if software := merge_software({}, self.definition.get("defaults", {})):
+            context, problems = (
+                {"params": self.resolve_params(params), "run": self._get_run_fields(run)},
+                list[ValidationProblem](),
+            )
+            software = render_spec(TaskKind.ENV, software, context, ("defaults",), problems, eval_budget=eval_budget)
+            if problems:
+                raise InvalidWorkflowError(format_problems(problems))
+            own = inner.get("defaults", {})
+            inner["defaults"] = own | merge_software(software, own)
         return WorkflowDefinition.load_stored(dump_json(inner))
 
     def get_concurrency_key(
@@ -706,6 +717,7 @@ def _link_tasks(graph: _DeclaredGraph, problems: list[ValidationProblem]) -> tup
     certain = {n: inferred.certain_writers for n, inferred in files.items()}
     tasks = apply_default_cache(replace(graph.workflow, tasks=tuple(tasks)), edges, graph.references, certain)
     tasks, all_edges = add_cleanup_edges(tasks, edges, writers, problems)
+    tasks, all_edges = add_environment_edges(tasks, all_edges, graph.numbers)
     owners = _find_list_owners(files)
     parsed = _map_by_spec(
         tasks, lambda n: _parse_task(n, tasks[n], graph, _parse_for_each(n, graph, owners), problems), problems
@@ -799,7 +811,7 @@ def _parse_task(
     task_refs, numbers = graph.references[n], graph.numbers
     spec, references, is_workerless = task.spec, task_refs.task, task.kind in WORKERLESS_KINDS
     is_plain = task.when is None and task.for_each is None and task.repeat is None and not task.data
-    is_constant = is_plain and references == NO_REFERENCES and not is_workerless
+    is_constant = is_plain and references == NO_REFERENCES and not is_workerless and not task.environment
     is_constant = is_constant and not any(TEMPLATE_OPEN in text for _, text in list_spec_templates(task.kind, spec, ()))
     if is_constant:
         spec = validate_spec(task.kind, spec, task.spec_path, problems)
@@ -810,7 +822,7 @@ def _parse_task(
         scheduling_key=task.scheduling_key,
         needs=(),
         spec=spec,
-        is_unresolved=references.is_deferred or references.attempt or is_workerless or _varies_by_attempt(task.policy),
+        is_unresolved=references.is_deferred or references.attempt or is_workerless or _varies_by_attempt(task),
         priority=task.priority,
         slots=task.slots,
         policy=task.policy,
@@ -822,6 +834,7 @@ def _parse_task(
     # Each item of a chained map reads the result of its own upstream item, and not that of the whole upstream map.
     followed = {graph.workflow.tasks[upstream].name for upstream in graph.files.by_task.get(n, _NO_FILES).followed}
     task_numbers = {name: numbers[name] for name in sorted((references.tasks | task_refs.items.tasks) - followed)}
+    task_numbers |= {task.environment: numbers[task.environment]} if task.environment else {}
     repeat = None if task.repeat is None else task.repeat.to_dict()
     data = split_map_data(task.data, () if task.for_each is None else task.for_each.variables, followed)
     return ParsedTask(plan, references, is_constant, task.when, task_numbers, for_each, repeat, data)
@@ -860,6 +873,7 @@ def _parse_for_each(n: int, graph: _DeclaredGraph, list_owners: Mapping[int, int
     return ParsedForEach(stored, graph.references[n].items, is_when_per_item)
 
 
-def _varies_by_attempt(policy: TaskPolicy) -> bool:
+def _varies_by_attempt(task: TaskSpec) -> bool:
     """Return whether the spec that is dispatched for a task may differ between attempts."""
-    return bool(policy.retry.change) or policy.repeats or policy.uses_events
+    policy = task.policy
+    return bool(policy.retry.change or task.environment) or policy.repeats or policy.uses_events

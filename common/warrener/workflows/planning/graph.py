@@ -8,6 +8,7 @@ dependency cycles, dependencies on cases that a switch does not have, and joins 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import partial, reduce
 from graphlib import TopologicalSorter
 from typing import Any, NamedTuple
@@ -174,7 +175,7 @@ def validate_finally_tasks(
     tasks: Sequence[TaskSpec], finally_tasks: Collection[str], edges: Sequence[TaskEdges]
 ) -> Iterator[ValidationProblem]:
     """Check that `finally` tasks depend only on each other, and that no other task depends on them."""
-    if finally_tasks and len(finally_tasks) == len(tasks):
+    if finally_tasks and all(task.policy.is_finally for task in tasks):
         yield ValidationProblem(("finally",), "all tasks are in finally; at least one must be a regular task")
     for task, task_edges in zip(tasks, edges, strict=True) if finally_tasks else ():
         is_finally = task.name in finally_tasks
@@ -443,6 +444,21 @@ def make_generator_edge_neutral(task: TaskSpec, edges: TaskEdges, numbers: Mappi
     ):
         return edges
     return {**edges, generator: ON_FINISHED}
+
+
+def add_environment_edges(
+    tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], numbers: Mapping[str, int]
+) -> tuple[list[TaskSpec], list[TaskEdges]]:
+    """Make jobs wait for the tasks that build their environments, without changing the result of any join."""
+    tasks, edges = [*tasks], [*edges]
+    for n, task in enumerate(tasks):
+        if not task.environment:
+            continue
+        if not edges[n] and task.policy.join is not JoinMode.ALL_SUCCEEDED:  # It would skip the job for this one edge.
+            policy = task.policy.model_copy(update={"join": JoinMode.ALL_SUCCEEDED})
+            tasks[n] = replace(task, spec=dict(task.spec), policy=policy)
+        edges[n] = {**edges[n], numbers[task.environment]: ON_FINISHED}
+    return tasks, edges
 
 
 def find_cycle_problems(tasks: Sequence[TaskSpec], needs: Sequence[Collection[int]]) -> list[ValidationProblem]:

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import TaskKind
+from warrener.core.task_kinds import TaskKind, is_environment_task
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, describe_value, format_problems
 from warrener.scheduling.joins import EdgeCondition
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, QUOTA_PREFIX, LimitUse
@@ -410,8 +410,12 @@ def _build_unresolved_spec(
     plan, references, params = task.plan, task.references, context["params"]
     # Such a spec stays unresolved, like one that varies by attempt, because the run may be resumed and end differently.
     uses_run_status = plan.policy.is_finally and (references.is_deferred or has_reader(extra.get("for_each", {})))
+    # The same holds for a job with an environment, which may be rebuilt in another directory.
+    builder = next(filter(is_environment_task, task.task_numbers), None)
     return {
-        "template": dict(plan.spec),
+        "template": {**plan.spec, "environment": f"{{{{ tasks['{builder}'].output }}}}"}
+        if builder
+        else dict(plan.spec),
         "task": plan.name,
         "kind": plan.kind.value,
         "task_numbers": dict(task.task_numbers),
@@ -423,7 +427,7 @@ def _build_unresolved_spec(
         },
         **({"attempt": True} if references.attempt or plan.policy.retry.change or plan.policy.repeats else {}),
         **({"attempt": True, "run_status": {}} if uses_run_status else {}),
-        **({"attempt": True, **task.data} if task.data else {}),
+        **({"attempt": True, **task.data} if task.data or builder else {}),
         **{name: value for name, value in extra.items() if value is not None},
     }
 

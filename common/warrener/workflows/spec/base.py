@@ -15,8 +15,8 @@ from warrener.workflows.templates import TEMPLATE_OPEN
 UNSUPPORTED_FIELDS = {
     "workflow": ("target",),
     "task": ("pool", "wait", "gang", "preemptible"),
-    "env": ("image", "modules", "conda", "packages", "requirements_file"),
-    "job": ("container", "containers", "image", "conda", "modules", "user"),
+    "env": (),
+    "job": ("containers", "image", "user"),
     "approve": ("by",),
 }
 """Planned fields that are not implemented yet. They are rejected, so that no workflow comes to rely on them."""
@@ -34,6 +34,7 @@ _MISPLACED_FIELD_MESSAGES = {
     "job": {
         "site": "'site' belongs in the task, next to job:",
         "setup": "can be set only in the targets file; see `warrener admin targets`",
+        "environment": "write pip, conda or container for software, and env for variables",
         "produced": "cannot be set; Warrener finds the inputs that other tasks produce",
         "secrets": "declare secrets in env, as in env: {KEY: secret://NAME}",
         "file_layout": "is set by Warrener; write the names in inputs and outputs",
@@ -43,7 +44,10 @@ _MISPLACED_FIELD_MESSAGES = {
         ),
         "code": "cannot be set per job; submit the code for all jobs with --dir",
     },
-    "env": {"site": "'site' belongs in the task, next to env:"},
+    "env": {
+        "site": "'site' belongs in the task, next to env:",
+        **dict.fromkeys(("init", "pinned"), "is set by Warrener"),
+    },
 }
 """Fields that are often written in the wrong place, each with a message that says where it belongs."""
 _REJECTED_FIELD_MESSAGES = {

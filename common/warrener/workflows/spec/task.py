@@ -62,6 +62,7 @@ from warrener.workflows.spec.data_fields import CacheField, TaskDataFieldsSpec
 from warrener.workflows.spec.external_jobs import EXTERNAL_FIELD, TOKEN_ARGUMENT, ExternalJobSpec
 from warrener.workflows.spec.params import ParamDeclarations
 from warrener.workflows.spec.placement import AffinitySpec, PreferenceList, RequirementList, SpreadSpec
+from warrener.workflows.spec.software import SoftwareSpec
 from warrener.workflows.spec.task_kinds import (
     EnvironmentTaskSpec,
     FunctionCallSpec,
@@ -192,7 +193,7 @@ class TaskDefaultsSpec(SpecModel):
     """Affinity: runs the task where other tasks of its run ran."""
 
 
-class WorkflowDefaultsSpec(TaskDefaultsSpec):
+class WorkflowDefaultsSpec(SoftwareSpec, TaskDefaultsSpec):
     """Default values for the fields of all tasks."""
 
     cache: CacheField = None
@@ -284,7 +285,7 @@ class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
     description: str = ""
     """A description of the task."""
     env: Annotated[Any, JsonSchemaTypeHint(EnvironmentTaskSpec)] = None
-    """An environment to build, or to reuse if it already exists."""
+    """An environment to build in advance."""
     stage: Annotated[Any, JsonSchemaTypeHint(Annotated[list[StageItemSpec | TemplateText], Field(min_length=1)])] = None
     """The files to stage in or out, in order."""
     job: Annotated[Any, JsonSchemaTypeHint(JobSpec)] = None
@@ -337,15 +338,19 @@ class TaskSpec:
     """Why the task is not cached, if the default would otherwise apply to it or to the tasks of its sub-workflow."""
     is_short_form: bool = False
     """Whether the task is a job whose fields are written directly on the task."""
+    environment: str = ""
+    """The name of the generated task that builds the job's software."""
+    source_path: JsonPath = ()
+    """For such a generated task, where its fields are written."""
 
     @property
     def task_path(self) -> JsonPath:
-        return ("publish",) if self.name == PUBLISH_TASK_NAME else ("tasks", self.name)
+        return ("publish",) if self.name == PUBLISH_TASK_NAME else self.source_path or ("tasks", self.name)
 
     @property
     def spec_path(self) -> JsonPath:
         """The location of the kind-specific fields in the definition as written."""
-        if self.is_short_form or self.name == PUBLISH_TASK_NAME:
+        if self.is_short_form or self.source_path or self.name == PUBLISH_TASK_NAME:
             return self.task_path
         args = self.spec.get("args")
         return (

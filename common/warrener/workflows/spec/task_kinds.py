@@ -40,21 +40,18 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import is_target_name
 from warrener.core.validation_messages import describe_value, format_name, has_scheme, suggest_name
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint, OneOrMany
-from warrener.environments.base import ENVIRONMENT_BUILDERS
 from warrener.messages.base import DigestText
-from warrener.plugins import PluginError
 from warrener.scheduling.retries import PositiveDuration
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
 from warrener.transfers.base import DirectoryCapableTransfer, WritableTransfer, load_transfer_class
 from warrener.workflows.spec.base import SpecModel
+from warrener.workflows.spec.software import SoftwareSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
 
 NON_TEMPLATE_FIELDS = frozenset(
     {
         "function",
         "once",
-        "manager",
-        "lock",
         "time",
         "application",
         "target",
@@ -228,7 +225,7 @@ DIRECTORY_FIELDS = frozenset({"directory", "directory_inode", "needs_directory",
 """The fields of job and stage specs that say where the workflow's files are. They do not change what a task does."""
 
 LITERAL_FIELDS = {
-    TaskKind.ENV: {"lock"},
+    TaskKind.ENV: {"target", "init", "pinned"},
     TaskKind.STAGE: {*DIRECTORY_FIELDS},
     TaskKind.JOB: {
         "files",
@@ -258,7 +255,6 @@ COMMAND_FIELDS: Final = ("argv", "shell", "application", "function")
 JOB_VARIABLES: Final = ("inputs", "outputs", "resources")
 """The fields of a job that the templates in its commands and environment variables can refer to."""
 
-_PYTHON_MINOR_VERSIONS = range(7, 31)
 _FUNCTION_PATTERN = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){1,8}")
 _JOB_FUNCTION_REGEX = r"^[^:/\x00-\x1f{]{1,255}:[\w.]+$"
 _ENV_NAME_REGEX = r"^[A-Za-z_][A-Za-z0-9_]{0,254}$"
@@ -377,53 +373,6 @@ def _validate_temporary(value: Any, info: ValidationInfo) -> tuple[str, ...]:
     if not isinstance(entries, (list, tuple)) or not all(isinstance(entry, str) for entry in entries):
         raise ValueError(f"expected true, or a list of names or paths of outputs, got {describe_value(value)}")
     return tuple(map(normalize_path, entries))
-
-
-def _validate_manager(name: str) -> str:
-    try:
-        ENVIRONMENT_BUILDERS.load(name)
-    except PluginError as error:
-        raise ValueError(str(error)) from error
-    return name
-
-
-def _validate_requirement(value: str, info: ValidationInfo) -> str:
-    if _is_unrendered(info, value) or "manager" not in info.data:  # An invalid manager has its own error.
-        return value
-    ENVIRONMENT_BUILDERS.load(info.data["manager"]).validate_requirement(value.strip())
-    return value.strip()
-
-
-def _validate_python_version(value: str, info: ValidationInfo) -> str:
-    if _is_unrendered(info, value):
-        return value
-    found = re.fullmatch(r"3(?:\.([0-9]{1,3})(?:\.[0-9]{1,3})?)?", value)
-    if found is None or (found[1] and int(found[1]) not in _PYTHON_MINOR_VERSIONS):
-        raise ValueError(f"{value[:40]!r} is not a Python version such as '3.11'")
-    return value
-
-
-class EnvironmentTaskSpec(TaskKindSpec):
-    """An environment to build or reuse, defined by a list of packages or by a lock file."""
-
-    manager: Annotated[str, StringConstraints(max_length=64), AfterValidator(_validate_manager)] = Field(
-        default="venv",
-        validate_default=True,
-        json_schema_extra=lambda schema: schema.update(enum=[*ENVIRONMENT_BUILDERS.list_names()]),
-    )
-    """The environment builder. Plug-ins can add others."""
-    requirements: tuple[Annotated[str, AfterValidator(_validate_requirement)], ...] = Field(
-        default=(), max_length=10_000
-    )
-    """The packages to install, such as `numpy==2.1.3`."""
-    lock: str | None = Field(default=None, max_length=MAX_FILES_BYTES)
-    """The text of a lock file (requirements with hashes). It overrides `requirements`, and is never a template."""
-    python: Annotated[str, AfterValidator(_validate_python_version)] | None = None
-    """The Python version in quotes, such as "3.11". The default is the worker's own version."""
-
-    def to_payload(self) -> dict[str, Json]:
-        # `manager` is always included, because it selects the builder.
-        return {"manager": self.manager, **super().to_payload()}
 
 
 class StageItemSpec(TaskKindSpec):
@@ -556,10 +505,11 @@ class EnvironmentTaskOutput(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
+    manager: str = "pip"
     path: str
     python: str | None = None
-    site_packages: str | None = None
     digest: str
+    details: dict[str, Any] = Field(default={})
 
 
 def _expand_shell(value: Any) -> Any:
@@ -652,11 +602,22 @@ class TargetSetupSpec(TaskKindSpec):
     """The settings for the target's plug-in."""
 
 
-class JobSpec(WorkflowDirectorySpec, JobCommandSpec):
+class EnvironmentTaskSpec(SoftwareSpec, TaskKindSpec):
+    """An environment to build in advance. Jobs do not need such a task, because they have the same fields."""
+
+    target: Annotated[str, AfterValidator(_validate_target_name)] | None = None
+    """The target at which it is built."""
+    init: SkipJsonSchema[tuple[str, ...]] = ()
+    """The target's shell lines from the targets file."""
+    pinned: SkipJsonSchema[tuple[str, ...]] = ()
+    """The packages of the task's previous result, if its run is resumed."""
+
+
+class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """A command to run in the run directory.
 
-    Some fields differ between a workflow file and a dispatch. In a workflow, `environment` is the name of an env task,
-    and in a dispatch it is that task's output. A workflow may name an `application` from the targets file instead of a
+    Some fields differ between a workflow file and a dispatch. A dispatch has the built `environment` instead of
+    `pip`, `conda` or `container`. A workflow may name an `application` from the targets file instead of a
     command. `argv` then holds the application's name until the run is planned, and the dispatch has the application's
     `argv` and `setup`. Only a dispatch has `secrets`, `setup` and `code`.
     """
@@ -677,8 +638,8 @@ class JobSpec(WorkflowDirectorySpec, JobCommandSpec):
     """Environment variables. The worker fills a variable that the workflow sets to `secret://NAME` from its secrets."""
     secrets: SkipJsonSchema[dict[EnvName, SecretReference]] = Field(default_factory=dict)
     """The variables from `env` that refer to secrets. A worker resolves only these; see `secrets.py`."""
-    environment: Annotated[EnvironmentTaskOutput | None, WithJsonSchema({"type": "string"})] = None
-    """The env task whose Python environment the job uses."""
+    environment: SkipJsonSchema[EnvironmentTaskOutput | None] = None
+    """The output of the task that has built the job's software."""
     files: dict[RelativePath, str] = Field(default_factory=dict)
     """Small text files that are written before the job starts. Templates in them are not rendered."""
     before: BeforeHookSpec | None = None
@@ -815,6 +776,8 @@ class SubWorkflowSpec(TaskKindSpec):
     params: dict[str, Json] = Field(default_factory=dict)
     digest: str = ""
     """The sub-workflow's digest. It is included so that the task's spec changes when the sub-workflow is revised."""
+    software: dict[str, Json] = Field(default={})
+    """The software that it inherits from `defaults`, which is included for the same reason."""
 
 
 class ApprovalInputSpec(TaskKindSpec):

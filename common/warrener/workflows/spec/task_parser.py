@@ -17,7 +17,7 @@ from pydantic import ValidationError
 
 from warrener.core import task_queues
 from warrener.core.json_utils import Json
-from warrener.core.task_kinds import MAP_GROUP_SUFFIX, SITE_BOUND_KINDS, TaskKind
+from warrener.core.task_kinds import GENERATED_TASK_PREFIX, MAP_GROUP_SUFFIX, SITE_BOUND_KINDS, TaskKind
 from warrener.core.task_queues import SITE_BOUND_QUEUES
 from warrener.core.validation_messages import (
     MAX_PROBLEMS,
@@ -44,7 +44,6 @@ from warrener.workflows.spec.external_jobs import EXTERNAL_FIELD, convert_to_cal
 from warrener.workflows.spec.job_forms import (
     JOB_FIELDS,
     flatten_files,
-    get_job_section,
     is_short_form,
     resolve_temporary,
     to_long_form,
@@ -97,8 +96,6 @@ class TaskKindSpecParser:
                 )
             )
             return None
-        if kind is TaskKind.JOB and "environment" in spec:
-            spec = self._resolve_environment(spec, (*path, "environment"))
         if kind is TaskKind.JOB and _is_task_list(spec.get("after"), self.raw_tasks):
             message = "after is a command that runs after the job's own; to wait for a task, write needs: [TASK, …]"
             self.problems.append(ValidationProblem((*path, "after"), message))
@@ -153,23 +150,6 @@ class TaskKindSpecParser:
             self.problems.append(ValidationProblem((*path, "resources", "time"), message))
         return spec, task.model_copy(update={"timeout": time})
 
-    def _resolve_environment(self, spec: dict[str, Json], path: JsonPath) -> dict[str, Json]:
-        """Replace the name of an env task with a template for its output, which makes the job depend on that task."""
-        name = spec["environment"]
-        other = self.raw_tasks.get(name) if isinstance(name, str) else None
-        if _is_env_task(other):
-            return {**spec, "environment": f"{{{{ tasks['{name}'].output }}}}"}
-        suggestion = suggest_name(name, (task for task, raw in self.raw_tasks.items() if _is_env_task(raw)))
-        is_task = isinstance(name, str) and name in self.raw_tasks
-        if is_task:
-            message = f"the task '{name}' is not an env task"
-        elif isinstance(name, str):
-            message = f"there is no task '{format_name(name)}'; environment must be the name of an env task"
-        else:
-            message = f"expected an env task's name, got {describe_value(name)}"
-        self.problems.append(ValidationProblem(path, message + suggestion))
-        return {field: value for field, value in spec.items() if field != "environment"}
-
     def _validate(self, kind: TaskKind, spec: dict[str, Json], path: JsonPath) -> bool:
         """Validate a section except for its templated values, and return whether it is valid."""
         try:
@@ -187,10 +167,6 @@ class TaskKindSpecParser:
         return True
 
 
-def _is_env_task(raw: Json) -> bool:
-    return isinstance(raw, dict) and "env" in raw and not is_short_form(raw)
-
-
 def _is_task_list(value: Json, raw_tasks: Mapping[str, Json]) -> bool:
     """Return whether a value is the name of a task, or a list of such names."""
     names = value if isinstance(value, list) else [value]
@@ -206,7 +182,7 @@ def _suggest_long_form(kind: TaskKind, raw: Json) -> str:
     if kind is TaskKind.CALL and isinstance(raw, str):
         return f"; write {{function: {format_name(raw)}}}"
     if kind is TaskKind.ENV and isinstance(raw, (str, list)):
-        return "; write {requirements: […]}"
+        return "; write {pip: […]}"
     return ""
 
 
@@ -255,6 +231,8 @@ class TaskParser:
         check_cpu_limit()
         path: JsonPath = ("tasks", name)
         validate_name(name, TASK_NAME_RULE, path, self.problems)
+        if name.startswith(GENERATED_TASK_PREFIX):
+            self.problems.append(ValidationProblem(path, "this name is reserved; choose another"))
         raw = self.raw_tasks[name]
         if len(self.problems) > MAX_PROBLEMS:
             return TaskSpec(name, TaskKind.CALL, SchedulingKey(task_queues.TaskQueue("")), {})
@@ -495,7 +473,7 @@ def _get_cache_key(raw: Json) -> str:
 def _get_task_queue(kind: TaskKind, spec: Mapping[str, Json]) -> task_queues.TaskQueue:
     if kind is TaskKind.CALL:
         return task_queues.get_app_queue(spec["function"].partition(".")[0])
-    return task_queues.get_job_queue(spec.get("target")) if kind is TaskKind.JOB else task_queues.TaskQueue(kind.value)
+    return task_queues.get_target_queue(kind, spec.get("target"))
 
 
 def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally: bool, **others: Any) -> TaskPolicy:
@@ -542,9 +520,7 @@ def _to_seconds(duration: timedelta | None) -> float | None:
     return None if duration is None else duration.total_seconds()
 
 
-def assign_sites(
-    tasks: tuple[TaskSpec, ...], site: str, raw_tasks: Mapping[str, Json], problems: list[ValidationProblem]
-) -> tuple[TaskSpec, ...]:
+def assign_sites(tasks: tuple[TaskSpec, ...], site: str, problems: list[ValidationProblem]) -> tuple[TaskSpec, ...]:
     """Return the tasks, with those that need the run directory pinned to the site that holds it.
 
     That site is `site`, or otherwise the first site that a stage task specifies.
@@ -558,9 +534,7 @@ def assign_sites(
     problems.extend(
         ValidationProblem((*task.task_path, "site"), message) for task in stages if task.scheduling_key.site != site
     )
-    tasks = tuple(_pin_to_site(site, tasks)) if site else tasks
-    problems.extend(_validate_environment_sites(tasks, raw_tasks))
-    return tasks
+    return tuple(_pin_to_site(site, tasks)) if site else tasks
 
 
 def _pin_to_site(site: str, tasks: Sequence[TaskSpec]) -> Iterator[TaskSpec]:
@@ -575,27 +549,3 @@ def _pin_to_site(site: str, tasks: Sequence[TaskSpec]) -> Iterator[TaskSpec]:
         if not key.site and key.task_queue in SITE_BOUND_QUEUES:
             key = key._replace(site=site)
         yield replace(task, scheduling_key=key, policy=policies[id(task.policy)])
-
-
-def _validate_environment_sites(
-    tasks: Sequence[TaskSpec], raw_tasks: Mapping[str, Json]
-) -> Iterator[ValidationProblem]:
-    """Yield a problem for each job whose environment may be built at another site.
-
-    The site of a named target is not known at this point.
-    """
-    built_at = {task.name: task.scheduling_key.site for task in tasks if task.kind is TaskKind.ENV}
-    for task in tasks:
-        site = task.scheduling_key.site
-        if (
-            task.kind is TaskKind.JOB
-            and "environment" in task.spec
-            and (site or task.scheduling_key.task_queue in SITE_BOUND_QUEUES)
-        ):
-            name = (get_job_section(raw_tasks[task.name]) or {})["environment"]
-            if built_at.get(name, site) != site:
-                message = (
-                    "an environment can be used only at the site where it is built; "
-                    f"give this job and '{name}' the same site"
-                )
-                yield ValidationProblem((*task.spec_path, "environment"), message)

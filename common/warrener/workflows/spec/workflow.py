@@ -34,9 +34,11 @@ from warrener.workflows.spec.base import (
 from warrener.workflows.spec.control_flow import Dependency
 from warrener.workflows.spec.data_fields import AwaitsField, TopicName, parse_awaits
 from warrener.workflows.spec.directory import MAX_SOURCE_PATHS, DirectoryPath, iter_mentioned_paths, to_wildcards
+from warrener.workflows.spec.environment_tasks import add_environment_tasks
 from warrener.workflows.spec.notify import NotifySpec
 from warrener.workflows.spec.params import ParamDeclarations, ParamSpec, apply_env_values, parse_params
 from warrener.workflows.spec.schedule import Calendars, ScheduleSpec
+from warrener.workflows.spec.software import SOFTWARE_FIELDS, merge_software
 from warrener.workflows.spec.task import (
     INHERITED_FIELD,
     ClassName,
@@ -48,7 +50,13 @@ from warrener.workflows.spec.task import (
     validate_submit_time_template,
 )
 from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, PublishSpec
-from warrener.workflows.spec.task_parser import TASK_NAME_RULE, TaskParser, assign_sites, parse_defaults
+from warrener.workflows.spec.task_parser import (
+    TASK_NAME_RULE,
+    TaskKindSpecParser,
+    TaskParser,
+    assign_sites,
+    parse_defaults,
+)
 from warrener.workflows.spec.triggers import DatasetFreshnessSpec, DatasetTriggerSpec
 
 if TYPE_CHECKING:
@@ -229,12 +237,16 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     groups = {name: group.max for name, group in header.groups.items()}
     if header.max_parallel is not None:
         groups[""] = header.max_parallel
-    defaults = parse_defaults(({"class": header.task_class} if header.task_class else {}) | header.defaults, problems)
+    others = {name: value for name, value in header.defaults.items() if name not in SOFTWARE_FIELDS}
+    if software := merge_software({}, header.defaults):
+        software = TaskKindSpecParser({}, problems).parse(TaskKind.ENV, software, ("defaults",)) or {}
+    defaults = parse_defaults(({"class": header.task_class} if header.task_class else {}) | others, problems)
     default_cache = defaults.pop("cache", None)  # It applies only to some tasks; see `default_cache.py`.
     parser = TaskParser(defaults, header.tasks, problems, frozenset(header.finally_tasks), groups, inherited)
     tasks = (*map(parser.parse, header.tasks), *_build_publish_task(header, problems))
-    tasks = assign_sites(tasks, header.site, header.tasks, problems)
+    tasks = assign_sites(tasks, header.site, problems)
     tasks = _apply_workflow_settings(header, tasks, inherited.zone, problems)
+    tasks = add_environment_tasks(tasks, software, problems)
     if sum(task.policy.generates_tasks for task in tasks) > MAX_GENERATOR_TASKS:
         message = (
             f"more than {MAX_GENERATOR_TASKS} tasks add other tasks, and each addition parses the whole workflow again"
@@ -304,8 +316,6 @@ def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) ->
 
 def _build_publish_task(header: WorkflowFieldsSpec, problems: list[ValidationProblem]) -> tuple[TaskSpec, ...]:
     """Return the stage task that delivers the workflow's `publish` entries, if it has any."""
-    if PUBLISH_TASK_NAME in header.tasks:
-        problems.append(ValidationProblem(("tasks", PUBLISH_TASK_NAME), "this name is reserved; choose another"))
     if header.publish is None or PUBLISH_TASK_NAME in header.tasks:
         return ()
     is_long = isinstance(header.publish, dict)

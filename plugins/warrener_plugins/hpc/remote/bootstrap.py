@@ -29,6 +29,7 @@ _SHIPPED_MODULES = {
         "core/shell_and_paths.py",
         "core/sizes.py",
         "environments/__init__.py",
+        "environments/agent.py",
         "environments/lifecycle.py",
         "fs/*.py",
         "maintenance/__init__.py",

@@ -50,9 +50,10 @@ class RemoteSiteCleaner:
         result = CleanupResult()
         for first in range(0, max(1, len(removals)), REMOVAL_BATCH_SIZE):
             batch = removals[first : first + REMOVAL_BATCH_SIZE]
-            statuses = self._fetch_statuses(
-                [removal.candidate.name for removal in batch]
-            )  # A run may have been retried since the scan.
+            names = [removal.candidate.name for removal in batch]
+            if any(removal.candidate.kind == "environment" for removal in batch):
+                names += self._call(list[str], "list_environment_users")
+            statuses = self._fetch_statuses(names)  # A run may have been retried since the scan.
             batch_result = self._call(CleanupResult, "remove", removals=list(map(asdict, batch)), statuses=statuses)
             result.removed += [removal for removal in batch if removal in batch_result.removed]
             result.errors = list(dict.fromkeys(result.errors + batch_result.errors))

@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from warrener.core.ids import RunId
+from warrener.environments.lifecycle import UNKNOWN_RUN
 from warrener.fs.cleanup_policy import CleanupCandidate, SelectedRemoval, SiteCleanupPolicy
 from warrener.fs.site_layout import SiteLayout
-from warrener.maintenance.site_cleanup import LocalSiteCleaner, list_run_entries
+from warrener.maintenance.site_cleanup import LocalSiteCleaner, list_environments, list_run_entries
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
 
 RunStatusMap = Mapping[RunId, tuple[float | None, bool] | None]
@@ -45,7 +46,10 @@ class _SiteCleanupRpcHandler:
         return self._cleaner.get_disk_bytes()
 
     async def list_runs(self) -> Any:
-        return list(list_run_entries(self._site))
+        return [*{*list_run_entries(self._site), *await self.list_environment_users()}]
+
+    async def list_environment_users(self) -> Any:
+        return [*{run for environment in list_environments(self._site) for run in environment.uses} - {UNKNOWN_RUN}]
 
     async def scan(self, retention: dict[str, Any], statuses: RunStatusMap) -> Any:
         self._statuses = statuses
@@ -63,5 +67,5 @@ class _SiteCleanupRpcHandler:
         return {
             run: _RunRetentionStatus(*status)
             for run in runs
-            if (status := self._statuses.get(run, _RunRetentionStatus())) is not None
+            if run != UNKNOWN_RUN and (status := self._statuses.get(run, _RunRetentionStatus())) is not None
         }

@@ -83,7 +83,7 @@ def clean_site(
     With `on_target`, clean the target on which this worker runs its jobs, which may have its own file system.
     """
     from warrener.fs.cleanup_policy import CleanupResult, select_removals
-    from warrener_services.job_submission.factory import create_provider
+    from warrener.worker.targets import create_provider
 
     if not (dry_run or yes) and (as_json or not sys.stdin.isatty()):
         raise InvalidRequestError("cannot ask for confirmation here: use --yes to delete, or --dry-run to preview")

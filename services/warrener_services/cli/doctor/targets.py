@@ -27,9 +27,10 @@ from warrener.scheduling.alerts import to_single_line
 from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobPostponed, Target
 from warrener.targets.provider import HOST_SUBJECT, TargetProvider, format_command_error
 from warrener.targets.shell_setup import wrap_with_setup
+from warrener.worker.targets import create_provider
 from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, TargetsConfig, TargetSpec, parse_targets_config
 from warrener_services.cli.formatting.terminal import print_stderr
-from warrener_services.job_submission.factory import create_provider, open_cross_site_stager
+from warrener_services.job_submission.factory import open_cross_site_stager
 
 _COMMAND_EXISTS_SCRIPT: Final = 'test -x "$(type -P "$0")" || { echo "there is no command $0" >&2; exit 1; }'
 

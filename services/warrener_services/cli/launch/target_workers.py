@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger(__name__)
 
+_BUILD_SLOTS = 2
+"""How many environments are built at once. A login node is shared with other users."""
 _POLL_S = 0.5
 _RESTART_DELAY_S = 60.0
 _CHECK_TIMEOUT_S = 90.0
@@ -206,6 +208,7 @@ class TargetWorkers:
                 marker.unlink(missing_ok=True)
 
     async def _run_workers(self, name: str, target: _RunningTarget) -> None:
+        from warrener_services.env_setup import __main__ as env_setup
         from warrener_services.job_submission import __main__ as job_submission
 
         values = self._read(name)
@@ -220,7 +223,13 @@ class TargetWorkers:
             target.executor = executor
             READY_CALLBACK.set((self._directory / f"{name}.busy").touch)
 
-        await job_submission.run(settings, on_executor=set_executor)
+        builder = {"worker": f"env-{values['worker'].removeprefix('job-')}", "slots": _BUILD_SLOTS}
+        try:
+            async with asyncio.TaskGroup() as workers:
+                workers.create_task(job_submission.run(settings, on_executor=set_executor))
+                workers.create_task(env_setup.run(self._build_settings(values | builder)))
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
 
     async def _list_active(self) -> set[str]:
         return await self._store.read(lambda tx: tx.runs.list_active_targets())
@@ -251,7 +260,7 @@ async def _check_target(settings: Settings) -> dict[str, Any]:
     Raises:
         InvalidSettingsError: If the target cannot be used.
     """
-    from warrener_services.job_submission.factory import create_provider
+    from warrener.worker.targets import create_provider
 
     prefix = f"cannot use the target {settings.target}"
     try:

@@ -1,1 +1,1 @@
-"""The built-in environment builder, which creates Python virtual environments."""
+"""The built-in environment builders."""

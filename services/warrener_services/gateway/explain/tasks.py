@@ -508,7 +508,7 @@ def _can_serve_queue(worker: WorkerView, task_queue: str) -> bool:
 
 def _describe_queue(task: TaskRow) -> str:
     _, _, app = task.task_queue.partition(".")
-    if app and task.kind == TaskKind.JOB:
+    if app and task.kind in (TaskKind.JOB, TaskKind.ENV):
         return f"target {app.replace(ACCOUNT_SEPARATOR, ' with the account ', 1)}"
     return f"app {app}" if app else f"kind {task.kind}"
 

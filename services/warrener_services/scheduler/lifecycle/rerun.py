@@ -29,6 +29,7 @@ from warrener.scheduling.joins import ON_EACH, ON_STARTED, DependencyVerdict, Ed
 from warrener.workflows.planning.revision import group_generated_tasks
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets
+from warrener_services.scheduler.lifecycle.environments import prepare_environments_for_rerun
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.loops import reset_iterations
 from warrener_services.scheduler.lifecycle.map_item_readers import is_reader
@@ -397,6 +398,7 @@ def reopen_tasks(
     _restore_unresolved_specs(tick, run, [rows[n] for n in sorted(downstream) if not rows[n].templated], numbers)
     mark_reopened_tasks(run, (rows[n] for n in rerun - overrides.keys()))
     _reset_resume_points(tick, graph, rerun, discarded)
+    rerun |= prepare_environments_for_rerun(tick, run, rows, rerun - overrides.keys() - dropped_items)
     _remove_from_run_counts(run, rows, rerun)
     _reactivate_run(tick, run)
     if not keeps_outcome:

@@ -33,6 +33,7 @@ from warrener.workflows.planning.unresolved_spec import (
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.child_runs import cancel_child, start_child_run
+from warrener_services.scheduler.lifecycle.environments import check_environment
 from warrener_services.scheduler.lifecycle.maps import (
     advance_maps,
     close_map,
@@ -316,7 +317,9 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
         )
         return False
     has_waited = tick.state.maps.get(row.ref) is not None  # The map is already open if an operator is retrying it.
-    if not has_waited and not check_awaits(tick, row, unresolved_spec, results):
+    if not has_waited and not (
+        check_environment(tick, row, results) and check_awaits(tick, row, unresolved_spec, results)
+    ):
         return False
     if "for_each" in unresolved_spec or row.kind == TaskKind.SWITCH:
         if has_waited or check_delay_and_approval(tick, row):

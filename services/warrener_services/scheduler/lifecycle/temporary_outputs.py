@@ -38,6 +38,7 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec, resolve_spec
+from warrener_services.scheduler.lifecycle.environments import load_environment_task
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.maps import get_map_row
 from warrener_services.scheduler.state.runs import TemporaryFileGraph
@@ -92,6 +93,10 @@ def _wait_for(tick: Tick, files: _RunFiles, row: TaskRow, producers: Sequence[Ta
         _request_rerun(tick, row, changed)
         return
     if files.run.rerun_pending:  # The rerun may replace the producers, and would wait for new helpers.
+        _postpone(tick, row, None)
+        return
+    builders = (load_environment_task(tick, producer) for producer in producers)
+    if any(builder is not None and builder.state not in FINAL_TASK_STATES for builder in builders):
         _postpone(tick, row, None)
         return
     helpers = [files.get_helper(producer) for producer in producers]

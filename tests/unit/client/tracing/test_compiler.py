@@ -148,17 +148,17 @@ def test_options_become_fields() -> None:
             target_options={"partition": "long"},
             env={"A": "secret://a", "DAY": day},
             secrets={"KEY": "key"},
-            requirements=["tqdm==4.66.0"],
+            pip=["tqdm==4.66.0"],
             inputs="in/{value}.csv",
             outputs={"out": "out/{value:%Y}.csv"},
             wait_for=["https://example.org/{value}", File("new/{value}", timeout="1h")],
         )
         configured(day)
-        add.options(outputs="sum.txt", retries=None, requirements=["tqdm==4.66.0"])(1)
+        add.options(outputs="sum.txt", retries=None, pip=["tqdm==4.66.0"])(1)
 
     tasks = compile_body(body, defaults={"retries": 2})["tasks"]
     day, job = "{{ params['day'] }}", tasks["echo"].pop("job")
-    assert [*tasks] == ["environment", "echo", "add"]
+    assert [*tasks] == ["echo", "add"]
     assert tasks["echo"] == {
         "retry": {"count": 2, "delay": 5},
         "timeout": "1h",
@@ -176,7 +176,7 @@ def test_options_become_fields() -> None:
     )
     assert job["inputs"] == [f"in/{day}.csv", f"new/{day}"]
     assert job["outputs"] == ["out/{{ (params['day'] | date('%Y')) }}.csv"]
-    assert job["environment"] == tasks["add"]["job"]["environment"] == "environment"
+    assert job["pip"] == tasks["add"]["job"]["pip"] == ["tqdm==4.66.0"]
     assert (tasks["add"]["cache"], tasks["add"].get("retry")) == (False, None)
 
 

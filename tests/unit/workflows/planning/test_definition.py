@@ -63,7 +63,7 @@ WEATHER = {
     "params": {"year": 2012, "title": {"type": "string", "description": "Above the plot."}},
     "defaults": {"retry": {"count": 3, "delay": "1m"}, "timeout": "10m", "priority": 5},
     "tasks": {
-        "python": {"env": {"manager": "venv", "requirements": ["matplotlib==3.9.4"], "python": "3.11"}},
+        "python": {"env": {"pip": {"packages": ["matplotlib==3.9.4"], "python": "3.11"}}},
         "table": {
             "needs": ["python"],
             "stage": [
@@ -80,7 +80,7 @@ WEATHER = {
             "job": {
                 "argv": ["python", "plot.py", "--year", "{{ params.year }}"],
                 "env": {"KEY": "{{ params.title }}", "TOKEN": "secret://name", "N": 3, "DEBUG": True},
-                "environment": "python",
+                "pip": ["numpy"],
                 "files": {"plot.py": "print(f'{{1}}')"},
             },
         },
@@ -106,14 +106,21 @@ def test_example_workflow_is_planned():
     assert planned.name == "seattle-weather"
     assert planned.version == "1"
     assert planned.params == {"year": 2012, "title": "Rain"}
-    python, table, plot, shell, thumb = planned.tasks
-    assert [task.n for task in planned.tasks] == [0, 1, 2, 3, 4]
-    assert [task.scheduling_key.task_queue for task in planned.tasks] == ["env", "stage", "job", "job", "call.images"]
-    assert [task.needs for task in planned.tasks] == [(), (0,), (0, 1), (), (2,)]
-    assert [task.is_unresolved for task in planned.tasks] == [False, False, True, False, True]
-    assert [task.priority for task in planned.tasks] == [5, 5, 6, 5, 5]
+    python, table, plot, shell, thumb, _ = planned.tasks
+    assert [task.n for task in planned.tasks] == [0, 1, 2, 3, 4, 5]
+    assert [task.scheduling_key.task_queue for task in planned.tasks] == [
+        "env",
+        "stage",
+        "job",
+        "job",
+        "call.images",
+        "env",
+    ]
+    assert [task.needs for task in planned.tasks] == [(), (0,), (1, 5), (), (2,), ()]
+    assert [task.is_unresolved for task in planned.tasks] == [False, False, True, False, True, False]
+    assert [task.priority for task in planned.tasks] == [5, 5, 6, 5, 5, 6]
     assert (plot.slots, python.slots) == (2, 1)
-    assert python.spec == {"manager": "venv", "requirements": ["matplotlib==3.9.4"], "python": "3.11"}
+    assert python.spec == {"pip": {"packages": ["matplotlib==3.9.4"], "python": "3.11"}}
     assert table.spec["items"][1] == {"from": "out/plot.png", "to": "file:results/2012.png"}
     assert shell.spec == {
         "argv": ["bash", "-e", "-u", "-o", "pipefail", "-c", 'echo "$RUN" ${#RUN}'],
@@ -128,12 +135,12 @@ def test_example_workflow_is_planned():
 
 
 def test_planned_specs_validate_against_worker_models():
-    python, table, plot, shell, thumb = WorkflowDefinition.parse(WEATHER).plan({"title": "Rain"}, run=RUN).tasks
-    assert EnvironmentTaskSpec.model_validate(python.spec).python == "3.11"
+    python, table, plot, shell, thumb, _ = WorkflowDefinition.parse(WEATHER).plan({"title": "Rain"}, run=RUN).tasks
+    assert EnvironmentTaskSpec.model_validate(python.spec).pip.python == "3.11"
     first, second = StageTaskSpec.model_validate(table.spec).items
     assert (first.source, first.is_incoming, second.is_incoming) == ("https://host/x.csv", True, False)
     assert JobSpec.model_validate(shell.spec).argv[0] == "bash"
-    job = JobSpec.model_validate(with_outputs(plot.spec, {"python": BUILT}))
+    job = JobSpec.model_validate(with_outputs(plot.spec, dict.fromkeys(plot.spec["task_numbers"], BUILT)))
     assert job.argv == ("python", "plot.py", "--year", "2012")
     assert job.env == {"KEY": "Rain", "N": "3", "DEBUG": "true"}
     assert job.secrets == {"TOKEN": "secret://name"}
@@ -146,9 +153,11 @@ def test_planned_specs_validate_against_worker_models():
 
 def test_unresolved_spec_survives_json_round_trip():
     plot = WorkflowDefinition.parse(WEATHER).plan({"title": "Rain"}, run=RUN).tasks[2]
-    assert plot.spec["task_numbers"] == {"python": 0}
+    assert plot.spec["task_numbers"] == {"warrener.pip-9ed5155cb3": 5}
     stored = json.loads(json.dumps(plot.spec))
-    assert with_outputs(stored, {"python": BUILT}) == with_outputs(plot.spec, {"python": BUILT})
+    assert with_outputs(stored, {"warrener.pip-9ed5155cb3": BUILT}) == with_outputs(
+        plot.spec, {"warrener.pip-9ed5155cb3": BUILT}
+    )
 
 
 def test_parameter_value_is_never_rendered_as_template():
@@ -236,7 +245,7 @@ def test_all_problems_are_reported_together():
         ({"job": {"argv": ["a"], "files": {"x": "y" * 300_000}}}, "more than 256 KiB"),
         ({"job": {"argv": ["a"], "env": {"A B": "y"}}}, "tasks.t.job.env.A B"),
         ({"job": ["a"]}, "tasks.t.job: expected a mapping, got a list"),
-        ({"job": {"argv": ["a"], "container": "x"}}, "tasks.t.job.container: 'container' is not supported yet"),
+        ({"job": {"argv": ["a"], "user": "x"}}, "tasks.t.job.user: 'user' is not supported yet"),
         ({"job": {"argv": ["a"], "limits": "x"}}, "'limits'; write limits: [NAME] in the task, next to job:"),
         ({**JOB, "if": "true"}, "tasks.t.if: unknown field 'if'; write when: EXPRESSION in a task"),
         ({**JOB, "loop": ["a"]}, "tasks.t.loop: unknown field 'loop'; write for_each: [ITEM, …] in a task"),
@@ -264,10 +273,10 @@ def test_all_problems_are_reported_together():
         ({"stage": [{"from": "https://a", "to": "b", "sha256": "x"}]}, "64 characters of 0-9 and a-f"),
         ({"stage": [{"from": "b", "to": "file:x", "sha256": "a" * 64}]}, "remove it for outgoing ones"),
         ({"stage": [{"frm": "https://a", "to": "b", "from": "x:y"}]}, "unknown field 'frm'; did you mean 'from'?"),
-        ({"env": {"manager": "conda"}}, "tasks.t.env.manager: No environment builder named 'conda' is installed"),
-        ({"env": {"requirements": ["--index-url=x"]}}, "options do not belong here"),
-        ({"env": {"python": 3.11}}, "tasks.t.env.python: expected text, got the number 3.11 (put it in quotes)"),
-        ({"env": {"python": "latest"}}, "not a Python version such as '3.11'"),
+        ({"env": {"packages": {"spack": ["a"]}}}, "env.packages: No environment builder named 'spack' is installed"),
+        ({"env": {"pip": ["--index-url=x"]}}, "options do not belong here"),
+        ({"env": {"pip": {"python": 3.11}}}, "env.pip.python: expected text, got the number 3.11 (put it in quotes)"),
+        ({"env": {"pip": {"python": "latest"}}}, "not a Python version such as '3.11'"),
         ({"call": {"function": "thumb"}}, ("tasks.t.call.function: 'thumb' is not a valid function name; "
 "write APP.NAME, such as images.thumbnail")),
         ({"call": {"function": "{{ params.x }}.y"}}, "is not a valid function name"),
@@ -298,10 +307,7 @@ def test_all_problems_are_reported_together():
         ({"job": {"shell": ""}}, "expected the text of a script"),
         ({"job": {"argv": ["{% if x %}"]}}, "tasks.t.job.argv[0]: statements such as {% for %}"),
         ({"job": {"argv": ["{{ foo }}"]}}, "tasks.t.job.argv[0]: unknown name 'foo'"),
-        ({"job": {"argv": ["x"], "environment": "tt"}}, ("environment: there is no task 'tt'; "
-"environment must be the name of")),
-        ({"job": {"argv": ["x"], "environment": "t"}}, "tasks.t.job.environment: the task 't' is not an env task"),
-        ({"job": {"argv": ["x"], "environment": {}}}, "environment: expected an env task's name, got a mapping"),
+        ({"job": {"argv": ["x"], "environment": {}}}, "environment: write pip, conda or container"),
         ({"job": "echo hi"}, 'expected a mapping, got the text \'echo hi\'; write {shell: "echo hi"}'),
         ({"job": {"command": "ls", "argv": ["a"]}}, "unknown field 'command'; write shell: SCRIPT or argv: [PROGRAM"),
         ({**JOB, "depends_on": ["u"]}, "tasks.t.depends_on: unknown field 'depends_on'; write needs: [TASK, …]"),
@@ -312,9 +318,9 @@ def test_all_problems_are_reported_together():
         ({"stage": [{"from": "gopher://b/k", "to": "y"}]}, ("staging supports file:, http:, https:, scp:, sftp:, "
 "not gopher:")),
         ({"stage": [{"from": "y", "to": "https://a/b"}]}, "https: supports only downloads; upload with a scheme"),
-        ({"env": {"requirements": ["pandas=="]}}, "'pandas==' is not a requirement such as numpy==2.1.3"),
-        ({"env": {"requirements": ["not a package!"]}}, "'not a package!' is not a requirement"),
-        ({"env": {"python": "2.7"}}, "'2.7' is not a Python version such as '3.11'"),
+        ({"env": {"pip": ["pandas=="]}}, "'pandas==' is not a requirement such as numpy==2.1.3"),
+        ({"env": {"pip": ["not a package!"]}}, "'not a package!' is not a requirement"),
+        ({"env": {"pip": {"python": "2.7"}}}, "'2.7' is not a Python version such as '3.11'"),
         ({"call": {"function": "a.b", "args": {"x": "{{ 99999999999999999999 }}"}}}, "between -2^63 and 2^63"),
         ({"job": {"argv": ["a\0"]}}, "text cannot contain the character NUL"),
         ({"job": {"argv": [float("nan")]}}, "a number must be finite"),
@@ -356,7 +362,7 @@ def test_invalid_top_level_field_has_clear_error_message(top, description):
     ],
 )  # fmt: skip
 def test_pep_508_requirements_are_accepted(requirement):
-    assert plan({"t": {"env": {"requirements": [requirement]}}}).tasks[0].spec["requirements"] == [requirement]
+    assert plan({"t": {"env": {"pip": [requirement]}}}).tasks[0].spec["pip"]["packages"] == [requirement]
 
 
 CALL = {"call": {"function": "a.b"}}
@@ -618,9 +624,9 @@ FIELD = st.sampled_from(
         "function",
         "args",
         "once",
-        "environment",
+        "conda",
         "files",
-        "requirements",
+        "pip",
         "lock",
         "python",
         "type",

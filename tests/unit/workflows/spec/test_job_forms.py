@@ -76,7 +76,7 @@ def test_both_forms_give_the_same_job() -> None:
         ("shell: ls\n    inputs: a\n    outputs: '{{ inputs }}'", "6: tasks.t.outputs: unknown name 'inputs'"),
         ("shell: ls\n    before: {shell: 'eval {{ run.id }}'}", "5: tasks.t.before.shell: {{ run.id }} would be run"),
         ("shell: ls {{ params.key }}", "4: tasks.t.shell: params.key is a secret"),
-        ("env: {python: '{{ params.key }}'}", "4: tasks.t.env.python: params.key is a secret"),
+        ("env: {pip: ['{{ params.key }}']}", "4: tasks.t.env.pip[0]: params.key is a secret"),
         ("inputs: '*.a'\n    argv: [ls, '{{ inputs }}']", "5: tasks.t.argv[1]: the input '*.a' is a pattern"),
         ("inputs: '*.a'\n    shell: ls --in={{ inputs }}", "the input '*.a' is a pattern"),
         ("inputs: '*.a'\n    shell: ls {{ inputs | length }}", "the input '*.a' is a pattern"),
@@ -176,7 +176,7 @@ def test_fields_can_be_updated_in_either_form(task: Any, fields: Any, expected: 
     ("task", "is_valid"),
     [
         ({"shell": "ls", "env": {"A": "1"}, "inputs": {"a": "x", "b": ["y"]}, "outputs": "z"}, True),
-        ({"env": {"requirements": ["numpy"]}}, True),
+        ({"env": {"pip": ["numpy"]}}, True),
         ({"env": {"A": "1"}}, False),
         ({"shell": "ls", "argv": ["ls"]}, False),
         ({"shell": "ls", "call": {"function": "a.b"}}, False),

@@ -22,7 +22,7 @@ SCHEMA = build_json_schema()
 VALIDATOR = Draft202012Validator(SCHEMA)
 
 SECTIONS = {
-    "env": ["{}", "{requirements: [a==1], python: '3.11'}", "{lock: 'a==1 --hash=sha256:0'}"],
+    "env": ["{}", "{pip: {packages: [a==1], python: '3.11'}}", "{conda: [a=1], pip: [b]}"],
     "stage": ["[{from: 'https://h/x', to: x}, {from: x, to: 'file:y'}]"],
     "job": [
         "{argv: [a, 1, true, '{{ params.p }}'], env: {A: 1}, files: {a: b}}",

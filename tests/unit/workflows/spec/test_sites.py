@@ -13,8 +13,6 @@ from warrener.workflows.spec.workflow import parse_workflow_spec
 
 STAGE = {"stage": [{"from": "x", "to": "file:/y"}]}
 JOB = {"job": {"argv": ["x"]}}
-ENV = {"env": {"requirements": []}}
-IN_ENV = {"job": {"argv": ["x"], "environment": "a"}}
 
 
 def test_run_site_applies_to_all_tasks_that_share_run_directory() -> None:
@@ -35,8 +33,6 @@ def test_run_site_applies_to_all_tasks_that_share_run_directory() -> None:
 
 @pytest.mark.parametrize(("top", "tasks", "description"), [
     ({"site": "east"}, {"a": STAGE | {"site": "west"}}, "staging must run at site east"),
-    ({}, {"a": ENV, "b": IN_ENV | {"site": "west"}}, "give this job and 'a' the same site"),
-    ({}, {"a": ENV | {"site": "west"}, "b": IN_ENV}, "give this job and 'a' the same site"),
     ({}, {"a": {"call": {"function": "app.f"}, "site": "west"}}, "allowed only for env, stage and job"),
     ({}, {"a": JOB | {"site": "l@job"}}, "expected the name of a site"),
     ({"site": ["a"]}, {"a": JOB}, "expected the name of a site"),

@@ -17,6 +17,7 @@ from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.workflows.loader import inline_files
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.spec.software import SOFTWARE_FIELDS
 from warrener.workflows.spec.task import TaskFieldsSpec
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener.workflows.spec.workflow import WorkflowFieldsSpec
@@ -27,7 +28,6 @@ TEMPLATE = "{{ params.undeclared }}"
 JOB = {
     "argv": ["a"],
     "env": {"A": "a"},
-    "environment": "build",
     "files": {"f": "a"},
     "inputs": ["i"],
     "outputs": ["o"],
@@ -44,7 +44,7 @@ AWAITS = [
     {"file": "/a", "done": "a", "site": "a"}, {"http": "https://example.org"},
 ]  # fmt: skip
 TASKS: dict[str, Any] = {
-    "build": {"env": {"requirements": ["a"], "lock": "a", "python": "3.11", "manager": "venv"}},
+    "build": {"env": {"pip": {"packages": ["a"], "python": "3.11"}}},
     "fetch": {"stage": [{"from": "file:/a", "to": "a", "sha256": "0" * 64}], "site": "a"},
     "job": {"job": JOB, "cache": {"key": "a", "scope": "task"}, "on_site_lost": "fail"},
     "application": {
@@ -138,7 +138,7 @@ def test_sample_workflow_covers_every_text_field() -> None:
         "generates_tasks",
     }
     set_by_warrener = {name for name, field in JobSpec.model_fields.items() if SkipJsonSchema() in field.metadata}
-    assert fields - used - without_text - set_by_warrener == {"description", "external"}
+    assert fields - used - without_text - set_by_warrener == {"description", "external", *SOFTWARE_FIELDS}
 
 
 def test_template_is_compiled_or_rejected_in_every_field() -> None:

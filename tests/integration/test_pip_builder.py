@@ -14,13 +14,14 @@ from typing import Any
 import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.environments.base import EnvironmentRequest
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
-from warrener_services.env_setup.builders.venv import InstallerChoice, VenvBuilder
-from warrener_services.env_setup.store import BuiltEnvironment, EnvironmentStore
+from warrener_plugins.testing.environment_builders import open_local_host
+from warrener_services.env_setup.builders.pip import InstallerChoice, PipBuilder
+from warrener_services.env_setup.store import BuiltEnvironment, get_or_build
 
 LOCK = "six==1.16.0 --hash=sha256:8abb2f1d86890a2dfb989f9a77cfcfd3e47c2a354b01111771326f8aa26e0254\n"
-SIX = EnvironmentTaskSpec.model_validate({"requirements": ["six==1.16.0"]})
+SIX = EnvironmentTaskSpec.model_validate({"pip": ["six==1.16.0"]})
+SITE_PACKAGES = f"lib/python3.{sys.version_info.minor}/site-packages"
 BUILDERS: tuple[InstallerChoice, ...] = ("uv", "pip")
 
 
@@ -44,24 +45,24 @@ class BuildOutput:
 class Venvs:
     """A site's environments, built by a venv builder with the given options."""
 
-    def __init__(self, envs: Path, **options: Any) -> None:
-        self._store, self._builder = EnvironmentStore(envs), VenvBuilder(**options)
+    def __init__(self, envs: Path, installer: InstallerChoice) -> None:
+        self._envs, self._builder = envs, PipBuilder(installer)
 
     async def build(self, spec: EnvironmentTaskSpec, *, log: BuildOutput) -> BuiltEnvironment:
-        request = EnvironmentRequest(spec.manager, spec.requirements, spec.lock, spec.python)
-        return await self._store.get_or_build(self._builder, request, log=log)
+        async with open_local_host(self._envs, log) as host:
+            host.environ = {**host.environ, "WARRENER_BROKER": "amqp://u:s3cr3t@h/"}
+            return await get_or_build(self._builder, spec.to_request(), host)
 
 
 @pytest.fixture(params=BUILDERS)
 def venvs(request: pytest.FixtureRequest, tmp_path: Path) -> Venvs:
-    environ = {**os.environ, "WARRENER_BROKER": "amqp://u:s3cr3t@h/"}
-    return Venvs(tmp_path / "envs", environ=environ, installer=request.param)
+    return Venvs(tmp_path / "envs", request.param)
 
 
 @pytest.fixture
 def uv(tmp_path: Path) -> Venvs:
     """Provide only the uv builder, for tests of code that all installers share. pip takes seconds per venv."""
-    return Venvs(tmp_path / "envs", environ={**os.environ, "WARRENER_BROKER": "amqp://u:s3cr3t@h/"})
+    return Venvs(tmp_path / "envs", "uv")
 
 
 def run(*argv: object) -> str:
@@ -102,12 +103,9 @@ async def test_environment_has_its_packages_and_is_reused(venvs: Venvs) -> None:
     received = BuildOutput()
     built = await venvs.build(SIX, log=received)
     assert not built.reused
-    assert run(built.python, "-c", "import six; print(six.__file__)").startswith(str(built.site_packages))
-    assert built.path.name == built.digest[:32]
+    assert run(built.python, "-c", "import six; print(six.__file__)").startswith(str(built.path / SITE_PACKAGES))
     assert any("six" in line for line in received.lines)
-    again = await venvs.build(
-        EnvironmentTaskSpec.model_validate({"requirements": (" six==1.16.0 ",), "manager": "venv"}), log=received
-    )
+    again = await venvs.build(EnvironmentTaskSpec.model_validate({"pip": (" six==1.16.0 ",)}), log=received)
     assert again.reused
     assert (again.path, again.digest) == (built.path, built.digest)
 
@@ -116,7 +114,7 @@ async def test_damaged_environment_is_rebuilt_and_reason_is_logged(uv: Venvs) ->
     received = BuildOutput()
     built = await uv.build(SIX, log=received)
     assert (await uv.build(SIX, log=received)).reused
-    (built.site_packages / "six.py").unlink()
+    (built.path / SITE_PACKAGES / "six.py").unlink()
     assert not (await uv.build(SIX, log=received)).reused
     assert any("six.py is missing" in line for line in received.lines)
     assert run(built.python, "-c", "import six; print(six.__version__)") == "1.16.0"
@@ -125,8 +123,8 @@ async def test_damaged_environment_is_rebuilt_and_reason_is_logged(uv: Venvs) ->
 
 async def test_files_added_by_job_do_not_trigger_rebuild(uv: Venvs) -> None:
     built = await uv.build(SIX, log=BuildOutput())
-    (built.site_packages / "more.py").write_text("")
-    (built.site_packages / "six.py").touch()
+    (built.path / SITE_PACKAGES / "more.py").write_text("")
+    (built.path / SITE_PACKAGES / "six.py").touch()
     run(built.python, "-c", "import more, six")
     assert (await uv.build(SIX, log=BuildOutput())).reused
 
@@ -153,7 +151,7 @@ async def test_concurrent_builds_build_once(uv: Venvs) -> None:
 async def test_failed_build_reports_reason_and_leaves_no_files(venvs: Venvs, tmp_path: Path) -> None:
     requirement = package(tmp_path / "broken", "sys.exit('no compiler for rabbits')")
     with pytest.raises(TaskFailedError, match="no compiler for rabbits") as failed:
-        await venvs.build(EnvironmentTaskSpec.model_validate({"requirements": [requirement]}), log=BuildOutput())
+        await venvs.build(EnvironmentTaskSpec.model_validate({"pip": [requirement]}), log=BuildOutput())
     assert failed.value.cause is FailureCause.ENV
     assert list_environments(tmp_path / "envs") == []
 
@@ -162,22 +160,24 @@ async def test_build_does_not_see_worker_secrets(uv: Venvs, tmp_path: Path) -> N
     requirement = package(
         tmp_path / "curious", "open(os.path.join(os.path.dirname(__file__), 'seen'), 'w').write(str(dict(os.environ)))"
     )
-    await uv.build(EnvironmentTaskSpec.model_validate({"requirements": [requirement]}), log=BuildOutput())
+    await uv.build(EnvironmentTaskSpec.model_validate({"pip": [requirement]}), log=BuildOutput())
     seen = (tmp_path / "curious/seen").read_text()
     assert "UV_SYSTEM_CERTS" in seen
     assert "s3cr3t" not in seen
 
 
 async def test_lock_with_hashes_requires_hash_for_every_package(uv: Venvs, tmp_path: Path) -> None:
-    assert not (await uv.build(EnvironmentTaskSpec.model_validate({"lock": LOCK}), log=BuildOutput())).reused
+    assert not (await uv.build(EnvironmentTaskSpec.model_validate({"pip": {"text": LOCK}}), log=BuildOutput())).reused
     with pytest.raises(TaskFailedError, match=r"(?i)hash"):
-        await uv.build(EnvironmentTaskSpec.model_validate({"lock": LOCK + "idna==3.10\n"}), log=BuildOutput())
+        await uv.build(EnvironmentTaskSpec.model_validate({"pip": {"text": LOCK + "idna==3.10\n"}}), log=BuildOutput())
     assert len(list_environments(tmp_path / "envs")) == 1
 
 
 async def test_wrong_hash_in_lock_fails_build(venvs: Venvs, tmp_path: Path) -> None:
     with pytest.raises(TaskFailedError, match=r"(?i)hash"):
-        await venvs.build(EnvironmentTaskSpec.model_validate({"lock": LOCK.replace("8abb", "0000")}), log=BuildOutput())
+        await venvs.build(
+            EnvironmentTaskSpec.model_validate({"pip": {"text": LOCK.replace("8abb", "0000")}}), log=BuildOutput()
+        )
     assert list_environments(tmp_path / "envs") == []
 
 
@@ -188,7 +188,7 @@ async def test_cancelled_build_leaves_no_processes_or_files(venvs: Venvs, tmp_pa
         tmp_path / "slow", f"open({str(begun)!r}, 'w').write(str(os.getpid()))\nimport time\ntime.sleep(60)"
     )
     building = asyncio.create_task(
-        venvs.build(EnvironmentTaskSpec.model_validate({"requirements": [requirement]}), log=BuildOutput())
+        venvs.build(EnvironmentTaskSpec.model_validate({"pip": [requirement]}), log=BuildOutput())
     )
     backend = int(await asyncio.to_thread(begun.read_text))
     building.cancel()
@@ -214,12 +214,9 @@ def is_gone(pid: int) -> bool:
 WORKER = """
 import asyncio, json, os, sys
 from pathlib import Path
-from warrener.environments.base import EnvironmentRequest
-from warrener_services.env_setup.builders.venv import VenvBuilder
-from warrener_services.env_setup.store import EnvironmentStore
-request = EnvironmentRequest("venv", **json.loads(sys.argv[3]))
-store, builder = EnvironmentStore(Path(sys.argv[1])), VenvBuilder(os.environ, sys.argv[2])
-built = asyncio.run(store.get_or_build(builder, request, log=lambda stream, line: print(line, flush=True)))
+from tests.integration.test_pip_builder import EnvironmentTaskSpec, Venvs
+spec = EnvironmentTaskSpec.model_validate_json(sys.argv[3])
+built = asyncio.run(Venvs(Path(sys.argv[1]), sys.argv[2]).build(spec, log=lambda _, line: print(line, flush=True)))
 print("reused" if built.reused else "new", built.path)
 """
 
@@ -228,7 +225,14 @@ async def worker(envs: Path, builder: str, recipe: dict[str, Any]) -> asyncio.su
     import json
 
     return await asyncio.create_subprocess_exec(
-        sys.executable, "-c", WORKER, str(envs), builder, json.dumps(recipe), stdout=asyncio.subprocess.PIPE
+        sys.executable,
+        "-c",
+        WORKER,
+        str(envs),
+        builder,
+        json.dumps(recipe),
+        cwd=Path(__file__).parents[2],
+        stdout=asyncio.subprocess.PIPE,
     )
 
 
@@ -249,7 +253,7 @@ async def test_build_waits_for_surviving_installer_of_killed_worker(uv: Venvs, t
         f"    open({str(begun)!r}, 'w').write(str(os.getpid()))\n"
         f"    open({str(gate)!r}).read()",
     )
-    recipe = {"requirements": [requirement]}
+    recipe = {"pip": [requirement]}
     killed = await worker(tmp_path / "envs", "uv", recipe)
     await asyncio.to_thread(begun.read_text)
     killed.kill()
@@ -274,7 +278,7 @@ async def test_killed_installer_fails_build_and_leaves_no_files(uv: Venvs, tmp_p
         f"open({str(begun)!r}, 'w').write(str(os.getpgid(0)))\nimport time\ntime.sleep(60)",
     )
     building = asyncio.create_task(
-        uv.build(EnvironmentTaskSpec.model_validate({"requirements": [requirement]}), log=BuildOutput())
+        uv.build(EnvironmentTaskSpec.model_validate({"pip": [requirement]}), log=BuildOutput())
     )
     os.kill(int(await asyncio.to_thread(begun.read_text)), 9)
     with pytest.raises(TaskFailedError, match="killed by signal 9") as failed:
@@ -297,32 +301,11 @@ async def test_incomplete_or_broken_environment_is_rebuilt(uv: Venvs) -> None:
 
 async def test_missing_python_is_reported_and_not_downloaded(uv: Venvs) -> None:
     with pytest.raises(TaskFailedError, match=r"no Python 3\.30 on this host: install python3\.30") as failed:
-        await uv.build(EnvironmentTaskSpec.model_validate({"python": "3.30"}), log=BuildOutput())
+        await uv.build(EnvironmentTaskSpec.model_validate({"pip": {"python": "3.30"}}), log=BuildOutput())
     assert failed.value.cause is FailureCause.ENV
 
 
 async def test_python_version_is_found_on_path(uv: Venvs) -> None:
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
-    built = await uv.build(EnvironmentTaskSpec.model_validate({"python": version}), log=BuildOutput())
+    built = await uv.build(EnvironmentTaskSpec.model_validate({"pip": {"python": version}}), log=BuildOutput())
     assert run(built.python, "-c", "import sys; print('%d.%d' % sys.version_info[:2])") == version
-
-
-@pytest.fixture
-def without_ensurepip(tmp_path: Path) -> str:
-    """Provide a Python without `ensurepip`, as on Debian when python3-venv is not installed."""
-    python = tmp_path / "python-without-ensurepip"
-    real = getattr(sys, "_base_executable", sys.executable)
-    python.write_text(f'#!/bin/sh\n{real} "$@" | sed \'s/"ensurepip": true/"ensurepip": false/\'\n')
-    python.chmod(0o755)
-    return str(python)
-
-
-async def test_pip_without_ensurepip_names_package_to_install(tmp_path: Path, without_ensurepip: str) -> None:
-    venvs = Venvs(tmp_path / "envs", environ=os.environ, installer="pip", python=without_ensurepip)
-    with pytest.raises(TaskFailedError, match="install python3-venv"):
-        await venvs.build(EnvironmentTaskSpec.model_validate({}), log=BuildOutput())
-
-
-async def test_uv_builds_without_ensurepip(tmp_path: Path, without_ensurepip: str) -> None:
-    venvs = Venvs(tmp_path / "envs", environ=os.environ, python=without_ensurepip)
-    assert not (await venvs.build(EnvironmentTaskSpec.model_validate({}), log=BuildOutput())).reused

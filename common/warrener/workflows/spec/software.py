@@ -1,0 +1,231 @@
+"""The fields with which a job asks for software: `pip`, `conda`, `packages`, `container` and `modules`.
+
+The client replaces the names of files with their content (`warrener.workflows.software_files`), and the parser moves
+the fields to generated tasks (`environment_tasks.py`).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from functools import partial
+from typing import Annotated, Any, Final, Literal, Self
+
+from pydantic import AfterValidator, BeforeValidator, Field, StringConstraints, ValidationInfo, model_validator
+
+from warrener.core.json_utils import Json
+from warrener.core.validation_messages import describe_value
+from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentRequest
+from warrener.plugins import PluginError
+from warrener.workflows.spec.base import SpecModel
+from warrener.workflows.templates import TEMPLATE_OPEN
+
+ENVIRONMENT_FIELDS: Final = ("container", "conda", "pip", "packages")
+"""The fields that describe an environment which has to be built."""
+SOFTWARE_FIELDS: Final = (*ENVIRONMENT_FIELDS, "modules")
+
+_PYTHON_MINOR_VERSIONS = range(7, 31)
+_MAX_FILE_CHARS = 480 * 1024
+_MAX_PACKAGES = 10_000
+_PASSWORD_PATTERN = re.compile(r"://[^/\s:@]*:(?!\$\{)[^/\s@]+@")
+_LOCAL_LINE_PATTERN = re.compile(
+    r"^[ \t]*(?:\.|-[erc]|--editable|--requirement|--constraint|(?:-f|--find-links)[ =]++(?![/$]|\w+:)).*", re.MULTILINE
+)
+
+
+def is_pylock(text: str) -> bool:
+    """Return whether a text is a lock file in the format of PEP 751, rather than a requirements file."""
+    return re.search(r"^lock-version *= *[\"']", text, re.MULTILINE) is not None
+
+
+def _is_unrendered(value: str, info: ValidationInfo) -> bool:
+    return bool(info.context and info.context.get("unrendered")) and TEMPLATE_OPEN in value
+
+
+def _reject_password(text: str) -> str:
+    if _PASSWORD_PATTERN.search(text):
+        raise ValueError("a URL has a password, which would be stored with the run; put it in ~/.netrc on the target")
+    return text
+
+
+def _validate_requirement(manager: str, value: str, info: ValidationInfo) -> str:
+    try:
+        if not _is_unrendered(_reject_password(value), info):
+            ENVIRONMENT_BUILDERS.load(manager).validate_requirement(value.strip())
+    except PluginError as error:
+        raise ValueError(str(error)) from error
+    return value.strip()
+
+
+def _validate_python_version(value: str, info: ValidationInfo) -> str:
+    found = re.fullmatch(r"3(?:\.([0-9]{1,3})(?:\.[0-9]{1,3})?)?", value)
+    if not _is_unrendered(value, info) and (not found or (found[1] and int(found[1]) not in _PYTHON_MINOR_VERSIONS)):
+        raise ValueError(f"{value[:40]!r} is not a Python version such as '3.11'")
+    return value
+
+
+def _reject_local_paths(text: str) -> str:
+    if line := _LOCAL_LINE_PATTERN.search(text):
+        raise ValueError(
+            f"{line[0].strip()[:80]!r} is editable or a relative path, but the environment is built at the target and "
+            "shared between runs; use a released version, or NAME @ URL"
+        )
+    return text
+
+
+def _reject_unread_file(name: str) -> str:
+    raise ValueError(
+        f"{name[:80]!r} stands for a file, which can be read only if the workflow is submitted from a file too; "
+        "otherwise write a list of packages"
+    )
+
+
+_Text = Annotated[str, StringConstraints(max_length=_MAX_FILE_CHARS), AfterValidator(_reject_password)]
+_RequirementsText = Annotated[_Text, AfterValidator(_reject_local_paths)]
+_VariableName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z_][A-Za-z0-9_]*$")]
+
+
+class PipSpec(SpecModel):
+    """Python packages."""
+
+    packages: tuple[Annotated[str, AfterValidator(partial(_validate_requirement, "pip"))], ...] = Field(
+        default=(), max_length=_MAX_PACKAGES
+    )
+    """The packages to install, such as `numpy==2.1.3`."""
+    file: Annotated[str, AfterValidator(_reject_unread_file)] | None = None
+    """A requirements file or a `pylock.toml` in the workflow's directory."""
+    text: _RequirementsText = ""
+    """The content of such a file. The client sets this field."""
+    constraints: _RequirementsText = ""
+    """The content of the constraints files that it refers to. The client sets this field."""
+    python: Annotated[str, AfterValidator(_validate_python_version)] | None = None
+    """A Python version that the target has, in quotes, such as "3.11"."""
+
+    @model_validator(mode="after")
+    def _validate_lock(self) -> Self:
+        if self.packages and ("--hash" in self.text or is_pylock(self.text)):
+            raise ValueError("a lock file lists all packages; add the others to it")
+        return self
+
+
+class CondaSpec(SpecModel):
+    """Conda packages, with the fields of an `environment.yml`."""
+
+    channels: tuple[_Text, ...] = Field(default=("conda-forge",), min_length=1, max_length=100)
+    """The names or URLs of the channels, in order of priority."""
+    dependencies: tuple[Annotated[str, AfterValidator(partial(_validate_requirement, "conda"))], ...] = Field(
+        default=(), max_length=_MAX_PACKAGES
+    )
+    """The packages to install, such as `samtools=1.21`."""
+    variables: dict[_VariableName, str | int | float] = Field(default={})
+    """Environment variables that the environment sets."""
+    pip: PipSpec | None = None
+    """The `pip` section of the dependencies. The client sets this field."""
+    lock: _Text = ""
+    """The content of an explicit lock file. The client sets this field."""
+
+    @model_validator(mode="after")
+    def _validate_lock(self) -> Self:
+        if self.lock and self.dependencies:
+            raise ValueError("a lock file lists all packages; add the others to it")
+        return self
+
+
+def lacks_python(conda_lock: str) -> bool:
+    """Return whether there is an explicit conda lock file, and it does not include Python."""
+    return bool(conda_lock) and re.search(r"/python-\d", conda_lock) is None
+
+
+def _expand_short_form(list_field: str, value: Any) -> Any:
+    if isinstance(value, (list, tuple)):
+        return {list_field: value}
+    if isinstance(value, str):
+        _reject_unread_file(value)
+    if value is False or value is None or isinstance(value, dict):
+        return _accept_false(value)
+    raise ValueError(f"expected a list of packages, the name of a file, or false, got {describe_value(value)}")
+
+
+def _accept_false(value: Any) -> Any:
+    return None if value is False else value
+
+
+def _validate_plugin_packages(value: dict[str, list[str]], info: ValidationInfo) -> dict[str, list[str]]:
+    if len(value) != 1 or not all(value.values()) or not value.keys().isdisjoint(ENVIRONMENT_FIELDS):
+        raise ValueError("expected one plug-in with its packages, such as {spack: [zlib]}; otherwise use pip or conda")
+    return {name: [_validate_requirement(name, one, info) for one in packages] for name, packages in value.items()}
+
+
+_Off = Literal[False] | None
+
+
+class SoftwareSpec(SpecModel):
+    """The software of a job. `false` switches off a value from the workflow's `defaults`."""
+
+    pip: Annotated[
+        PipSpec | None,
+        BeforeValidator(partial(_expand_short_form, "packages"), PipSpec | list[str] | str | _Off),
+    ] = None
+    """Python packages: a list, a requirements file or a lock file."""
+    conda: Annotated[
+        CondaSpec | None,
+        BeforeValidator(partial(_expand_short_form, "dependencies"), CondaSpec | list[str] | str | _Off),
+    ] = None
+    """Conda packages: a list, an `environment.yml` or an explicit lock file."""
+    packages: Annotated[
+        Annotated[dict[str, list[str]], AfterValidator(_validate_plugin_packages)] | None,
+        BeforeValidator(_accept_false, dict[str, list[str]] | _Off),
+    ] = None
+    """Packages for a package manager from a plug-in, as `{NAME: [PACKAGE, …]}`."""
+    container: Annotated[
+        Annotated[str, AfterValidator(partial(_validate_requirement, "container"))] | None,
+        BeforeValidator(_accept_false, str | _Off),
+    ] = None
+    """The container image to run in."""
+    modules: Annotated[tuple[str, ...], BeforeValidator(lambda value: value or (), list[str] | _Off)] = ()
+    """The environment modules to load."""
+
+    @model_validator(mode="after")
+    def _validate_combination(self) -> Self:
+        used = [name for name in ENVIRONMENT_FIELDS if getattr(self, name) is not None]
+        if len(used) > 1 and used != ["conda", "pip"]:
+            advice = "install the packages in the image" if self.container else "keep one of them"
+            raise ValueError(f"{' and '.join(used)} cannot be combined; {advice}")
+        if self.conda is None or (pip := self.pip or self.conda.pip) is None:
+            return self
+        if self.pip and self.conda.pip:
+            raise ValueError("the conda environment already has a pip section; list all Python packages there")
+        if pip.python:
+            raise ValueError(f"the conda environment provides Python; add python={pip.python} to it instead")
+        if lacks_python(self.conda.lock):
+            raise ValueError("pip needs Python, which the conda lock file does not have; add it there")
+        return self
+
+    def to_request(self) -> EnvironmentRequest:
+        """Return the request for a builder. Without any field, it is that for an empty Python environment."""
+        if self.container is not None:
+            return EnvironmentRequest("container", (self.container,))
+        for manager, packages in (self.packages or {}).items():
+            return EnvironmentRequest(manager, tuple(packages))
+        if (conda := self.conda) is None:
+            return _build_pip_request(self.pip or PipSpec())
+        pip = self.pip or conda.pip
+        return EnvironmentRequest(
+            "conda",
+            (*conda.dependencies, "python") if pip and not conda.lock else conda.dependencies,
+            conda.lock,
+            channels=conda.channels,
+            variables={name: str(value) for name, value in conda.variables.items()},
+            pip=_build_pip_request(pip) if pip else None,
+        )
+
+
+def _build_pip_request(pip: PipSpec) -> EnvironmentRequest:
+    return EnvironmentRequest("pip", pip.packages, pip.text, pip.constraints, pip.python)
+
+
+def merge_software(defaults: Mapping[str, Json], fields: Mapping[str, Json]) -> dict[str, Json]:
+    """Return the software fields that are in effect. An environment in `fields` replaces the whole default one."""
+    has_own = any(fields.get(name) not in (None, False) for name in ENVIRONMENT_FIELDS)
+    merged = {**defaults, **dict.fromkeys(ENVIRONMENT_FIELDS if has_own else ()), **fields}
+    return {name: merged[name] for name in SOFTWARE_FIELDS if merged.get(name) not in (None, False)}

@@ -1,0 +1,84 @@
+"""Builds conda environments with py-rattler, so that no host needs a conda installation.
+
+The library runs in its own process (`conda_installer.py`), which can be killed. A remote host first gets it in a pip
+environment, which is reused and cleaned up like any other.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from collections.abc import Sequence
+from dataclasses import asdict, replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Self
+
+from warrener.environments.base import (
+    ACTIVATION_SCRIPT,
+    EnvironmentBuilder,
+    EnvironmentBuildPlan,
+    EnvironmentRequest,
+)
+from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost
+from warrener_services.env_setup.builders.pip import PipBuilder, list_python_packages
+from warrener_services.env_setup.store import get_or_build
+
+if TYPE_CHECKING:
+    from warrener.config.settings import SiteSettings
+
+_REQUIREMENT_PATTERN = re.compile(r"(?:\w[^\s]*::)?\w[\w.-]*(?:[ =<>!~\[][ -~]*[\w*\]])?", re.ASCII)
+_PIP_PREFIX, _VARIABLE_PREFIX = "pip: ", "variable: "
+_ADVICE = "Check the names and versions in `conda`, and list the channels that have the packages under `channels`."
+
+
+class CondaBuilder(EnvironmentBuilder):
+    """Builds conda environments. `pip` installs their Python packages, and py-rattler itself on a remote host."""
+
+    def __init__(self, pip: PipBuilder) -> None:
+        self._pip = pip
+
+    @classmethod
+    def from_settings(cls, settings: SiteSettings) -> Self:
+        return cls(PipBuilder.from_settings(settings))
+
+    @classmethod
+    def validate_requirement(cls, requirement: str) -> None:
+        if not _REQUIREMENT_PATTERN.fullmatch(requirement):
+            raise ValueError(f"{requirement[:80]!r} is not a conda package such as samtools=1.21 or bioconda::bwa")
+
+    async def plan(self, request: EnvironmentRequest, host: EnvironmentHost) -> EnvironmentBuildPlan:
+        overrides = sorted(item for item in host.environ.items() if item[0].startswith("CONDA_OVERRIDE_"))
+        return EnvironmentBuildPlan(json.dumps([host.platform, overrides]), partial(self._install, request))
+
+    def pin(self, request: EnvironmentRequest, packages: Sequence[str]) -> EnvironmentRequest:
+        wheels = [package.removeprefix(_PIP_PREFIX) for package in packages if package.startswith(_PIP_PREFIX)]
+        exact = tuple(package for package in packages if not package.startswith((_PIP_PREFIX, _VARIABLE_PREFIX)))
+        return replace(
+            request,
+            requirements=() if request.text else (*request.requirements, *(one.split()[0] for one in exact)),
+            pip=request.pip and self._pip.pin(request.pip, wheels),
+        )
+
+    async def _install(self, request: EnvironmentRequest, build: EnvironmentBuildContext) -> list[str]:
+        host, python = build.host, sys.executable
+        if host.is_remote:
+            from importlib.metadata import version
+
+            library = EnvironmentRequest("pip", (f"py-rattler=={version('py-rattler')}",))
+            python = str((await get_or_build(self._pip, library, host)).python)
+        host.log("stdout", f"building {build.directory.name} with py-rattler\n")
+        request_file = await build.write_file(".request.json", json.dumps(asdict(request)))
+        argv = [python, "-I", "-u", "-c", _read_installer(), request_file, ACTIVATION_SCRIPT]
+        result = await build.run(argv, advice=_ADVICE, tool="py-rattler")
+        packages = re.findall(r"^ \+ (.+)$", result.stdout, re.MULTILINE)
+        if request.pip is not None:
+            before = await list_python_packages(build)
+            await self._pip.install_packages(request.pip, build)
+            packages += [_PIP_PREFIX + one for one in await list_python_packages(build) if one not in before]
+        return [*packages, *(f"{_VARIABLE_PREFIX}{name}={value}" for name, value in request.variables.items())]
+
+
+def _read_installer() -> str:
+    return Path(__file__).with_name("conda_installer.py").read_text(encoding="utf-8")

@@ -1,0 +1,232 @@
+"""Builds virtual environments with uv, or with pip on a host that has no uv.
+
+A host needs only a Python. The worker sends its own copy of pip, which runs from a zip file on any platform, because
+many hosts have neither pip nor `ensurepip`. Both installers use the package indexes of the host's pip configuration.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+import re
+import shlex
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import cache, partial
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING, Literal, NamedTuple, Self
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.environments.base import ACTIVATION_SCRIPT, EnvironmentBuilder, EnvironmentBuildPlan, EnvironmentRequest
+from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost
+from warrener.workflows.spec.software import is_pylock
+
+if TYPE_CHECKING:
+    from warrener.config.settings import SiteSettings
+
+_REQUIREMENT_PATTERN = re.compile(
+    r"""
+    [A-Za-z0-9][A-Za-z0-9._-]*+(?<![._-]) (?:\s*+\[[\w.,\s-]*+\])?      # a name, and its extras
+    (?:\s*+@\s*+\S.*+
+      | \s*+\(? (?:\s*+(?:[<>=!~]=|===|[<>])\s*+[\w.*+!-]++\s*+,?)* \)?  # a URL, or versions
+    ) \s*+(?:;.++)?                                                   # an environment marker
+    """,
+    re.VERBOSE | re.ASCII,
+)
+_PIP_OPTION_PATTERN = re.compile(r"[\x00-\x08\n-\x1f\x85\u2028\u2029]|\s-|\\\Z")
+"""Matches what pip could read as an option in a requirements file: a new line, a dash or a line continuation."""
+_EXCLUDED_ENV_PREFIXES = ("WARRENER_", "PYTHON", "VIRTUAL_ENV", "CONDA", "__PYVENV")
+"""Prefixes of the variables that are hidden from installers.
+
+Building a source distribution runs third-party code, which must not see the broker password.
+"""
+
+_EXCLUDED_ENV_VARS = frozenset(
+    {
+        "PIP_PREFIX",
+        "PIP_REQUIRE_VIRTUALENV",
+        "PIP_ROOT",
+        "PIP_TARGET",
+        "PIP_USER",
+        "UV_PROJECT_ENVIRONMENT",
+        "UV_PYTHON",
+        "UV_SYSTEM_PYTHON",
+    }
+)
+
+
+def build_installer_env(environ: Mapping[str, str]) -> dict[str, str | None]:
+    """Return the environment variables for the installer, with `None` for those that it must not see."""
+    clean = {
+        name: None if name.startswith(_EXCLUDED_ENV_PREFIXES) or name in _EXCLUDED_ENV_VARS else value
+        for name, value in environ.items()
+    }
+    defaults = {
+        "UV_SYSTEM_CERTS": "1",  # For networks with a private certificate authority. pip does this by default.
+        "UV_LINK_MODE": "copy",  # A job that edits its packages must not modify the shared uv cache.
+        "UV_NO_PROGRESS": "1",
+        "PIP_DISABLE_PIP_VERSION_CHECK": "1",
+        "PIP_PROGRESS_BAR": "off",
+        "PIP_ROOT_USER_ACTION": "ignore",
+    }
+    forced = {
+        "UV_PYTHON_DOWNLOADS": "never",
+        "PIP_NO_INPUT": "1",
+        "PYTHONUNBUFFERED": "1",
+        "PYTHONNOUSERSITE": "1",
+    }
+    return {**defaults, **clean, **forced}
+
+
+InstallerChoice = Literal["auto", "uv", "pip"]
+
+_PROBE_TIMEOUT_S = 60.0
+_PROBE_SCRIPT = """
+import json, os, platform, sys, sysconfig
+print(json.dumps([os.path.realpath(sys.executable), platform.python_version(), sys.implementation.name,
+                  sysconfig.get_platform()]))
+"""
+_LIST_SCRIPT = """
+import hashlib, importlib.metadata, re
+for dist in importlib.metadata.distributions():
+    line = re.sub(r"[-_.]+", "-", dist.metadata["Name"] or "").lower() + "==" + dist.version
+    if dist.read_text("direct_url.json") and (dist.read_text("INSTALLER") or "").strip() != "conda":
+        # The version does not identify a package that comes from a URL or a repository.
+        files = sorted((str(file), file.hash.value) for file in dist.files or ()
+                       if file.hash and not file.parts[0].endswith((".dist-info", "..")) and file.suffix != ".pyc")
+        line += " (" + hashlib.sha256(repr(files).encode()).hexdigest()[:12] + ")"
+    print(line)
+"""
+_ADVICE = "Check the names and versions in `pip`, and that they exist for this host's Python and platform."
+
+
+class _Python(NamedTuple):
+    executable: str
+    version: str
+    implementation: str
+    platform: str
+
+
+class PipBuilder(EnvironmentBuilder):
+    """Builds Python virtual environments. With the installer `auto`, it uses uv on the hosts that have it."""
+
+    def __init__(self, installer: InstallerChoice = "auto") -> None:
+        self._installer = installer
+
+    @classmethod
+    def from_settings(cls, settings: SiteSettings) -> Self:
+        return cls(settings.venv_installer)
+
+    @classmethod
+    def validate_requirement(cls, requirement: str) -> None:
+        if not requirement or requirement.startswith("-") or _PIP_OPTION_PATTERN.search(requirement):
+            raise ValueError(
+                f"{requirement[:80]!r} is not a requirement such as numpy==2.1.3; options do not belong here"
+            )
+        if not _REQUIREMENT_PATTERN.fullmatch(requirement):
+            raise ValueError(f"{requirement[:80]!r} is not a requirement such as numpy==2.1.3")
+
+    async def plan(self, request: EnvironmentRequest, host: EnvironmentHost) -> EnvironmentBuildPlan:
+        python = await _find_python(request.python, host)
+        # Packages that are built from source link against the libraries of the loaded modules.
+        platform = json.dumps([python, host.platform, host.environ.get("LOADEDMODULES", "")])
+        return EnvironmentBuildPlan(platform, partial(self._install, request, python), python="bin/python")
+
+    def pin(self, request: EnvironmentRequest, packages: Sequence[str]) -> EnvironmentRequest:
+        if "--hash" in request.text or is_pylock(request.text):
+            return request
+        return replace(request, constraints="".join(f"{one.split()[0]}\n" for one in packages if "==" in one))
+
+    async def _install(self, request: EnvironmentRequest, python: _Python, build: EnvironmentBuildContext) -> list[str]:
+        host, directory = build.host, str(build.directory)
+        tool = "uv" if await self._find_uv(host) else "pip"
+        host.log("stdout", f"building {build.directory.name} for Python {python.version} with {tool}\n")
+        await build.run([python.executable, "-I", "-m", "venv", "--without-pip", directory])
+        await build.write_file(ACTIVATION_SCRIPT, f"export VIRTUAL_ENV={shlex.quote(directory)}\n")
+        await self.install_packages(request, build)
+        return [f"{python.implementation} {python.version} ({python.platform})", *await list_python_packages(build)]
+
+    async def install_packages(self, request: EnvironmentRequest, build: EnvironmentBuildContext) -> None:
+        """Install the requested packages into an environment that has `bin/python` and an activation script.
+
+        Raises:
+            TaskFailedError: If the installer fails. The cause is `ENV`.
+        """
+        if not (text := "\n".join((*request.requirements, request.text)).strip()):
+            return
+        python, name = str(build.directory / "bin/python"), "pylock.toml" if is_pylock(text) else "requirements.txt"
+        options = ["--requirement", await build.write_file(name, text + "\n")]
+        options += ["--require-hashes"] if "--hash=" in text else []
+        if request.constraints:
+            options += ["--constraint", await build.write_file("constraints.txt", request.constraints)]
+        if uv := await self._find_uv(build.host):
+            # Compile bytecode now, because many jobs start at the same time and may not write to the environment.
+            installer = ["-c", _read_uv_launcher(), uv, "pip", "install", "--python", python, "--compile-bytecode"]
+        else:
+            archive = await build.write_file(".pip.zip", await asyncio.to_thread(_build_pip_archive))
+            installer = [f"{archive}/pip", "install", "--no-warn-script-location"]
+        # A package that is built from source may need the compilers of a conda environment.
+        activated = ["bash", "-c", f'. ./{ACTIVATION_SCRIPT}; exec "$@"', "bash", python, "-I", "-u"]
+        environ = build_installer_env(build.host.environ)
+        await build.run([*activated, *installer, *options], environ, advice=_ADVICE, tool="uv" if uv else "pip")
+
+    async def _find_uv(self, host: EnvironmentHost) -> str | None:
+        if self._installer == "pip":
+            return None
+        if not host.is_remote:
+            with suppress(ImportError, FileNotFoundError):
+                from uv import find_uv_bin
+
+                return str(find_uv_bin())
+        if (found := await host.which("uv")) is None and self._installer == "uv":
+            message = "WARRENER_VENV_INSTALLER is uv, but the host has no uv; install it, or change the setting to auto"
+            raise TaskFailedError(FailureCause.ENV, message)
+        return found
+
+
+async def list_python_packages(build: EnvironmentBuildContext) -> list[str]:
+    """Return the Python packages in an environment, as `name==version`."""
+    listing = await build.host.run([str(build.directory / "bin/python"), "-I", "-c", _LIST_SCRIPT])
+    return sorted({*listing.stdout.splitlines()})
+
+
+async def _find_python(version: str | None, host: EnvironmentHost) -> _Python:
+    """Find the host's default Python, or one with a version such as `3.11`. Interpreters are never downloaded."""
+    numbers = version.split(".") if version else []
+    names = ["python" + ".".join(numbers[:length]) for length in range(len(numbers), 0, -1)]
+    for name in (*names, host.python):
+        with suppress(TimeoutError):  # The shims of Python version managers sometimes fail or hang.
+            probe = host.run([name, "-I", "-S", "-c", _PROBE_SCRIPT], check=version is None)
+            if (result := await asyncio.wait_for(probe, _PROBE_TIMEOUT_S)).code == 0:
+                found = _Python(*json.loads(result.stdout.splitlines()[-1]))
+                if found.version.split(".")[: len(numbers)] == numbers:
+                    return found
+    wanted = version or "3"
+    raise TaskFailedError(
+        FailureCause.ENV,
+        f"there is no Python {wanted} on this host: install python{wanted}, load it with `modules`, "
+        f"or get it with `conda: [python={wanted}]`",
+    )
+
+
+def _read_uv_launcher() -> str:
+    return Path(__file__).with_name("pip_config.py").read_text(encoding="utf-8")
+
+
+@cache
+def _build_pip_archive() -> bytes:
+    """Return the worker's copy of pip as a zip file."""
+    import zipfile
+
+    spec, buffer = find_spec("pip"), io.BytesIO()
+    assert spec is not None
+    assert spec.origin is not None
+    root = Path(spec.origin).parent
+    with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED, strict_timestamps=False) as archive:
+        for path in sorted(root.rglob("*")):
+            if path.is_file() and path.suffix not in (".pyc", ".exe"):
+                archive.write(path, path.relative_to(root.parent))
+    return buffer.getvalue()
