@@ -135,8 +135,10 @@ def _parse_seconds(value: Any) -> float:
     return parse_duration(value).total_seconds()
 
 
-def _serialize_growth(value: float | tuple[float, ...]) -> str | tuple[float, ...]:
-    return value if isinstance(value, tuple) else f"{value:g}x"
+def _serialize_growth(value: float | tuple[float, ...]) -> str | tuple[int | float, ...]:
+    if not isinstance(value, tuple):
+        return f"{value:g}x"
+    return tuple(int(step) if step == int(step) else step for step in value)  # A size cannot be parsed from a float.
 
 
 _Growth = float | tuple[float, ...]
