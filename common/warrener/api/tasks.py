@@ -12,6 +12,7 @@ from warrener.core.durations import format_duration, format_elapsed
 from warrener.core.field_types import Int64, LongString, Seconds, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
+from warrener.core.sizes import format_binary_size
 from warrener.core.task_states import TaskState
 from warrener.messages.usage_and_progress import ProgressSnapshot, RequestedResources, ResourceUsage
 
@@ -193,6 +194,18 @@ class StaleReportView(ResponseModel):
     at: UtcDatetime
 
 
+class SuggestedResourcesView(ResponseModel):
+    """The memory and time that would have sufficed for the recent successful jobs of a task, with a margin."""
+
+    memory_bytes: Int64
+    time_s: Int64
+
+    def format_yaml(self) -> str:
+        """Return the suggestion as it is written in a workflow, such as `resources: {memory: 1.5GiB, time: 20m}`."""
+        time = "".join(f"{n}{unit}" for n, unit in zip(divmod(self.time_s // 60, 60), "hm", strict=True) if n)
+        return f"resources: {{memory: {format_binary_size(self.memory_bytes).replace(' ', '')}, time: {time}}}"
+
+
 class TaskDetailView(TaskView):
     """A task with its output, its dependencies and its earlier attempts."""
 
@@ -202,6 +215,9 @@ class TaskDetailView(TaskView):
     requested: RequestedResources = Field(
         default=RequestedResources(),
         description="The resources that the task requests, as far as they are known yet.",
+    )
+    suggested: SuggestedResourcesView | None = Field(
+        default=None, description="What to request, judging by earlier runs. For a map, it applies to each item."
     )
     limits: ResponseList[LongString] = Field(default=[], description="The names of the limits that apply to it.")
     timeout_s: Seconds | None = Field(default=None, description="The timeout of its first attempt.")

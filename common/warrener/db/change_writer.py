@@ -57,6 +57,7 @@ from warrener.db.tables import (
     occurrences,
     outbox,
     quarantines,
+    resource_suggestions,
     retained_limits,
     run_annotations,
     run_commands,
@@ -311,6 +312,7 @@ _TASK_CHANGES = (
     "partial_output_host",
     "job_id",
     "node",
+    "auto_memory_bytes",
 )
 _WORKER_COLUMNS = ("worker", "instance_id")
 _RESULT_COLUMNS = ("started_at", "finished_at", "output")
@@ -377,7 +379,7 @@ _TASK_EDITS = (
             _FLAG_COLUMNS,
             _WAIT_COLUMNS,
             ("partial_output_dir", "partial_output_host"),
-            ("job_id", "node"),
+            ("job_id", "node", "auto_memory_bytes"),
             ("parent",),
         ),
     ),
@@ -399,7 +401,7 @@ _TASK_EDITS = (
             _FLAG_COLUMNS,
             _WAIT_COLUMNS,
             ("partial_output_dir", "partial_output_host"),
-            ("job_id", "node"),
+            ("job_id", "node", "auto_memory_bytes"),
             _SPEC_COLUMNS,
         ),
     ),
@@ -427,6 +429,7 @@ _MAP_EDITS = (
 _ATTEMPT_EDITS = (
     _build_insert_edit("attempts.ended", attempts),
     _build_insert_edit("attempts.usage", usage, upsert=True),
+    _build_insert_edit("attempts.suggestions", resource_suggestions, tuple, ignore_conflicts=True),
     _build_insert_edit("attempts.logs", logs, upsert=True, only_if_longer="text"),
     _build_insert_edit("attempts.stale_reports", stale_reports),
 )

@@ -19,7 +19,14 @@ from warrener.db.rows.run_commands import NewRunCommand, RunAuditEntry
 from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow
 from warrener.db.rows.schedules import BackfillRow, ScheduleOccurrenceRow, ScheduleRow
-from warrener.db.rows.tasks import AttemptUsageRow, ConditionalTaskUpdate, DependencyEdge, EndedAttemptRow, TaskRow
+from warrener.db.rows.tasks import (
+    AttemptUsageRow,
+    ConditionalTaskUpdate,
+    DependencyEdge,
+    EndedAttemptRow,
+    ResourceSuggestionRow,
+    TaskRow,
+)
 from warrener.db.rows.workers import WorkerCrashRow
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.fleet.quarantine import HostQuarantine
@@ -63,6 +70,7 @@ class AttemptChanges:
 
     ended: list[EndedAttemptRow] = field(default_factory=list)
     usage: Sequence[AttemptUsageRow] = ()  # Replaces an attempt's earlier usage.
+    suggestions: Sequence[ResourceSuggestionRow] = ()
     logs: Sequence[LogChunkRow] = ()
     stale_reports: list[StaleReportRow] = field(default_factory=list)
 

@@ -60,7 +60,7 @@ from warrener.db.rows.schedules import BackfillRow, ScheduleOccurrenceRow, Sched
 from warrener.db.rows.sessions import LoginCodeRow, SessionRow
 from warrener.db.rows.shards import SchedulerHeartbeatRow, ShardLeaseRow
 from warrener.db.rows.suspensions import SuspensionRow
-from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, TaskDurationRow
+from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, ResourceSuggestionRow, TaskDurationRow
 from warrener.db.rows.workers import WorkerCrashRow, WorkerRow
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.circuits import Circuit
@@ -425,6 +425,7 @@ tasks = Table(
     Column("partial_output_host", Text),
     Column("job_id", Text),  # The batch system's ID for the job of the latest attempt.
     Column("node", Text),  # The node or nodes of that job.
+    Column("auto_memory_bytes", BigInteger),  # What `memory: auto` stands for in the latest attempt or its retry.
     Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
     Column("owner", Text, nullable=False),  # Copied from the run.
     PrimaryKeyConstraint("run", "n"),
@@ -479,6 +480,14 @@ targets = _build_table("targets", ConfigFileRow, ["version"])
 scheduling = _build_table("scheduling", ConfigFileRow, ["version"])
 
 run_times = _build_table("run_times", TaskDurationRow, ["workflow", "task"], Index("run_times_at", "at"))
+
+resource_suggestions = _build_table(
+    "resource_suggestions",
+    ResourceSuggestionRow,
+    ResourceSuggestionRow._fields,
+    Index("resource_suggestions_day", "day"),
+    int_type=BigInteger,
+)
 
 suspensions = _build_table("suspensions", SuspensionRow, ["scope", "name"])
 

@@ -103,6 +103,8 @@ class Dispatch(AttemptScopedModel):
     """
     cache_attempts: Count = 0
     """How many attempts of the task have only hashed or restored files. Users do not count these."""
+    has_auto_memory: bool = False
+    """Whether the scheduler chose the job's memory, because the task has `memory: auto`."""
     cache: CachedJobOptions | None = None
     recreates: Count | None = None
     """The number of the task whose deleted temporary outputs this job creates again. Its other outputs are discarded.

@@ -15,7 +15,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 from warrener.core.field_types import Seconds
 from warrener.core.json_utils import dump_json
 from warrener.scheduling.joins import JoinMode
-from warrener.scheduling.retries import PositiveDuration, RetryPolicy
+from warrener.scheduling.retries import PositiveDuration, RetryPolicy, RetryResourceGrowth
 
 OnLost = Literal["retry", "hold", "fail"]
 QueueOrder = Literal["path", "fifo", "lifo"]
@@ -111,6 +111,8 @@ class TaskPolicy(BaseModel):
     expected_duration_s: float | None = None
     """The expected run time. It affects only the order of ready tasks. If None, it is estimated from earlier runs."""
     retry: RetryPolicy = RetryPolicy()
+    auto_memory: RetryResourceGrowth | None = None
+    """For a job with `memory: auto`, how its memory grows after it has run out, and its maximum."""
     on_lost: OnLost = "retry"
     on_site_lost: OnSiteLost = "wait"
     run_site: str = ""

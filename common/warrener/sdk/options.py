@@ -90,7 +90,7 @@ class TaskOptions(TypedDict, total=False):
     cpus: float | None
     """The number of CPU cores."""
     memory: str | int | None
-    """The memory, as text such as `"8GiB"` or in bytes."""
+    """The memory, as text such as `"8GiB"` or in bytes, or `"auto"` to derive it from earlier runs."""
     gpus: int | None
     """The number of GPUs."""
     disk: str | int | None

@@ -288,7 +288,7 @@ def _encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
         container = job.container._asdict() | job.container.resources._asdict() | {"secret_names": [*job.secrets]}
         records.append(f"container={json.dumps(container)}")
     records += [f"cgroup={group}" for group in groups]
-    if job.resources.memory_bytes is not None and not groups:
+    if job.resources.memory_bytes is not None and not job.has_auto_memory and not groups:
         records.append(f"max_memory_bytes={job.resources.memory_bytes}")
     if job.resources.disk_bytes is not None:
         records.append(f"max_file_bytes={job.resources.disk_bytes}")

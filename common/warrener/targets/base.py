@@ -164,6 +164,8 @@ class Job:
     """The image to run in. A target that cannot run containers must reject a job that has one."""
     resources: JobResources = DEFAULT_RESOURCES
     """The resources that the job may use. The target enforces the limits that it supports."""
+    has_auto_memory: bool = False
+    """Whether the memory is an estimate. A target then enforces it only if it can report `out_of_memory`."""
     options: Mapping[str, str] = field(default_factory=dict)
     """Batch system options, such as the partition. Other targets reject a job that sets any."""
     config: Mapping[str, Any] = field(default_factory=dict)

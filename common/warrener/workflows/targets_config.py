@@ -700,4 +700,7 @@ def _apply_target_policy(policy: TaskPolicy, target: TargetSpec, extra_s: float)
         }
         bounded = grow.model_copy(update={"max": grow.max.model_copy(update=bounds)})
         changed["retry"] = policy.retry.model_copy(update={"grow": bounded})
+    if (auto := policy.auto_memory) is not None and limits.memory:
+        maximum = auto.max.model_copy(update={"memory": min(auto.max.memory or limits.memory, limits.memory)})
+        changed["auto_memory"] = auto.model_copy(update={"max": maximum})
     return policy.model_copy(update=changed) if changed else policy

@@ -556,7 +556,14 @@ def _resolve_output(
     if spec.function is not None and part is None:
         raise_function_error(ended, reader)
     output = get_job_output(
-        ended, reader, stderr_tail, redactor, timeout_s=job.timeout_s, part=part, resources=job.resources
+        ended,
+        reader,
+        stderr_tail,
+        redactor,
+        timeout_s=job.timeout_s,
+        part=part,
+        resources=job.resources,
+        has_auto_memory=assignment.dispatch.has_auto_memory,
     )
     has_run = isinstance(ended, JobFinished) and (not ended.parts or any(step.part == "main" for step in ended.parts))
     if spec.function is None:

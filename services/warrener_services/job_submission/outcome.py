@@ -47,6 +47,7 @@ def get_job_output(
     timeout_s: float | None,
     part: FailureCause | None = None,
     resources: JobResources = DEFAULT_RESOURCES,
+    has_auto_memory: bool = False,
 ) -> Json:
     """Return the output of a job that succeeded. This blocks while it reads the result file from the target.
 
@@ -67,7 +68,7 @@ def get_job_output(
     if status.error is not None:
         _raise_failure(part or FailureCause.ERROR, status.error, status, stderr_tail)
     if status.exit_code != 0 and status.out_of_memory:
-        _raise_failure(FailureCause.OOM, _describe_oom(resources), status, stderr_tail)
+        _raise_failure(FailureCause.OOM, _describe_oom(resources, has_auto_memory=has_auto_memory), status, stderr_tail)
     if status.exit_code != 0:
         _raise_failure(part or FailureCause.EXIT, _describe_exit(status.exit_code), status, stderr_tail)
     return redactor.redact_json(_read_output(reader, status))
@@ -133,14 +134,12 @@ def _describe_timeout(timeout_s: float | None) -> str:
     return f"it ran longer than its timeout of {timeout_s:g} s and was stopped"
 
 
-def _describe_oom(resources: JobResources) -> str:
+def _describe_oom(resources: JobResources, *, has_auto_memory: bool) -> str:
     killed = "the kernel killed one of the job's processes"
     if resources.memory_bytes is None:
         return f"the host ran out of memory, and {killed}; declare the memory that the job needs in `resources`"
-    return (
-        f"the memory limit of {format_binary_size(resources.memory_bytes)} was exceeded, and {killed}; "
-        "request more memory in `resources`"
-    )
+    remedy = "" if has_auto_memory else "; request more memory in `resources`"
+    return f"the memory limit of {format_binary_size(resources.memory_bytes)} was exceeded, and {killed}{remedy}"
 
 
 def _describe_exit(code: int) -> str:

@@ -86,6 +86,7 @@ from warrener.db.tables import (
     get_field_names,
     maps,
     needs,
+    resource_suggestions,
     restore_points,
     run_times,
     runs,
@@ -96,6 +97,9 @@ from warrener.db.tables import (
 from warrener.db.tables import shards as all_shards
 from warrener.scheduling.joins import CORRUPT_CONDITION, EDGE_VERDICTS, EdgeCondition
 from warrener.scheduling.ordering import TaskSortKey
+from warrener.scheduling.resource_suggestions import (
+    HISTORY_DAYS,
+)
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
 from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, parse_wait_state
@@ -772,7 +776,7 @@ def _replace_unreadable(task: TaskRow, name: str) -> None:
 
 
 class TaskDurationQueries(BaseQueries):
-    """Queries for the average run times of tasks.
+    """Queries for the average run times of tasks, and for the requests that their earlier runs suggest.
 
     The averages only affect the order in which tasks start, so concurrent writers may simply overwrite each other.
     """
@@ -792,13 +796,25 @@ class TaskDurationQueries(BaseQueries):
             found[workflow][task] = mean_s
         return found if len(rows) <= limit else {}
 
+    def get_suggestion(self, row: TaskRow) -> tuple[int, int] | None:
+        """Return the memory in bytes and the time in seconds to request for a task, or `None` without a history."""
+        history = resource_suggestions.c
+        query = select(func.max(history.memory_bytes), func.max(history.time_s)).where(
+            history.project == row.project, history.workflow == row.workflow, history.task == row.history_name
+        )
+        days = self._connection.execute(query.group_by(history.day).order_by(history.day.desc()).limit(HISTORY_DAYS))
+        valid = [day for day in days if all(isinstance(amount, int) and amount > 0 for amount in day)]
+        return (max(day[0] for day in valid), max(day[1] for day in valid)) if valid else None
+
     def save(self, rows: Sequence[TaskDurationRow]) -> None:
         """Insert or replace average run times. Each task may appear at most once in `rows`."""
         # All schedulers must lock rows in the same order.
         self._upsert(run_times, [asdict(row) for row in sorted(rows, key=lambda row: (row.workflow, row.task))])
 
     def purge(self, before: datetime, limit: int) -> int:
-        """Delete up to `limit` run times that are older than `before`, and return their number."""
+        """Delete up to `limit` run times and as many suggestions older than `before`, and return their number."""
         key = (run_times.c.workflow, run_times.c.task)
         old = select(*key).where(run_times.c.at < before).limit(limit)
-        return self._delete(run_times, tuple_(*key).in_(old))
+        outdated = select(resource_suggestions).where(resource_suggestions.c.day < before).limit(limit)
+        count = self._delete(resource_suggestions, tuple_(*resource_suggestions.c).in_(outdated))
+        return count + self._delete(run_times, tuple_(*key).in_(old))

@@ -92,6 +92,7 @@ class TaskRow:
     partial_output_host: str | None = None
     job_id: str | None = None
     node: str | None = None
+    auto_memory_bytes: int | None = None
     message: str | None = None
     output: str | None = None
     ref: TaskRef = field(init=False, repr=False)
@@ -114,6 +115,11 @@ class TaskRow:
     def site(self) -> str:
         """The site that the task itself requires, or an empty string."""
         return self.scheduling_key.site
+
+    @property
+    def history_name(self) -> str:
+        """The name under which run times and resource use are recorded. All items of a map use the map's name."""
+        return self.name if self.parent is None else self.name.partition("[")[0]
 
     @property
     def own_urgency(self) -> TaskUrgency:
@@ -333,6 +339,20 @@ class TaskDurationRow:
     task: str
     mean_s: float
     at: datetime
+
+
+class ResourceSuggestionRow(NamedTuple):
+    """A request that would have sufficed for one or more successful jobs of a task on one day (UTC).
+
+    All fields form the key, so that schedulers only insert rows and cannot overwrite each other's.
+    """
+
+    project: str
+    workflow: str
+    task: str
+    day: datetime
+    memory_bytes: int
+    time_s: int
 
 
 class TaskOutputRow(NamedTuple):

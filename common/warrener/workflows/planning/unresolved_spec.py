@@ -263,4 +263,9 @@ def apply_memory_growth(spec: dict[str, Json], retry: RetryPolicy, failures: Ite
     grown = None if first is None else retry.compute_amount("memory", first, failures)
     if grown in (None, first):
         return spec
-    return {**spec, "resources": {**spec["resources"], "memory": int(grown or 0)}}
+    return replace_memory(spec, int(grown or 0))
+
+
+def replace_memory(spec: Mapping[str, Json], memory_bytes: int) -> dict[str, Json]:
+    """Return a rendered job spec that requests this much memory."""
+    return {**spec, "resources": {**spec.get("resources", {}), "memory": memory_bytes}}

@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, ConfigDict, Field, PlainValidator, field_validator
+from pydantic import AfterValidator, BeforeValidator, ConfigDict, Field, PlainValidator, field_validator
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import is_valid_name
@@ -67,9 +67,11 @@ from warrener.workflows.spec.task_kinds import (
     EnvironmentTaskSpec,
     FunctionCallSpec,
     JobSpec,
+    ResourcesSpec,
     StageItemSpec,
     SwitchSpec,
     TemplateText,
+    drop_auto_memory,
 )
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_template
@@ -198,6 +200,8 @@ class WorkflowDefaultsSpec(SoftwareSpec, TaskDefaultsSpec):
 
     cache: CacheField = None
     """`false` turns caching off. `true`, or options without `key`, cache every job and call that can be cached."""
+    resources: Annotated[ResourcesSpec | None, BeforeValidator(drop_auto_memory)] = None
+    """The resources of every job. A job's own `resources` override them one by one."""
 
     @field_validator("cache")
     @classmethod
@@ -494,11 +498,13 @@ def find_unsupported_fields(task: TaskFieldsSpec, raw_fields: Mapping[str, Json]
 
 
 def merge_defaults(defaults: Mapping[str, Json], fields: Mapping[str, Json]) -> dict[str, Json]:
-    """Return `fields` with the defaults applied. The defaults for `retry` are merged field by field."""
+    """Return `fields` with the defaults applied. Those for `retry` and `resources` are merged field by field."""
     merged = {**defaults, **fields}
     default_retry, task_retry = (_normalize_retry(part.get("retry")) for part in (defaults, fields))
     if default_retry is not None and task_retry is not None:
         merged["retry"] = {**default_retry, **task_retry}
+    if all(isinstance(part.get("resources"), dict) for part in (defaults, fields)):
+        merged["resources"] = defaults["resources"] | fields["resources"]
     return merged
 
 

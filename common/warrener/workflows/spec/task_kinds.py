@@ -154,9 +154,19 @@ def _parse_size(value: Any) -> Any:
     return value
 
 
+AUTO_MEMORY: Final = "auto"
+
+
+def drop_auto_memory(resources: Any) -> Any:
+    """Return `resources` without `memory: auto`, which becomes part of the task's policy instead."""
+    if isinstance(resources, dict) and resources.get("memory") == AUTO_MEMORY:
+        return {name: value for name, value in resources.items() if name != "memory"}
+    return resources
+
+
 def _reject_auto(value: Any) -> Any:
-    if value == "auto":
-        raise ValueError("'auto' is not supported yet; write a size such as 4GiB, and use retry.grow to increase it")
+    if value == AUTO_MEMORY:
+        raise ValueError("'auto' must be written in the workflow itself, without a template; use a size such as 4GiB")
     return value
 
 
@@ -194,8 +204,10 @@ class ResourcesSpec(TaskKindSpec):
 
     cpus: Annotated[float, Field(ge=0.01, le=100_000, allow_inf_nan=False)] | None = None
     """The number of CPU cores. 0.5 means half the time of one core."""
-    memory: Annotated[ByteSize, BeforeValidator(_reject_auto)] | None = None
-    """The total memory for all of the job's processes, such as `500MB` or `8GiB`."""
+    memory: (
+        Annotated[ByteSize, BeforeValidator(_reject_auto, json_schema_input_type=ByteSize | Literal["auto"])] | None
+    ) = None
+    """The total memory for all of the job's processes, such as `8GiB`, or `auto` to derive it from earlier runs."""
     gpus: Annotated[int, Field(ge=0, le=1_000), BeforeValidator(_require_gpu_count)] | None = None
     """The number of GPUs."""
     disk: ByteSize | None = None

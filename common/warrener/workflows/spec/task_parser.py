@@ -30,7 +30,7 @@ from warrener.core.validation_messages import (
 )
 from warrener.scheduling.joins import FAILURE_CONDITIONS, JoinMode
 from warrener.scheduling.limits import merge_limit_uses
-from warrener.scheduling.retries import RetryPolicy
+from warrener.scheduling.retries import RetryPolicy, RetryResourceGrowth
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.spec.base import NameSyntaxRule, reject_unsupported_fields, validate_model, validate_name
@@ -66,6 +66,7 @@ from warrener.workflows.spec.task_kinds import (
     NON_TEMPLATE_FIELDS,
     UNRENDERED_CONTEXT,
     ResourcesSpec,
+    drop_auto_memory,
 )
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.filters import check_cpu_limit
@@ -105,7 +106,7 @@ class TaskKindSpecParser:
         return flatten_files(resolve_temporary(spec, path, self.problems)) if kind is TaskKind.JOB else spec
 
     def validate_retry_growth(
-        self, task: TaskFieldsSpec, spec: Mapping[str, Json], retry: Json, path: JsonPath
+        self, task: TaskFieldsSpec, spec: Mapping[str, Json], retry: Json, path: JsonPath, *, has_auto_memory: bool
     ) -> None:
         """Check that the task sets each resource that its `retry.grow` increases.
 
@@ -114,7 +115,7 @@ class TaskKindSpecParser:
         if task.retry.grow is None or not isinstance(retry, dict) or "grow" not in retry:
             return
         resources = spec.get("resources")
-        has_memory = isinstance(resources, dict) and "memory" in resources
+        has_memory = has_auto_memory or (isinstance(resources, dict) and "memory" in resources)
         missing = {
             "timeout": task.retry.grow.timeout and task.timeout is None and "add timeout: 10m to the task",
             "memory": task.retry.grow.memory
@@ -312,12 +313,13 @@ class TaskParser:
         spec_parser = TaskKindSpecParser(self.raw_tasks, self.problems)
         is_short = is_short_form(self.raw_tasks[name])
         spec_path = path if is_short or kind is None else (*path, kind.value)
+        fields, has_auto_memory = self._apply_resource_defaults(fields) if kind is TaskKind.JOB else (fields, False)
         spec = spec_parser.parse(kind, fields[kind], spec_path) if kind else None
         if task is None or kind is None or spec is None:
             return None
         data = parse_task_data(task, fields, kind, path, self.problems)
         spec = apply_data_settings(spec, kind, data)
-        spec_parser.validate_retry_growth(task, spec, fields.get("retry"), path)
+        spec_parser.validate_retry_growth(task, spec, fields.get("retry"), path, has_auto_memory=has_auto_memory)
         if kind is TaskKind.JOB and "resources" in spec:
             spec, task = spec_parser.apply_time_resource(
                 spec, task, spec_path, has_explicit_timeout="timeout" in fields
@@ -344,6 +346,7 @@ class TaskParser:
             "groups": groups,
             "group": None if task.group in groups else task.group,
             "uses_events": bool(data),
+            "auto_memory": _get_memory_growth(task.retry.grow) if has_auto_memory else None,
             "outer_workflows": self.inherited.workflows,
             "requires": tuple(dict.fromkeys((*self.inherited.requires, *task.requires))),
         }
@@ -375,6 +378,18 @@ class TaskParser:
             is_short_form=is_short,
         )
 
+    def _apply_resource_defaults(self, fields: Mapping[str, Json]) -> tuple[Mapping[str, Json], bool]:
+        """Return a job task's fields with the default resources and without `memory: auto`, and whether it had that."""
+        job, defaults = fields[TaskKind.JOB], dict(self.defaults.get("resources") or {})
+        if not isinstance(job, dict) or not isinstance(own := job.get("resources", {}), dict) or not (own or defaults):
+            return fields, False
+        if "timeout" in fields:
+            defaults.pop("time", None)
+        if isinstance(job.get("options"), dict) and job["options"].keys() & {"mem-per-cpu", "mem-per-gpu"}:
+            defaults.pop("memory", None)
+        resources = drop_auto_memory(merged := defaults | own)
+        return {**fields, TaskKind.JOB.value: job | {"resources": resources}}, len(resources) < len(merged)
+
     def _adapt_for_sub_workflow(
         self, task: TaskFieldsSpec, fields: Mapping[str, Json], path: JsonPath
     ) -> TaskFieldsSpec:
@@ -403,8 +418,9 @@ class TaskParser:
         """Validate the fields that all kinds of tasks share, except `needs`. The result is cached."""
         common_fields = {name: value for name, value in fields.items() if name != "needs" and name not in KIND_FIELDS}
         text = repr(common_fields)
+        defaults = {name: value for name, value in self.defaults.items() if name != "resources"}
         validated = self._fields_cache.get(text) or validate_model(
-            TaskFieldsSpec, merge_defaults(self.defaults, common_fields), path, self.problems, _JOB_ONLY_FIELDS
+            TaskFieldsSpec, merge_defaults(defaults, common_fields), path, self.problems, _JOB_ONLY_FIELDS
         )
         if validated is not None:
             self._fields_cache[text] = validated
@@ -474,6 +490,13 @@ def _get_task_queue(kind: TaskKind, spec: Mapping[str, Json]) -> task_queues.Tas
     if kind is TaskKind.CALL:
         return task_queues.get_app_queue(spec["function"].partition(".")[0])
     return task_queues.get_target_queue(kind, spec.get("target"))
+
+
+def _get_memory_growth(grow: RetryResourceGrowth | None) -> RetryResourceGrowth:
+    """Return how `memory: auto` grows: as `retry.grow` says, and otherwise by doubling."""
+    if grow is None:
+        return RetryResourceGrowth.model_validate({"memory": "2x"})
+    return grow.model_copy(update={"memory": grow.memory or 2.0})
 
 
 def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally: bool, **others: Any) -> TaskPolicy:

@@ -347,6 +347,7 @@ def _list_task_fields(task: TaskDetailView) -> list[tuple[str, str]]:
         ("started", format_age(task.started_at)),
         ("took", _format_time_taken(task)),
         ("used", format_usage(task.usage) if task.usage is not None else ""),
+        ("suggest", f"{task.suggested.format_yaml()} (from its recent runs)" if task.suggested else ""),
         (
             "reason" if task.progress and task.progress.is_waiting else "progress",
             format_attempt_progress(task.progress, running=task.state in LEASED_STATES)

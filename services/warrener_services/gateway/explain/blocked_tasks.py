@@ -215,7 +215,8 @@ def _explain_delay(task: TaskRow, attempts: Sequence[EndedAttemptRow], now: date
     if attempts and attempts[-1].transition in (TaskTransition.REPEAT, TaskTransition.REQUEUE):
         return Explanation("Will run again", f"{until} {_explain_repeat(task, attempts[-1])}.", resumes_at)
     if task.tries:
-        next_try = f"try {task.tries + 1} of {policy.retry.count + 1}{_explain_last_failure(task, attempts)}"
+        limit = "" if policy.auto_memory else f" of {policy.retry.count + 1}"
+        next_try = f"try {task.tries + 1}{limit}{_explain_last_failure(task, attempts)}"
         return Explanation("Will retry", f"{until} to start {next_try}.", resumes_at)
     if policy.delay_s and task.ready_at is not None and not task.attempt:
         delay = format_duration(timedelta(seconds=policy.delay_s))

@@ -26,7 +26,14 @@ from warrener.api.runs import (
     RunResult,
     RunView,
 )
-from warrener.api.tasks import AttemptView, MapItemsView, StaleReportView, TaskDetailView, TaskView
+from warrener.api.tasks import (
+    AttemptView,
+    MapItemsView,
+    StaleReportView,
+    SuggestedResourcesView,
+    TaskDetailView,
+    TaskView,
+)
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.ids import LAST_RUN_NAME, AttemptRef, RunId, TaskRef, is_run_id
 from warrener.core.json_utils import Json
@@ -454,6 +461,7 @@ def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool 
         is_map=items is not None or bool(row.for_each),
         needs=list(tx.tasks.list_upstream_names(row.ref)),
         requested=_build_requested_resources(row),
+        suggested=_build_suggested_resources(tx, row),
         limits=[use.name for use in row.limits],
         timeout_s=row.policy.timeout_s,
         max_tries=row.policy.retry.count + 1,
@@ -478,12 +486,19 @@ def _list_approval_fields(row: TaskRow) -> dict[str, Json]:
     return {name: spec.model_dump() for name, spec in parse_params(get_approval_fields(row.spec), []).items()}
 
 
+def _build_suggested_resources(tx: Transaction, row: TaskRow) -> SuggestedResourcesView | None:
+    found = tx.run_times.get_suggestion(row) if row.kind == TaskKind.JOB else None
+    return None if found is None else SuggestedResourcesView(memory_bytes=found[0], time_s=found[1])
+
+
 def _build_requested_resources(row: TaskRow) -> RequestedResources:
     """Return the `resources` of a task, except for those that are given by templates which are still unrendered."""
     spec = row.parse_spec()
     try:
         given = spec.get("template", spec).get("resources") or {}
         amounts = {name: given.get(name.removesuffix("_bytes")) for name in RequestedResources.model_fields}
+        if row.policy.auto_memory is not None:
+            amounts["memory_bytes"] = row.auto_memory_bytes
         return RequestedResources.model_validate(
             {name: value for name, value in amounts.items() if not isinstance(value, str)}
         )

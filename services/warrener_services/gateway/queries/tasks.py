@@ -16,9 +16,22 @@ from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.base import Transaction
-from warrener.db.rows.tasks import TaskFilter, TaskRow, list_cache_attempts, list_failed_tries, to_visible_attempt
+from warrener.db.rows.tasks import (
+    TaskFilter,
+    TaskRow,
+    from_visible_attempt,
+    list_cache_attempts,
+    list_failed_tries,
+    to_visible_attempt,
+)
+from warrener.messages.usage_and_progress import parse_usage
 from warrener.workflows.planning.task_results import format_output_page, load_task_results
-from warrener.workflows.planning.unresolved_spec import apply_memory_growth, parse_unresolved_spec, resolve_spec
+from warrener.workflows.planning.unresolved_spec import (
+    apply_memory_growth,
+    parse_unresolved_spec,
+    replace_memory,
+    resolve_spec,
+)
 from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.queries.runs import build_map_views, build_task_view, build_task_views, build_views
 
@@ -128,7 +141,13 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
             raise NotFoundError(
                 f"the task spec of attempt {attempt} can no longer be reconstructed: {error}"
             ) from error
-    return apply_memory_growth(spec, retry, failed)
+    if task.policy.auto_memory is None:
+        return apply_memory_growth(spec, retry, failed)
+    stored = {row.attempt: row.usage for row in tx.tasks.list_usage([task.ref])}
+    usage = parse_usage(stored.get(from_visible_attempt(attempt, hidden)))
+    latest_bytes = task.auto_memory_bytes if attempt == task.visible_attempt else None
+    memory_bytes = latest_bytes if usage is None else usage.requested.memory_bytes
+    return spec if memory_bytes is None else replace_memory(spec, memory_bytes)
 
 
 def build_output_page(tx: Transaction, task: TaskRow, start: int) -> JsonTextPage:

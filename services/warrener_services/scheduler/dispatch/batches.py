@@ -143,7 +143,7 @@ def serialize_dispatches(
 
 def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None, *, claim: bool) -> str:
     policy, spec = row.policy, row.spec
-    if row.tries or row.templated:
+    if row.tries or row.templated or policy.auto_memory:
         policy, spec = build_attempt_policy(tick, row), build_attempt_spec(tick, row, row.attempt)
     priority = tick.attempts.boosted_priorities.get(row.ref, row.priority)
     shared_fields = _serialize_shared_fields(
@@ -177,6 +177,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         job = body[CACHE_ATTEMPT_FIELD]["job"] if CACHE_ATTEMPT_FIELD in body else body
         own_fields += _serialize_package_address(tick, row, job) + _serialize_cache_fields(tick, row, job)
         own_fields += f',"recreates":{row.parent}' if is_helper(row) else ""
+        own_fields += ',"has_auto_memory":true' if policy.auto_memory else ""
         if (is_sampled := tick.config.is_run_sampled) is not None:
             own_fields += f',"traceparent":"{format_traceparent(row.attempt_ref, is_sampled=is_sampled(row.run))}"'
     return f'{{{own_fields},{shared_fields},"body":{spec}}}'

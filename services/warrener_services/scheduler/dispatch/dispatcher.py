@@ -31,7 +31,11 @@ from warrener_services.scheduler.dispatch.circuits import get_circuit_allowance
 from warrener_services.scheduler.dispatch.placer import PlacementFailure, TaskPlacer
 from warrener_services.scheduler.dispatch.reservations import get_unreserved_backfill_window
 from warrener_services.scheduler.dispatch.slot_budget import DispatchBudget
-from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_spec, check_next_spec
+from warrener_services.scheduler.lifecycle.attempt_specs import (
+    build_attempt_spec,
+    check_next_spec,
+    get_auto_memory_bytes,
+)
 from warrener_services.scheduler.lifecycle.site_pinning import check_site_conflict
 from warrener_services.scheduler.lifecycle.start_timeout import cap_to_start_deadline
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault, has_valid_numbers
@@ -280,7 +284,7 @@ class _QueueDispatcher:
             state.schedule_poll(tick.now)
             self._skip_task(row)
             return None
-        differs = (row.templated or row.tries) and row.kind == TaskKind.JOB
+        differs = (row.templated or row.tries or row.policy.auto_memory) and row.kind == TaskKind.JOB
         return compute_scheduling_key(
             state, row, build_attempt_spec(tick, row, tick.config.get_next_attempt(row)) if differs else None
         )
@@ -449,6 +453,8 @@ class _QueueDispatcher:
         if (is_cache_attempt := row.wait_state.cache_attempt is not None) or row.cache_attempts:
             tick.tasks.set_flag(row, TaskFlag.CACHE_ATTEMPT, value=is_cache_attempt)
             row.cache_attempts = (row.cache_attempts or 0) + is_cache_attempt
+        if row.policy.auto_memory is not None and not is_cache_attempt:
+            row.auto_memory_bytes = get_auto_memory_bytes(tick, row, tick.config.get_next_attempt(row))
         tick.transition(
             row,
             TaskTransition.DISPATCH,

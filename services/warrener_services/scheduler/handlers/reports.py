@@ -25,7 +25,12 @@ from warrener_services.scheduler.dispatch.circuits import handle_target_down, re
 from warrener_services.scheduler.handlers.host_restrictions import record_attempt_failure, record_attempt_success
 from warrener_services.scheduler.handlers.token_verification import has_known_token, verify_attempt_token, was_granted
 from warrener_services.scheduler.handlers.worker_failures import fail_as_poison, record_silence
-from warrener_services.scheduler.lifecycle.attempt_specs import check_growth_limit
+from warrener_services.scheduler.lifecycle.attempt_specs import (
+    check_growth_limit,
+    count_memory_retries,
+    grow_auto_memory,
+    record_suggestion,
+)
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
 from warrener_services.scheduler.lifecycle.deferral import defer_if_requested, handle_cache_attempt_end
 from warrener_services.scheduler.lifecycle.loops import continue_if_requested, repeat_if_needed
@@ -35,7 +40,6 @@ from warrener_services.scheduler.lifecycle.run_completion import request_halt
 from warrener_services.scheduler.state.run_times import (
     MIN_RUN_TIME_S,
     get_expected_s,
-    get_history_name,
 )
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
@@ -237,8 +241,15 @@ def fail_attempt(
         return
     if continue_if_requested(tick, row, exit_code):
         return
-    delay = compute_retry_delay(row.policy.retry, row.tries + 1, cause, tick.config.rng, exit_code=exit_code)
-    if delay is not None and (growth_problem := check_growth_limit(tick, row, cause)) is not None:
+    retry = row.policy.retry
+    delay: timedelta | None
+    if cause is FailureCause.OOM and row.policy.auto_memory is not None and cause not in retry.not_on:
+        delay, growth_problem = timedelta(0), grow_auto_memory(tick, row)
+    else:
+        tries = row.tries + 1 - count_memory_retries(tick, row)
+        delay = compute_retry_delay(retry, tries, cause, tick.config.rng, exit_code=exit_code)
+        growth_problem = None if delay is None else check_growth_limit(tick, row, cause)
+    if growth_problem is not None:
         first, line_end, rest = message.partition("\n")
         delay, message = None, f"{first}; {growth_problem}{line_end}{rest}"
     if delay is None or no_retry:
@@ -341,11 +352,11 @@ def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporte
     """
     worker = state.fleet.get(reporter) if seconds > MIN_RUN_TIME_S else None
     if worker is not None and not worker.jobs_outlive_worker:
-        task = row.workflow, get_history_name(row)
+        task = row.workflow, row.history_name
         state.fleet.speeds.record(row.kind, worker.host, task, seconds, get_expected_s(state.history, row))
         seconds *= worker.speed
     if row.policy.expected_duration_s is None:
-        state.history.record(row.workflow, get_history_name(row), seconds)
+        state.history.record(row.workflow, row.history_name, seconds)
 
 
 def record_job(tick: Tick, row: TaskRow, job: TargetJobReport) -> None:
@@ -381,6 +392,8 @@ def save_usage(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
     tick.attempts.usage[row.attempt_ref] = AttemptUsageRow(row.run, row.n, row.attempt, used, progress)
     if used is not None:
         tick.outbox.add_event_field(row, "usage", used)
+    if report.usage is not None and report.outcome is AttemptOutcome.SUCCEEDED:
+        record_suggestion(tick, row, report.usage)
 
 
 def _to_known_progress(tick: Tick, report: ProgressReport) -> ProgressSnapshot:

@@ -6,7 +6,7 @@ attempts.
 
 Per-attempt values are never stored. They are derived from the failed attempts in the database and from the templates in
 the task's row. Every attempt can therefore be explained afterwards, and tasks that do not use these features have no
-overhead.
+overhead. The exception is `memory: auto`, whose amount depends on the history at the time of the first try.
 """
 
 from __future__ import annotations
@@ -18,18 +18,33 @@ from types import MappingProxyType
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.sizes import format_binary_size
-from warrener.db.rows.tasks import TaskRow, list_failed_tries
+from warrener.db.rows.tasks import ResourceSuggestionRow, TaskRow, list_failed_tries
 from warrener.events.cache_keys import render_cached_spec
 from warrener.messages.cache import CACHE_ATTEMPT_FIELD
 from warrener.messages.heartbeats import get_worker_resources
+from warrener.messages.usage_and_progress import ResourceUsage
 from warrener.scheduling.placement.resources import MIB
-from warrener.scheduling.retries import RESOURCE_BY_CAUSE, FailureNames, GrowableResource, get_failure_names
+from warrener.scheduling.resource_suggestions import (
+    FIRST_MEMORY_BYTES,
+    MAX_MEMORY_RETRIES,
+    grow_memory_bytes,
+    suggest_memory_bytes,
+    suggest_time_s,
+)
+from warrener.scheduling.retries import (
+    MAX_MEMORY_BYTES,
+    RESOURCE_BY_CAUSE,
+    FailureNames,
+    GrowableResource,
+    get_failure_names,
+)
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.plan import get_spec_size_error
 from warrener.workflows.planning.unresolved_spec import (
     apply_memory_growth,
     get_memory_bytes,
     parse_unresolved_spec,
+    replace_memory,
     resolve_spec,
 )
 from warrener_services.scheduler.tick.tick import Tick
@@ -82,6 +97,8 @@ def build_attempt_spec(tick: Tick, row: TaskRow, attempt: int) -> str:
         TaskFailedError: If a template cannot be rendered.
     """
     spec = _render_cached(tick, row, attempt)
+    if row.policy.auto_memory is not None and row.wait_state.cache_attempt is None:
+        return dump_json(replace_memory(json.loads(spec), get_auto_memory_bytes(tick, row, attempt)))
     if not row.tries or not _can_grow(row, "memory"):
         return spec
     return dump_json(apply_memory_growth(json.loads(spec), row.policy.retry, _list_failures(tick, row)))
@@ -129,13 +146,74 @@ def check_growth_limit(tick: Tick, row: TaskRow, cause: str) -> str | None:
     grown = policy.retry.compute_amount(resource, initial, (*_list_failures(tick, row), get_failure_names(cause)))
     if grown is None:
         return f"it will not be retried, because its {resource} cannot be increased any further"
-    sizes = [
-        get_worker_resources(worker.reported_attributes, is_remote=worker.jobs_outlive_worker).memory_mib
-        for worker in tick.state.fleet.list_known(row.task_queue)
-    ]
-    if resource == "memory" and sizes and grown > max(sizes) * MIB:
+    if resource == "memory" and grown > _get_largest_worker_bytes(tick, row):
         return f"it will not be retried, because no worker has {format_binary_size(int(grown))} of memory"
     return None
+
+
+def get_auto_memory_bytes(tick: Tick, row: TaskRow, attempt: int) -> int:
+    """Return the memory for the current or next attempt of a job with `memory: auto`."""
+    assert row.policy.auto_memory is not None
+    amount = row.auto_memory_bytes if row.tries or attempt == row.attempt else None
+    if amount is None:
+        known, key = tick.attempts.suggested_memory, (row.project, row.workflow, row.history_name)
+        if key not in known:
+            suggestion = tick.tx.run_times.get_suggestion(row)
+            known[key] = None if suggestion is None else suggestion[0]
+        # Any memory in the spec is the target's default.
+        amount = known[key] or get_memory_bytes(json.loads(_render_cached(tick, row, attempt))) or FIRST_MEMORY_BYTES
+    return min(amount, row.policy.auto_memory.max.memory or amount, _get_largest_worker_bytes(tick, row))
+
+
+def grow_auto_memory(tick: Tick, row: TaskRow) -> str | None:
+    """Give a job with `memory: auto` more for its next try. Return why that is impossible, or None if it is done."""
+    assert row.policy.auto_memory is not None
+    failed = row.auto_memory_bytes or FIRST_MEMORY_BYTES
+    grown, largest = grow_memory_bytes(row.policy.auto_memory, failed), _get_largest_worker_bytes(tick, row)
+    if largest <= failed:
+        return "it will not be retried, because no worker has more memory"
+    if grown <= failed:
+        return "it will not be retried, because its target or `retry.grow` allows no more memory"
+    if count_memory_retries(tick, row) >= MAX_MEMORY_RETRIES:
+        return f"it will not be retried, because its memory was already increased {MAX_MEMORY_RETRIES} times"
+    row.auto_memory_bytes = min(grown, largest)
+    return None
+
+
+def count_memory_retries(tick: Tick, row: TaskRow) -> int:
+    """Return how often `memory: auto` has retried a task. These tries do not count against its `retry`."""
+    if row.policy.auto_memory is None or not row.tries:
+        return 0
+    return sum(FailureCause.OOM in names for names in _list_failures(tick, row))
+
+
+def record_suggestion(tick: Tick, row: TaskRow, usage: ResourceUsage) -> None:
+    """Add the usage of a successful job to the history from which requests are suggested."""
+    if not usage.memory_bytes or usage.run_s is None:
+        return
+    memory_bytes = suggest_memory_bytes(usage.memory_bytes)
+    if row.policy.auto_memory is not None and (granted := row.auto_memory_bytes) and usage.memory_bytes <= granted:
+        # A measurement can miss the peak, so after a failure only the amount that worked is safe. A batch system may
+        # have no node for more than it has just granted.
+        is_too_low = memory_bytes < granted and count_memory_retries(tick, row)
+        if is_too_low or (row.job_id and memory_bytes > granted):
+            memory_bytes = granted
+    day = tick.now.replace(hour=0, minute=0, second=0, microsecond=0)
+    entry = ResourceSuggestionRow(
+        row.project, row.workflow, row.history_name, day, memory_bytes, suggest_time_s(usage.run_s)
+    )
+    if entry not in tick.state.attempts.saved_suggestions:
+        tick.state.attempts.saved_suggestions[entry] = None
+        tick.attempts.suggestions.add(entry)
+
+
+def _get_largest_worker_bytes(tick: Tick, row: TaskRow) -> int:
+    """Return the most memory that a worker for a task's queue offers. It is unlimited if that is not known."""
+    sizes = (
+        get_worker_resources(worker.reported_attributes, is_remote=worker.jobs_outlive_worker).memory_mib
+        for worker in tick.state.fleet.list_known(row.task_queue)
+    )
+    return max(sizes, default=0) * MIB or MAX_MEMORY_BYTES
 
 
 def _render_cached(tick: Tick, row: TaskRow, attempt: int) -> str:

@@ -660,6 +660,7 @@ _INITIAL_FIELDS = dict.fromkeys(
         "partial_output_host",
         "job_id",
         "node",
+        "auto_memory_bytes",
         "output",
         "worker",
         "instance_id",

@@ -8,12 +8,14 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
+from cachetools import FIFOCache
+
 from warrener.core.clock import MAX_CLOCK_SKEW
 from warrener.core.ids import AttemptRef, RunId, TaskRef
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import LEASED_STATES, TaskState
 from warrener.db.rows.logs_and_messages import StaleReportRow
-from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
+from warrener.db.rows.tasks import ConditionalTaskUpdate, ResourceSuggestionRow, TaskRow
 from warrener.messages.reports import AttemptReport, ReportBatch
 from warrener.messages.usage_and_progress import ProgressSnapshot
 from warrener.scheduling.dispatch_credit import smooth_rate
@@ -100,6 +102,10 @@ class InFlightAttempts:
     """The latest progress of the attempts that report any."""
     postponed_reports: dict[AttemptRef, tuple[ReportBatch, AttemptReport]] = field(default_factory=dict)
     """The reports that the CPU budget has postponed, each with its message. No receipt was sent for them yet."""
+    saved_suggestions: FIFOCache[ResourceSuggestionRow, None] = field(
+        default_factory=lambda: FIFOCache(_MAX_COUNTED_TASKS)
+    )
+    """The resource suggestions that were stored recently, so that most jobs need no write for theirs."""
     recalled_at: datetime | None = None
     """The time of the last check for overbooked workers."""
     rates_updated_at: datetime | None = None

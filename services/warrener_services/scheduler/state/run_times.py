@@ -233,7 +233,7 @@ def compute_expected_end(now: datetime, seconds: float) -> datetime:
 def get_expected_s(history: RunTimeHistory, row: TaskRow) -> float | None:
     """Return a task's expected run time: the declared value if there is one, otherwise the historical mean."""
     declared_s = row.policy.expected_duration_s
-    return history.get_expected_s(row.workflow, get_history_name(row)) if declared_s is None else declared_s
+    return history.get_expected_s(row.workflow, row.history_name) if declared_s is None else declared_s
 
 
 def get_max_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
@@ -242,7 +242,7 @@ def get_max_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
     if policy.timeout_s is not None:
         return math.inf if row.tries and policy.retry.grow and policy.retry.grow.timeout else policy.timeout_s
     seconds = get_expected_s(history, row)
-    return math.inf if seconds is None else history.get_p95_s(row.workflow, get_history_name(row), seconds)
+    return math.inf if seconds is None else history.get_p95_s(row.workflow, row.history_name, seconds)
 
 
 def get_backfill_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
@@ -256,11 +256,6 @@ def get_backfill_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
         if policy.timeout_s is None and policy.expected_duration_s is not None
         else get_max_duration_s(history, row)
     )
-
-
-def get_history_name(row: TaskRow) -> str:
-    """Return the name under which a task's run times are recorded. All items of a map use the map's name."""
-    return row.name if row.parent is None else row.name.partition("[")[0]
 
 
 def get_planned_duration_s(task: TaskPlan, mean_s: float | None) -> float:

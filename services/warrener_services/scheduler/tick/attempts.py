@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from warrener.core.ids import AttemptRef, InstanceId, RunId, TaskRef
 from warrener.db.changes import AttemptChanges
 from warrener.db.rows.logs_and_messages import LogChunkRow
-from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow
+from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, ResourceSuggestionRow
 
 
 @dataclass(slots=True)
@@ -18,6 +18,10 @@ class TickAttempts:
     """The attempts that failed in this tick and will be retried."""
     usage: dict[AttemptRef, AttemptUsageRow] = field(default_factory=dict)
     """The new resource usage and progress of attempts. Few attempts report any."""
+    suggestions: set[ResourceSuggestionRow] = field(default_factory=set)
+    """The requests that would have sufficed for the jobs that succeeded in this tick."""
+    suggested_memory: dict[tuple[str, str, str], int | None] = field(default_factory=dict)
+    """The stored suggestions in bytes that this tick has read, by project, workflow and task."""
     rendered_specs: dict[tuple[TaskRef, int], str] = field(default_factory=dict)
     """The specs rendered in this tick, by task and attempt number."""
     boosted_priorities: dict[TaskRef, int] = field(default_factory=dict)
@@ -40,3 +44,4 @@ class TickAttempts:
 
     def finalize(self, changes: AttemptChanges) -> None:
         changes.logs, changes.usage = list(self._log_chunks.values()), list(self.usage.values())
+        changes.suggestions = sorted(self.suggestions)  # All schedulers must lock rows in the same order.

@@ -794,7 +794,6 @@ def test_default_retry_grow_is_ignored_for_task_without_that_field():
     ("fields", "description"),
     [
         *(({word: True}, f"'{word}' is not supported yet") for word in ("gang", "preemptible")),
-        ({"job": {"argv": ["x"], "resources": {"memory": "auto"}}}, "memory: 'auto' is not supported yet"),
         ({"hold": True}, "wait for manual approval, write approve: true"),
     ],
 )
