@@ -1207,6 +1207,11 @@ components:
           - $ref: '#/components/schemas/ProgressReport'
           - type: 'null'
           default: null
+        job:
+          anyOf:
+          - $ref: '#/components/schemas/TargetJobReport'
+          - type: 'null'
+          default: null
         is_uncacheable:
           default: false
           title: Is Uncacheable
@@ -1986,6 +1991,10 @@ components:
           minimum: 0
           title: Cache Attempts
           type: integer
+        has_auto_memory:
+          default: false
+          title: Has Auto Memory
+          type: boolean
         cache:
           anyOf:
           - $ref: '#/components/schemas/CachedJobOptions'
@@ -2629,6 +2638,11 @@ components:
           - $ref: '#/components/schemas/ProgressReport'
           - type: 'null'
           default: null
+        job:
+          anyOf:
+          - $ref: '#/components/schemas/TargetJobReport'
+          - type: 'null'
+          default: null
       required:
       - run
       - n
@@ -3028,7 +3042,7 @@ components:
           title: Fraction
         message:
           default: ''
-          maxLength: 100
+          maxLength: 2000
           title: Message
           type: string
         remaining_s:
@@ -3062,7 +3076,7 @@ components:
           title: Fraction
         message:
           default: ''
-          maxLength: 100
+          maxLength: 2000
           title: Message
           type: string
         at:
@@ -3326,6 +3340,14 @@ components:
           - type: 'null'
           default: null
           title: Cpu S
+        run_s:
+          anyOf:
+          - maximum: 1000000000.0
+            minimum: 0
+            type: number
+          - type: 'null'
+          default: null
+          title: Run S
         read_bytes:
           anyOf:
           - maximum: 9223372036854775807
@@ -4473,6 +4495,31 @@ components:
       - kind
       - results
       title: SubmitReply
+      type: object
+    TargetJobReport:
+      description: An attempt's job at a remote or batch target. If the attempt has ended, `queued` means that the job never
+        ran.
+      properties:
+        phase:
+          enum:
+          - queued
+          - running
+          - suspended
+          title: Phase
+          type: string
+        job_id:
+          default: ''
+          maxLength: 1000
+          title: Job Id
+          type: string
+        node:
+          default: ''
+          maxLength: 1000
+          title: Node
+          type: string
+      required:
+      - phase
+      title: TargetJobReport
       type: object
     TaskKind:
       description: The kind of a task. Workers run the first four kinds, and the scheduler handles the others itself.

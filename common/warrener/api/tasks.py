@@ -12,7 +12,6 @@ from warrener.core.durations import format_duration, format_elapsed
 from warrener.core.field_types import Int64, LongString, Seconds, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
-from warrener.core.sizes import format_binary_size
 from warrener.core.task_states import TaskState
 from warrener.messages.usage_and_progress import ProgressSnapshot, RequestedResources, ResourceUsage
 
@@ -123,11 +122,6 @@ class TaskView(ResponseModel):
         default=None, description="Why the task is waiting, briefly. It is set only in a list with `wait_reason`."
     )
 
-    @property
-    def partial_output_location(self) -> str:
-        """Where the files of the failed task are kept, as `DIRECTORY on HOST`, or an empty string."""
-        return " on ".join(filter(None, (self.partial_output_dir, self.partial_output_host)))
-
     def _get_cells(self) -> dict[str, object]:
         started_at = self.items.started_at if self.items else self.started_at
         return {
@@ -199,11 +193,6 @@ class SuggestedResourcesView(ResponseModel):
 
     memory_bytes: Int64
     time_s: Int64
-
-    def format_yaml(self) -> str:
-        """Return the suggestion as it is written in a workflow, such as `resources: {memory: 1.5GiB, time: 20m}`."""
-        time = "".join(f"{n}{unit}" for n, unit in zip(divmod(self.time_s // 60, 60), "hm", strict=True) if n)
-        return f"resources: {{memory: {format_binary_size(self.memory_bytes).replace(' ', '')}, time: {time}}}"
 
 
 class TaskDetailView(TaskView):

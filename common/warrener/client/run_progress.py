@@ -20,7 +20,7 @@ from itertools import islice
 from typing import Literal, NamedTuple, TextIO, TypeVar
 
 from warrener.api.runs import RunDetailView
-from warrener.api.tasks import AttemptView, TaskView
+from warrener.api.tasks import TaskView
 from warrener.client.map_progress import format_map_progress, get_active_state
 from warrener.client.sync_client import Client
 from warrener.core.control_characters import strip_control_characters
@@ -146,11 +146,6 @@ def format_task_time(run: RunDetailView, task: TaskView) -> str:
     if task.items and (task.finished_at is None or task.finished_at > _get_start_time(run)):
         started_at = max(started_at, _get_start_time(run))
     return format_elapsed(started_at, task.finished_at)
-
-
-def format_job(attempt: TaskView | AttemptView) -> str:
-    """Format the batch job of an attempt, such as `272_0 on node3`. The text is empty if it has none."""
-    return " on ".join(filter(None, (attempt.job_id, attempt.node)))
 
 
 def format_logs_command(run: str, task: str) -> str:

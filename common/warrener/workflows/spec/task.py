@@ -426,7 +426,7 @@ def apply_inheritance(
 
     defaults = {
         name: outer_defaults[name]
-        for name in (*_WORKER_FIELDS, *_DEFAULTS_ONLY_FIELDS, "cache")
+        for name in (*_WORKER_FIELDS, *_DEFAULTS_ONLY_FIELDS, "cache", "resources")
         if name in outer_defaults
     }
     defaults |= {name: task[name] for name in _WORKER_FIELDS if name in task}

@@ -190,11 +190,13 @@ def _reject_template(value: Any) -> Any:
     return value
 
 
+_SIZE_SCHEMA = {"type": ["string", "integer"], "pattern": SIZE_REGEX, "minimum": MIN_RESOURCE_BYTES}
+_MEMORY_SCHEMA = {"anyOf": [_SIZE_SCHEMA, {"enum": [AUTO_MEMORY]}]}
 ByteSize = Annotated[
     int,
     AfterValidator(_validate_size_range),
     BeforeValidator(_parse_size),
-    WithJsonSchema({"type": ["string", "integer"], "pattern": SIZE_REGEX, "minimum": MIN_RESOURCE_BYTES}),
+    WithJsonSchema(_SIZE_SCHEMA),
 ]
 """A size in bytes, which users write with a unit."""
 
@@ -204,9 +206,7 @@ class ResourcesSpec(TaskKindSpec):
 
     cpus: Annotated[float, Field(ge=0.01, le=100_000, allow_inf_nan=False)] | None = None
     """The number of CPU cores. 0.5 means half the time of one core."""
-    memory: (
-        Annotated[ByteSize, BeforeValidator(_reject_auto, json_schema_input_type=ByteSize | Literal["auto"])] | None
-    ) = None
+    memory: Annotated[ByteSize, BeforeValidator(_reject_auto), WithJsonSchema(_MEMORY_SCHEMA)] | None = None
     """The total memory for all of the job's processes, such as `8GiB`, or `auto` to derive it from earlier runs."""
     gpus: Annotated[int, Field(ge=0, le=1_000), BeforeValidator(_require_gpu_count)] | None = None
     """The number of GPUs."""

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 from rich.text import Text
 
 from warrener.client.audit_log import format_audit_action
+from warrener.client.job_locations import format_job, format_kept_files
 from warrener.client.map_progress import format_map_progress
-from warrener.client.run_progress import format_job
 from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.durations import format_duration, format_elapsed
 from warrener.core.json_utils import Json
@@ -39,7 +39,7 @@ from warrener_services.cli.formatting.terminal import (
 if TYPE_CHECKING:
     from warrener.api.run_graphs import RunGraphView, TaskGroupView
     from warrener.api.runs import AuditEntryView, RunDetailView
-    from warrener.api.tasks import DependencyView, TaskDetailView, TaskView
+    from warrener.api.tasks import DependencyView, SuggestedResourcesView, TaskDetailView, TaskView
     from warrener.messages.usage_and_progress import ProgressSnapshot, ResourceUsage
 
 
@@ -68,6 +68,12 @@ def format_usage(used: ResourceUsage) -> str:
     if used.written_bytes:
         parts.append(f"wrote {format_size(used.written_bytes)}")
     return ", ".join(parts)
+
+
+def format_suggestion(suggested: SuggestedResourcesView) -> str:
+    """Format suggested requests as they are written in a workflow: `resources: {memory: 1.5GiB, time: 20m}`."""
+    time = "".join(f"{n}{unit}" for n, unit in zip(divmod(suggested.time_s // 60, 60), "hm", strict=True) if n)
+    return f"resources: {{memory: {format_binary_size(suggested.memory_bytes).replace(' ', '')}, time: {time}}}"
 
 
 MAX_LISTED_TASKS = 200
@@ -233,7 +239,7 @@ def suggest_next_commands(run: RunDetailView) -> list[str]:
     """Return lines that suggest which commands to run next, if a task has failed or the run has made no progress."""
     failed = [task for task in run.tasks if task.state == TaskState.FAILED]
     if failed:
-        partial_outputs = [(task.name, task.partial_output_location) for task in failed if task.partial_output_dir]
+        partial_outputs = [(task.name, format_kept_files(task)) for task in failed if task.partial_output_dir]
         files = [
             format_one_line(f"Files that {name} wrote: {directory}", 1_000) for name, directory in partial_outputs[:3]
         ]
@@ -335,7 +341,7 @@ def _format_time_taken(task: TaskDetailView) -> str:
 
 
 def _list_task_fields(task: TaskDetailView) -> list[tuple[str, str]]:
-    was_queued = task.job_id or task.state is TaskState.QUEUED
+    was_queued = task.job_id or task.state == TaskState.QUEUED
     return [
         ("needs", ", ".join(task.needs)),
         ("items", format_map_progress(task.items) if task.items else ""),
@@ -347,7 +353,7 @@ def _list_task_fields(task: TaskDetailView) -> list[tuple[str, str]]:
         ("started", format_age(task.started_at)),
         ("took", _format_time_taken(task)),
         ("used", format_usage(task.usage) if task.usage is not None else ""),
-        ("suggest", f"{task.suggested.format_yaml()} (from its recent runs)" if task.suggested else ""),
+        ("suggest", f"{format_suggestion(task.suggested)} (from its recent runs)" if task.suggested else ""),
         (
             "reason" if task.progress and task.progress.is_waiting else "progress",
             format_attempt_progress(task.progress, running=task.state in LEASED_STATES)
@@ -355,7 +361,7 @@ def _list_task_fields(task: TaskDetailView) -> list[tuple[str, str]]:
             else "",
         ),
         ("code", str(task.exit_code or "")),
-        ("files", format_one_line(task.partial_output_location, 1_000)),
+        ("files", format_one_line(format_kept_files(task), 1_000)),
         (
             "output",
             f"{task.output_length:,} characters in total; see the individual items" if task.output_length else "",

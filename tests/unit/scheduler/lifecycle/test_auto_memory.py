@@ -20,6 +20,7 @@ from warrener.scheduling.resource_suggestions import HISTORY_DAYS, suggest_memor
 from warrener.workflows.spec.task_kinds import ResourcesSpec
 from warrener.workflows.spec.workflow import parse_workflow_spec
 from warrener.workflows.targets_config import TargetSpec, _apply_target_policy
+from warrener_services.cli.formatting.runs import format_suggestion
 
 MIB = 1024**2
 AUTO = {"argv": ["x"], "resources": {"memory": "auto"}}
@@ -60,7 +61,7 @@ class Machine:
 @given(st.integers(1, 2**44), st.floats(0, 1e6))
 def test_suggestion_can_be_pasted_and_covers_the_usage(peak_bytes: int, run_s: float) -> None:
     view = SuggestedResourcesView(memory_bytes=suggest_memory_bytes(peak_bytes), time_s=suggest_time_s(run_s))
-    pasted = ResourcesSpec.model_validate(yaml.safe_load(view.format_yaml())["resources"])
+    pasted = ResourcesSpec.model_validate(yaml.safe_load(format_suggestion(view))["resources"])
     assert 1.25 * peak_bytes <= pasted.memory <= max(256 * MIB, 1.6 * peak_bytes)
     assert pasted.time.total_seconds() >= 1.5 * run_s
 
@@ -69,7 +70,7 @@ def test_suggestion_can_be_pasted_and_covers_the_usage(peak_bytes: int, run_s: f
 def test_next_run_requests_what_is_suggested(fields) -> None:
     machine = Machine()
     assert machine.run(400, **fields) == [1024]
-    assert machine.task.suggested.format_yaml() == "resources: {memory: 512MiB, time: 3m}"
+    assert format_suggestion(machine.task.suggested) == "resources: {memory: 512MiB, time: 3m}"
     assert machine.run(400, **fields) == [512]
 
 

@@ -11,7 +11,7 @@ from fastapi.responses import RedirectResponse
 
 from warrener.api.links import build_task_path
 from warrener.api.tasks import TaskDetailView
-from warrener.client.run_progress import format_job
+from warrener.client.job_locations import format_job
 from warrener.core.errors import NotFoundError
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import STRICT_BASH

@@ -1,0 +1,18 @@
+"""Describes where a job ran and where its files are. `warrener status` imports this, so it loads no models."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from warrener.api.tasks import AttemptView, TaskView
+
+
+def format_job(attempt: TaskView | AttemptView) -> str:
+    """Format the batch job of an attempt, such as `272_0 on node3`. The text is empty if it has none."""
+    return " on ".join(filter(None, (attempt.job_id, attempt.node)))
+
+
+def format_kept_files(task: TaskView) -> str:
+    """Format where the files of a failed task are kept, as `DIRECTORY on HOST`. The text is empty if none are."""
+    return " on ".join(filter(None, (task.partial_output_dir, task.partial_output_host)))
