@@ -111,12 +111,12 @@ _FIRST_CGROUP_CONF_VERSION = 23
 """From this Slurm release on, cgroups must be disabled explicitly. Earlier releases do not know the setting."""
 _PACKAGES = "slurmctld slurmd slurm-client munge"
 _CONFIGURATION = """\
-ClusterName=trial
+ClusterName={name}
 SlurmctldHost={host}({address})
 SlurmctldPort={port}
 SlurmUser=root
 AuthType=auth/munge
-AuthInfo=socket={directory}/munge/socket,cred_expire={requeue_s}
+AuthInfo=socket={munge_dir}/socket,cred_expire={requeue_s}
 CommunicationParameters=NoCtldInAddrAny,NoInAddrAny
 ProctrackType=proctrack/linuxproc
 TaskPlugin=task/none
@@ -132,7 +132,7 @@ SchedulerParameters=sched_min_interval=20000,batch_sched_delay=0
 ReturnToService=2
 MailProg=/bin/true
 {more}
-NodeName={nodes} NodeHostname={host} NodeAddr={address} Port={ports} CPUs={cpus} RealMemory=8000
+NodeName={nodes} NodeHostname={host} NodeAddr={address} Port={ports} CPUs={cpus} RealMemory=8000 {gres}
 PartitionName=main Nodes=ALL Default=YES DefMemPerCPU=100 State=UP
 """
 
@@ -144,15 +144,21 @@ class SlurmServer:
         extra_config: Additional settings for slurm.conf.
         accounts: Whether to enable job accounting, which `sacct` needs.
         requeue_s: How long a requeued job waits before it can start. This equals the lifetime of its credential.
+        gpus: The number of GPUs of each node, at most 2. Ordinary device files stand for them.
+        primary: A running cluster whose authentication and accounting this one shares, under the name `second`.
     """
 
     def __init__(
         self, directory: Path, *, nodes: int = 1, cpus: int = 8, extra_config: Mapping[str, object] | None = None,
-        accounts: bool = False, requeue_s: int = 120,
+        accounts: bool = False, requeue_s: int = 120, gpus: int = 0, primary: SlurmServer | None = None,
     ) -> None:  # fmt: skip
         self.directory, self._nodes, self._cpus = directory, nodes, cpus
-        self.accounting = SlurmAccounting(directory, _get_hostname()) if accounts else None
-        settings = {**(extra_config or {}), **(self.accounting.settings if self.accounting is not None else {})}
+        self.accounting: SlurmAccounting | None = SlurmAccounting(directory, _get_hostname()) if accounts else None
+        self._gpus, self._primary, self._name = gpus, primary, "second" if primary else "trial"
+        accounting = (primary or self).accounting
+        settings = {**(extra_config or {}), **(accounting.settings if accounting is not None else {})}
+        if gpus:
+            settings["GresTypes"] = "gpu"
         self._requeue_s = requeue_s
         self._extra_config = "\n".join(f"{name}={value}" for name, value in settings.items())
         self._munged: ManagedProcess | None = None
@@ -167,7 +173,10 @@ class SlurmServer:
     def start(self) -> None:
         if os.geteuid() != 0:
             raise ServerError("a private Slurm needs root: its nodes become the user of each job")
-        if self._munged is None:
+        if self._primary is not None:
+            self._configure()
+            self._primary.controller.wait_until(self._register_cluster)
+        elif self._munged is None:
             self._configure()
             self._start_munge()
             if self.accounting is not None:
@@ -213,8 +222,11 @@ class SlurmServer:
         text = _CONFIGURATION.format(
             host=_get_hostname(), address=HOST, port=find_free_port(), directory=self.directory,
             nodes=",".join(names), ports=",".join(map(str, ports)), cpus=self._cpus, more=self._extra_config,
-            requeue_s=self._requeue_s,
+            requeue_s=self._requeue_s, name=self._name, munge_dir=(self._primary or self).directory / "munge",
+            gres=f"Gres=gpu:{self._gpus}" if self._gpus else "",
         )  # fmt: skip
+        if devices := ("/dev/zero", "/dev/full")[: self._gpus]:
+            (self.directory / "gres.conf").write_text("".join(f"Name=gpu File={device}\n" for device in devices))
         (self.directory / "slurm.conf").write_text(text)
         version = run_command([str(_find_binary("slurmctld")), "-V"], description="slurmctld -V").split()[-1]
         if int(version.split(".")[0]) >= _FIRST_CGROUP_CONF_VERSION:
@@ -240,7 +252,7 @@ class SlurmServer:
 
     def _register_cluster(self) -> bool:
         """Register this cluster with the accounting daemon, and return whether it is now registered."""
-        command = [str(_find_binary("sacctmgr")), "-i", "add", "cluster", "trial"]
+        command = [str(_find_binary("sacctmgr")), "-i", "add", "cluster", self._name]
         result = subprocess.run(command, env={**os.environ, **self.env}, capture_output=True, text=True, check=False)
         return "already exists" in result.stdout or result.returncode == 0
 
