@@ -173,7 +173,7 @@ async def test_foreign_jobs_cannot_forge_our_state_and_are_not_cancelled(slurm, 
     for number in (victim, stored.id):
         line = f"\n{number}_0|PENDING|PartitionTimeLimit||{stored.batch.name}"
         submit(f"--chdir=/x{line}|/y", f"--job-name={line}")
-    same_name = submit("--array=0", f"--job-name={stored.batch.name}")
+    same_name = submit("--array=0", f"--job-name={stored.batch.job_name}", f"--chdir={stored.batch.directory}")
     rows = await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
     assert not [row for row in rows if row.phase == "unschedulable"]
     await target.kill(started, "cancelled")
@@ -202,7 +202,7 @@ async def test_exit_of_duplicate_submission_does_not_end_attempt(slurm, make_tar
     await wait_until_running(target, started)
     (stored,) = target._store.iter_batches()
     await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
-    await wait_until(lambda: "is already claimed by another job" in read_text_or_empty(batches(tmp_path)[0] / "log"))
+    await wait_until(lambda: "is already claimed by another job" in read_text_or_empty(batches(tmp_path)[0] / "0.log"))
     for _ in range(3):
         seen = await target.poll([started], 2 * FAST_TIMEOUTS.report_wait_s)
         assert is_running(seen[REF])
@@ -215,12 +215,7 @@ async def test_attempt_requeued_by_slurm_is_lost(slurm, make_target, job) -> Non
     target = make_target()
     started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
     await wait_until_running(target, started)
-    (row,) = [
-        row
-        for row in await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
-        if row.phase == "running"
-    ]
-    slurm.run("scontrol", "requeuehold", row.id)
+    slurm.run("scontrol", "requeuehold", (await target.poll([started], 0))[REF].job_id)
     assert "and requeued" in str(await wait_for_end(target, started))
 
 
@@ -340,7 +335,7 @@ async def test_attempt_reported_lost_before_start_never_starts(slurm, make_targe
         if row.phase == "held"
     ]
     slurm.run("scontrol", "release", row.batch_id)
-    await wait_until(lambda: "is already claimed by another job" in read_text_or_empty(batches(tmp_path)[0] / "log"))
+    await wait_until(lambda: "is already claimed by another job" in read_text_or_empty(batches(tmp_path)[0] / "0.log"))
     assert not (tmp_path / "run" / "count").exists()
 
 
@@ -450,7 +445,7 @@ async def test_lost_scancel_is_retried(slurm, make_target, job) -> None:
     target = make_target(options=["--hold"], runner=runner)
     started = await start_job(target, job("true"))
     await target.kill(started, "cancelled")
-    assert await wait_for_end(target, started) == JobLost("the job was stopped before it started")
+    assert (await wait_for_end(target, started)).never_started
     assert not lost
     assert not [
         row
@@ -466,7 +461,7 @@ async def test_pending_attempts_are_cancelled_with_one_scancel(slurm, make_targe
     started = await asyncio.gather(*(start_job(target, job("true"), ref=ref) for ref in refs(20)))
     await asyncio.gather(*(target.kill(start, "cancelled") for start in started))
     for start in started:
-        assert await wait_for_end(target, start) == JobLost("the job was stopped before it started")
+        assert (await wait_for_end(target, start)).never_started
     assert len([argv for argv in request if argv[0] == "scancel"]) == 1
 
 
@@ -476,7 +471,7 @@ async def test_unsubmitted_attempt_can_be_killed(make_target, job) -> None:
     later = make_target()
     (found,) = await later.list_jobs()
     await later.kill(found, "cancelled")
-    assert await wait_for_end(later, found) == JobLost("the job was stopped before it started")
+    assert (await wait_for_end(later, found)).never_started
     await later.clean_up(found)
 
 
@@ -539,9 +534,7 @@ async def test_attempt_killed_before_start_stays_lost_after_worker_restart(slurm
     started = await start_job(first, job("true"))
     await first.kill(started, "cancelled")
     await wait_for_end(first, started)
-    assert await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started) == JobLost(
-        "the job was stopped before it started"
-    )
+    assert (await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started)).never_started
 
 
 async def test_restarted_worker_cancels_killed_attempt_stuck_in_startup(slurm, make_target, job, tmp_path) -> None:
@@ -550,9 +543,7 @@ async def test_restarted_worker_cancels_killed_attempt_stuck_in_startup(slurm, m
     started = await start_job(first, job("true"))
     await wait_until(lambda: slurm.run("squeue", "-h", "-t", "running"))
     await first.kill(started, "cancelled")
-    assert await wait_for_end(make_target(timeouts=FAST_TIMEOUTS._replace(stop_grace_s=1.0)), started) == JobLost(
-        "the job was stopped before it started"
-    )
+    assert (await wait_for_end(make_target(timeouts=FAST_TIMEOUTS._replace(stop_grace_s=1.0)), started)).never_started
     assert not slurm.run("squeue", "-h", "-t", "running")
 
 
@@ -596,7 +587,7 @@ async def test_directory_names_may_contain_special_characters(slurm, job, tmp_pa
     started = await start_job(target, job(*shell("echo here")))
     assert (await wait_for_end(target, started)).exit_code == 0
     assert (await read_output(target, started))["stdout"] == "here\n"
-    assert [path.name for path in (tmp_path / name / "batches").glob("wr*/log")] == ["log"]
+    assert [path.name for path in (tmp_path / name / "batches").glob("wr*/*.log")] == ["0.log"]
 
 
 @pytest.mark.parametrize(
@@ -628,8 +619,10 @@ async def test_empty_squeue_output_does_not_end_attempt(slurm, make_target, job,
     silent = InterceptingRunner(slurm.env, lambda query: HostCommandResult(0) if query.argv[0] == "squeue" else None)
     target = make_target(runner=silent, options=["--hold"])
     started = await start_job(target, job("true"))
+    await wait_until(lambda: target.poll([started], 0), lambda seen: "unexpected output" in seen[REF].reason)
     seen = await target.poll([started], 4 * FAST_TIMEOUTS.report_wait_s)
     assert isinstance(seen[REF], JobActive)
+    assert seen[REF].reason.startswith("submitted, but Slurm has not responded since")
 
 
 async def test_timed_out_command_leaves_no_process(slurm, tmp_path) -> None:

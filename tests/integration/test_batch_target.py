@@ -139,7 +139,7 @@ async def test_manually_resubmitted_batch_runs_once(slurm, target, job, tmp_path
     (stored,) = target._store.iter_batches()
     await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
     assert (await wait_for_end(target, started)).exit_code == 0
-    await wait_until(lambda: "is already claimed by another job" in (batch / "log").read_text())
+    await wait_until(lambda: "is already claimed by another job" in (batch / "0.log").read_text())
     assert (await read_output(target, started))["stdout"] == "1\n"
 
 
@@ -180,7 +180,7 @@ async def test_pending_attempt_reports_reason_and_can_be_cancelled(slurm, tmp_pa
     started = await start_job(target, job("true"))
     await wait_for(target, started, "is held in Slurm (JobHeldUser)")
     await target.kill(started, "cancelled")
-    assert await wait_for_end(target, started) == JobLost("the job was stopped before it started")
+    assert (await wait_for_end(target, started)).never_started
 
 
 async def test_external_cancellation_is_reported(slurm, tmp_path, job) -> None:

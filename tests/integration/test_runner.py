@@ -51,7 +51,16 @@ def test_runner_imports_only_fast_standard_library_modules():
             imported |= {name.name for name in node.names}
         elif isinstance(node, ast.ImportFrom):
             imported.add(node.module)
-    assert imported - {"__future__", "signal"} == {"_signal", "ctypes", "os", "resource", "select", "sys", "time"}
+    assert imported - {"__future__", "signal"} == {
+        "_signal",
+        "ctypes",
+        "fcntl",
+        "os",
+        "resource",
+        "select",
+        "sys",
+        "time",
+    }
     assert imported <= sys.stdlib_module_names
 
 
@@ -70,7 +79,7 @@ def test_runner_memory_stays_small_with_large_output(tmp_path):
         wait_until_sync((directory / "log.3").exists)
         status = Path(f"/proc/{process.pid}/status").read_text()
         resident = int(status.partition("VmHWM:")[2].split()[0])
-        assert resident < 12 * 1024
+        assert resident < 13 * 1024
     finally:
         process.send_signal(signal.SIGTERM)
         process.communicate(timeout=20)

@@ -402,6 +402,16 @@ class LeaseEnforcingTarget(Protocol):
         ...
 
 
+@runtime_checkable
+class EnvironmentProvidingTarget(Protocol):
+    """A target that gives jobs their inherited variables itself, so that `Job.env` must hold only the task's own.
+
+    On a compute node, the worker's values would hide those of the batch system, such as a `TMPDIR` for each job.
+    """
+
+    provides_env: Literal[True]
+
+
 class DiskFullError(OSError):
     """The target's disk or the account's quota currently has no space for a job's files."""
 

@@ -1,6 +1,6 @@
 """The runner: a small process that supervises the process tree of one attempt's command until it exits.
 
-    python -I -S runner.py <attempt directory>
+    python -I -S runner.py <attempt directory> [--time-reduced]
 
 On compute nodes it is started as shown above. On the worker's host it is forked by `fork_server.py`, which lets it run
 one attempt after another. It outlives its worker and there is one for every running job, so it must stay small: it
@@ -43,6 +43,8 @@ runner stays outside the cgroups so that it survives to report what happened to 
 **Leases.** A job that runs on another host than its worker has no lease. Instead, its runner periodically checks that a
 worker is still responsible for it (see `OrphanedJobDetector`).
 
+**Batch systems.** On a compute node the runner takes the place of a batch script (see `JobRunner.run_as_batch_job`).
+
 The main loop is a single poll on the output pipes and the signal wakeup descriptor. Its timeout is capped, because poll
 does not count the time during which the machine is suspended, whereas the lease does.
 """
@@ -76,6 +78,8 @@ POLLS_PER_HEARTBEAT = 12  # A runner that polls the `stop` file writes a heartbe
 # The scheduler requeues the task soon after its lease expires, so the normal grace period could be too long.
 LEASE_GRACE_S = 2.0
 LEFTOVER_GRACE_S = 0.1  # A `tee` after the command may still be writing what it has read.
+BATCH_POLL_S = 1.0  # The start of a suspension is known with this precision.
+TERMINATION_WAIT_S = 1.0  # The longest expected time between a batch system's SIGCONT and its SIGTERM.
 MIN_SAMPLE_INTERVAL_S = 0.05
 # The interval is long to spare the file server. It is shortened if the orphan timeout is short.
 WORKER_CHECK_INTERVAL_S = 300.0
@@ -320,6 +324,9 @@ class JobRunner:
         self._stop_reason: str | None = None
         self._error: str | None = None
         self._reserved_fd = reserve_space()
+        self._is_batch_job = self._is_suspended = False
+        self._last_running = self._started  # The latest time at which the job is known not to have been suspended.
+        self._continued = float("-inf")  # When the last SIGCONT arrived.
 
     @property
     def has_processes(self) -> bool:
@@ -347,6 +354,49 @@ class JobRunner:
             sync_paths(b"spec", b"exit.json", b".", b"..")
         return report
 
+    def run_as_batch_job(self, *, is_time_reduced: bool) -> int:
+        """Run the attempt with this process's environment, and return the exit code for the batch system's records.
+
+        Time in which the job is suspended does not count. With `is_time_reduced`, the batch system grants no time
+        beyond the timeout, so the command is stopped early enough for its last checkpoint and its `after` command.
+        """
+        self._is_batch_job, self._env = True, {**os.environb, **self._env}
+        if is_time_reduced and self._timeout_s is not None:
+            after_s = min(self._after_timeout_s or 0.0, self._timeout_s / 10)
+            self._timeout_s -= min(self._checkpoint_grace_s + self._grace_s + after_s, self._timeout_s / 2)
+        for number in (signal.SIGTSTP, signal.SIGCONT, signal.SIGUSR1, signal.SIGUSR2):
+            signal.signal(number, self._handle_batch_signal)
+        self.run()
+        code = self._get_exit_code()
+        if "before" in self._parts and len(self._part_results) == 1 and code == self._skip_exit:
+            code = 0
+        return 128 - code if code < 0 else code or int(bool(self._stop_reason or self._error))
+
+    def _handle_batch_signal(self, number: int, _frame: object) -> None:
+        now = time.monotonic()
+        if number == signal.SIGTSTP:  # Slurm announces SIGSTOP with this signal, which already stops the command.
+            self._is_suspended, self._last_running = True, now
+        elif number == signal.SIGCONT:
+            pause_s = now - max(self._last_running, self._continued, self._started)
+            self._is_suspended, self._continued = False, now
+            self._started += pause_s if self._status is None else 0.0
+            self._end_at, self._kill_at, self._checkpoint_at = (
+                None if at is None else at + pause_s for at in (self._end_at, self._kill_at, self._checkpoint_at)
+            )
+        elif self._command and self._status is None:  # As with `sbatch --signal=B:USR1`, it is meant for the script.
+            send_signal(self._command, number)
+
+    def _detect_termination(self) -> None:
+        """Find out whether the command has exited because the batch system is terminating the job.
+
+        Slurm sends SIGCONT to every process, and then SIGTERM. A command that handles SIGTERM may exit with any code,
+        even 0, before the signal reaches the runner.
+        """
+        while signal.SIGTERM not in RECEIVED_SIGNALS and time.monotonic() < self._continued + TERMINATION_WAIT_S:
+            time.sleep(MIN_SAMPLE_INTERVAL_S)
+        if signal.SIGTERM in RECEIVED_SIGNALS:
+            self._stop_reason, self._error = "", EXTERNAL_STOP_MESSAGE
+
     def _run_part(self, part: str) -> int:
         """Run the job's `before`, `main` or `after` command until all of its processes exit, and return its exit code.
 
@@ -362,6 +412,8 @@ class JobRunner:
             if part == "main" and self._checkpoint_interval_s is not None:  # Only now is there a process to signal.
                 self._checkpoint_at = self._started + self._checkpoint_interval_s
             self._supervise()
+            if self._is_batch_job and self._stop_reason is None:
+                self._detect_termination()
             self._close()
             self._part_results.append(f'["{part}", {self._get_exit_code()}, {self._format_error_json()}]')
         return self._get_exit_code()
@@ -456,6 +508,7 @@ class JobRunner:
         while True:
             self._reap()
             now = time.monotonic()
+            self._last_running = self._last_running if self._is_suspended else now
             self._usage.sample(now)
             if now >= last_heartbeat + heartbeat_interval_s:
                 last_heartbeat = now
@@ -531,6 +584,8 @@ class JobRunner:
         pause = min(
             MAX_POLL_S, self._stop_poll_interval_s or MAX_POLL_S, self._usage.get_next_sample_delay_s(time.monotonic())
         )
+        if self._is_batch_job:
+            pause = min(pause, BATCH_POLL_S)
         if self._kill_at is not None:
             pause = min(pause, self._kill_at - time.monotonic())
         elif self._end_at is not None:
@@ -1025,7 +1080,7 @@ def create_runner(spec: dict[str, list[bytes]], secrets: list[bytes], wakeup: in
     return runner_class(spec, secrets, wakeup)
 
 
-def main(directory: str) -> None:
+def main(directory: str, *options: str) -> None:
     """Run the attempt in a directory, unless another runner has claimed it."""
     os.chdir(directory)
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))
@@ -1034,7 +1089,8 @@ def main(directory: str) -> None:
     if record := claim_attempt():
         notify_worker(1, record)
         redirect_to_null(0, 1)
-        create_runner(read_spec(), secrets, wakeup).run()
+        job = create_runner(read_spec(), secrets, wakeup)
+        sys.exit(job.run_as_batch_job(is_time_reduced="--time-reduced" in options))
 
 
 BOOT_ID = read_text("/proc/sys/kernel/random/boot_id")
@@ -1042,4 +1098,4 @@ BOOT_ID = read_text("/proc/sys/kernel/random/boot_id")
 if __name__ == "__main__":
     sys.path.append(os.path.dirname(__file__))
     sys.modules["runner"] = sys.modules[__name__]
-    main(sys.argv[1])
+    main(*sys.argv[1:])

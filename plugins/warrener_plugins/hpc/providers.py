@@ -113,7 +113,9 @@ class SlurmTargetProvider(_HpcTargetProvider):
 
     async def create_target(self) -> Target:
         system = SlurmBatchSystem(self._batch_options)
-        return BatchTarget(self.site.attempts_dir, system, LocalBatchCommandRunner(), lease_dir=self._lease_dir)
+        inherit_all = self.settings.inherit_env or "inherit_env" not in self.settings.model_fields_set
+        runner = LocalBatchCommandRunner(inherit_all=inherit_all)
+        return BatchTarget(self.site.attempts_dir, system, runner, lease_dir=self._lease_dir)
 
     def get_failover_store(self, target: Target) -> FailoverStore:
         del target

@@ -43,7 +43,9 @@ async def check_slurm(probe: TargetProbe, uid: int, slots: int) -> AsyncIterator
     rows = query.parse(await probe.run(query.argv))
     if isinstance(rows, JobStatusUnknown):
         yield fault(
-            _SUBJECT, rows.reason, "`squeue` must work on that host without a login shell; check PATH and SLURM_CONF"
+            _SUBJECT,
+            f"Slurm is not responding: {rows.reason}",
+            "`squeue` must work on that host without a login shell; check PATH and SLURM_CONF",
         )
         return
     config = dict(_CONFIG_LINE.findall((await probe.run(("scontrol", "show", "config"))).stdout))
@@ -51,7 +53,7 @@ async def check_slurm(probe: TargetProbe, uid: int, slots: int) -> AsyncIterator
     yield ok(
         _SUBJECT, f"{slurm} responds; {sum(row.phase != 'ended' for row in rows)} Warrener jobs are queued or running"
     )
-    history = await probe.run(SlurmBatchSystem().build_history_command(["warrener-check"]).argv)
+    history = await probe.run(SlurmBatchSystem().build_history_command(job_name="warrener-check").argv)
     for finding in evaluate_slurm_config(config, slots, "" if history.code == 0 else format_command_error(history)):
         yield finding
 
@@ -95,9 +97,9 @@ async def check_slurm_options(
     """Check whether Slurm would accept a job with the defaults, and one with each option. No job is submitted."""
 
     async def get_rejection(job: Job) -> str:
-        result = await probe.run(
-            ("sbatch", "--test-only", *batch_options, *SlurmBatchSystem().build_resource_options(job), "--wrap=true")
-        )
+        system = SlurmBatchSystem(batch_options)
+        options = system.merge_options(system.build_resource_options(job))
+        result = await probe.run(("sbatch", "--test-only", *options, "--wrap=true"))
         return "" if result.code == 0 else format_command_error(result)
 
     if reason := await get_rejection(default_job):

@@ -30,6 +30,7 @@ from warrener.runtime.crash_points import crash_point
 from warrener.scheduling.attempt_progress import AttemptProgressSample
 from warrener.sdk.file_access import is_declared
 from warrener.targets.base import (
+    EnvironmentProvidingTarget,
     Job,
     JobActive,
     JobFinished,
@@ -129,6 +130,7 @@ class JobExecutor:
         self._secrets_dir = secrets_dir
         self._site, self._remote_site = site, remote_site
         self._base_env = get_base_env(inherit_all=inherit_env) if remote_site is None else {}
+        self._job_env = {} if isinstance(target, EnvironmentProvidingTarget) else self._base_env
         self._worker, self._cache_attempts = worker, ResultCacheFileHandler(site, self._stager, self._base_env)
         self._cache_prober = CacheProber(site, self._stager.access, self._stager.code_fetcher, self._base_env)
         self._functions = FunctionJobs(self._stager, site, remote_python)
@@ -408,7 +410,7 @@ class JobExecutor:
     async def _build_job(self, dispatch: Dispatch, spec: JobSpec, directory: Path) -> Job:
         def build() -> Job:
             command = spec if spec.function is None else self._functions.build_command(dispatch, spec)
-            return build_job(dispatch, command, directory, self._base_env, self._secrets_dir)
+            return build_job(dispatch, command, directory, self._job_env, self._secrets_dir)
 
         if spec.function is None and not spec.secrets:  # No file has to be read.
             return build()

@@ -226,7 +226,7 @@ class _SlurmCampaign(TrialRecorder):
         if not isinstance(rows, JobStatusUnknown) and (ours := [row for row in rows if row.member.batch in names]):
             row = rng.choice(ours)
             await LocalBatchCommandRunner(site.env).run(
-                SlurmBatchSystem().build_cancel_command(row.batch_id, [row.member.index_in_batch])
+                SlurmBatchSystem().build_cancel_command({row.batch_id: [row.member.index_in_batch]})
             )
 
     async def _check_attempts(

@@ -11,14 +11,19 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from tests.support.worker_harness import virtual_time
 from warrener.core.ids import RunId, TaskRef
-from warrener.targets.base import JobFinished, JobLost
+from warrener.targets.base import Job, JobFinished, JobLost, JobResources
 from warrener.targets.host_checks import HostCommandResult
 from warrener_plugins.hpc.batch.attempt_starter import NodeExclusionList
 from warrener_plugins.hpc.batch.base import (
+    BatchSubmitAccepted,
     BatchSubmitDeferred,
+    BatchSubmitRejected,
+    BatchSubmitTooLarge,
     BatchSubmitUnconfirmed,
     BatchSystemCommand,
     JobArray,
@@ -76,6 +81,12 @@ def accept_all(command: str, query: BatchSystemCommand[Any]) -> HostCommandResul
     return HostCommandResult(0, "7" if command == "sbatch" else HEADER)
 
 
+def list_jobs(command: BatchSystemCommand[Any], *rows: str) -> HostCommandResult:
+    """Answer `squeue` or `sacct` with rows of the form `ID|STATE|REASON|NODES|DIRECTORY`."""
+    separator = command.argv[-1][-10:]
+    return HostCommandResult(0, HEADER + "".join(separator.join([*row.split("|", 4), "", "\n"]) for row in rows))
+
+
 # ── Rate limits ──
 
 
@@ -91,7 +102,7 @@ async def test_commands_to_batch_system_are_rate_limited() -> None:
     limited = make_rate_limited_runner(runner)
     await asyncio.gather(
         *(limited.run(SlurmBatchSystem().build_status_command()) for _ in range(13)),
-        *(limited.run(SlurmBatchSystem().build_cancel_command("7")) for _ in range(5)),
+        *(limited.run(SlurmBatchSystem().build_cancel_command({"7": None})) for _ in range(5)),
     )
     assert runner.times("squeue") == [0.0] * 6 + [60.0] * 6 + [120.0]
     assert runner.times("scancel") == [0.0, 0.0, 1.0, 1.0, 2.0]
@@ -218,28 +229,26 @@ async def test_submit_limit_defers_submissions_until_tenth_of_jobs_have_left() -
 
 
 @virtual_time
-async def test_whole_array_is_cancelled_in_one_command_before_partial_arrays() -> None:
+async def test_whole_array_and_partial_array_are_cancelled_in_one_command() -> None:
     rows = [f"{array}_{location}|PENDING|Priority||wr{array:012}" for array in (7, 8) for location in range(12)]
-    runner = ScriptedCommandRunner(
-        lambda command, _: HostCommandResult(0, HEADER + "\n".join(rows) if command == "squeue" else "")
-    )
+    runner = ScriptedCommandRunner(lambda _, command: list_jobs(command, *rows))
 
-    async def received(_: float) -> None:
+    async def received() -> None:
         ours = [row for array in (7, 8) for row in queue.get_batch_statuses(f"wr{array:012}")]
         await queue.cancel([row for row in ours if row.batch_id == "8" or row.member.index_in_batch in (0, 1, 2, 5)])
 
-    queue = BatchQueueCache(SlurmBatchSystem(), runner, DEFAULT_BATCH_TIMEOUTS, received)
+    queue = BatchQueueCache(SlurmBatchSystem(), runner, DEFAULT_BATCH_TIMEOUTS, received, bool)
     for array in (7, 8):
         queue.add_id(f"wr{array:012}", str(array))
     queue.refresh_if_due()
     await asyncio.sleep(1)
-    assert [argv for _, argv in runner.calls[1:]] == [("scancel", "8"), ("scancel", "7_[0-2,5]")]
+    assert [argv for _, argv in runner.calls[1:]] == [("scancel", "7_[0-2,5]", "8")]
 
 
 @virtual_time
 async def test_burst_of_cancels_causes_few_polls_and_one_final_poll() -> None:
     runner, started_s = ScriptedCommandRunner(accept_all), asyncio.get_running_loop().time()
-    queue = BatchQueueCache(SlurmBatchSystem(), runner, DEFAULT_BATCH_TIMEOUTS, lambda _: asyncio.sleep(0))
+    queue = BatchQueueCache(SlurmBatchSystem(), runner, DEFAULT_BATCH_TIMEOUTS, lambda: asyncio.sleep(0), bool)
     for step in range(80):
         if step <= 30:
             queue.refresh_debounced()
@@ -251,21 +260,14 @@ async def test_burst_of_cancels_causes_few_polls_and_one_final_poll() -> None:
 @virtual_time
 async def test_jobs_with_our_name_but_foreign_id_are_ignored() -> None:
     name = "wr000000000001"
-    rows = f"9_0|PENDING|PartitionTimeLimit||{name} \n7_0|PENDING|Priority||{name} "
-    runner = ScriptedCommandRunner(
-        lambda command, _: HostCommandResult(0, "" if command == "scancel" else HEADER + rows)
-    )
-    queue = BatchQueueCache(SlurmBatchSystem(), runner, DEFAULT_BATCH_TIMEOUTS, lambda _: queue.cancel_batch(name))
+    rows = f"9_0|PENDING|PartitionTimeLimit||{name}", f"7_0|PENDING|Priority||{name}"
+    runner = ScriptedCommandRunner(lambda _, command: list_jobs(command, *rows))
+    queue = BatchQueueCache(SlurmBatchSystem(), runner, DEFAULT_BATCH_TIMEOUTS, lambda: queue.cancel_batch(name), bool)
     queue.add_id(name, "7")
     queue.refresh_if_due()
     await asyncio.sleep(1)
     assert [argv for _, argv in runner.calls[1:]] == [("scancel", "7")]
-    assert [
-        row.id for row in (*queue.get_member_statuses(JobArrayMember(name, 0)), *await queue.get_history([name]))
-    ] == [
-        "7_0",
-        "7_0",
-    ]
+    assert [row.id for row in await queue.get_history([JobArrayMember(name, 0)])] == ["7_0"]
 
 
 def test_batch_counts_as_removed_only_while_the_parent_directory_is_readable(tmp_path: Path) -> None:
@@ -361,3 +363,66 @@ def test_submission_is_unconfirmed_if_connection_breaks(description: str) -> Non
         query.parse(HostCommandResult(1, stderr=f"sbatch: error: Batch job submission failed: {description}")),
         BatchSubmitUnconfirmed,
     )
+
+
+# ── Text of sites and of other jobs ──
+
+BANNERS = st.lists(
+    st.sampled_from([
+        "Welcome", "", "x " * 500, "Mind MaxSubmitJobs", "Socket timed out? Call us", "submissions disabled on Monday",
+        "CLUSTER: other", "7_0|CANCELLED|None||/wr1||", "sbatch: error: Your job submit limit is 2",
+    ])
+).map(lambda lines: "".join(f"{line}\n" for line in lines))  # fmt: skip
+FAILED = "sbatch: error: Batch job submission failed: "
+POLICY = f"{FAILED}Job violates accounting/QOS policy (job submit limit, user's size and/or time limits)"
+
+
+@given(BANNERS, BANNERS)
+def test_banners_never_change_outcome_of_submission(before: str, after: str) -> None:
+    parse = SlurmBatchSystem().build_submit_command(JobArray("wr1", Path("/wr1"), 1, "true")).parse
+    assert parse(HostCommandResult(0, f"{before}7;b\n{after}", before)) == BatchSubmitAccepted("7;b")
+    for error, outcome in {
+        f"sbatch: error: QOSMaxSubmitJobPerUserLimit\n{POLICY}": BatchSubmitTooLarge,
+        f"sbatch: error: QOSMaxWallDurationPerJobLimit\n{POLICY}": BatchSubmitRejected,
+        f"{FAILED}Invalid partition name specified": BatchSubmitRejected,
+        f"{FAILED}Required partition not available (inactive or drain)": BatchSubmitDeferred,
+        f"{FAILED}Socket timed out on send/recv operation": BatchSubmitUnconfirmed,
+    }.items():
+        result = parse(HostCommandResult(1, after, f"{before}{error}\n{after}"))
+        assert type(result) is outcome
+        assert error.rpartition(FAILED)[2] in result[0]
+
+
+@given(BANNERS)
+def test_foreign_text_never_changes_job_list(text: str) -> None:
+    command = SlurmBatchSystem().build_history_command(batch_id="7")
+    rows = f"8_0|RUNNING|None|n1|/\n{text}/x", "7_1|RUNNING|None|n1|/wr1", "7_[0-2,5%3]|PENDING|None|None assigned|/wr1"
+    found = command.parse(HostCommandResult(0, text + list_jobs(command, *rows).stdout + text, text))
+    assert isinstance(found, list)
+    ours = {row.id: row.phase for row in found if row.batch_id == "7"}
+    assert ours == {"7_0": "waiting", "7_1": "running", "7_2": "waiting", "7_5": "waiting"}
+
+
+@pytest.mark.parametrize(
+    ("defaults", "options", "expected"),
+    [
+        ("--mem-per-gpu 1G", {}, "--mem=1200M"),
+        ("--mem-per-cpu 1G -c3", {}, "--mem-per-cpu=200M"),
+        ("--mem-per-cpu=1G", {"exclusive": ""}, "--mem=1200M"),
+        ("--mem=1G", {"mem-per-cpu": "5M"}, "--mem-per-cpu=5M"),
+    ],
+)
+def test_memory_is_requested_in_exactly_one_way(defaults: str, options: dict[str, str], expected: str) -> None:
+    system = SlurmBatchSystem(defaults.split())
+    job = Job([], Path(), resources=JobResources(memory_bytes=1200 * 2**20, nodes=2, tasks=4), options=options)
+    merged = system.merge_options(system.build_resource_options(job))
+    assert [option for option in merged if option.startswith(("--mem", "1G"))] == [expected]
+
+
+@virtual_time
+async def test_tasks_get_their_own_arrays_unless_there_are_many() -> None:
+    store = InMemoryBatchStore()
+    to = submitter(ScriptedCommandRunner(accept_all), store, lambda: BatchJobCounts(0, 0))
+    for tasks in (3, 30):
+        await asyncio.gather(*(to.submit(replace(attempt(n), name=f"w.t{n % tasks}[{n}]")) for n in range(60)))
+    assert store.sizes == [20, 20, 20, 60]

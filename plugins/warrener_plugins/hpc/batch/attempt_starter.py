@@ -19,6 +19,7 @@ from warrener.targets import attempt_dir as disk
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import DEFAULT_RESOURCES, Job, JobHandle, JobPostponed
 from warrener_plugins.hpc.batch.base import BatchSubmitDeferred, BatchSubmitRejected, BatchSystem, JobArrayMember
+from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner
 from warrener_plugins.hpc.batch.job_array_files import AttemptToSubmit, JobArrayFileStore, StoredJobArray
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache
 from warrener_plugins.hpc.batch.status_files import prepare_end_event_path, try_block_start
@@ -90,6 +91,8 @@ class BatchAttemptStarter:
         """The batch members of each attempt, keyed by the attempt's directory name."""
         self._attempts_by_batch: defaultdict[str, set[str]] = defaultdict(set)
         """The attempts of each batch that have not been cleaned up yet."""
+        self._reduced_times_s: dict[str, float] = {}
+        """The `reduced_time_s` of the batches whose time limit can still be lowered."""
         self._unconfirmed: dict[str, StoredJobArray] = {}
         self._confirming: dict[str, asyncio.Task[StoredJobArray | BatchSubmitDeferred | BatchSubmitRejected]] = {}
 
@@ -136,15 +139,27 @@ class BatchAttemptStarter:
         directory, avoided = self._attempts / ref.file_name, self._excluded_nodes.get_nodes(ref.task)
         await asyncio.to_thread(self.create_attempt_dir, directory, job, metadata)
         resource_options = tuple(self._system.build_resource_options(job))
+        attempt = AttemptToSubmit(
+            directory, resource_options, bool(job.secrets), job.name, ref.run, self._system.get_reduced_time_s(job)
+        )
         result = await self._submitter.submit(
-            AttemptToSubmit(
-                directory, (*resource_options, *self._system.build_exclude_options(avoided)), bool(job.secrets)
-            )
+            replace(attempt, resource_options=(*resource_options, *self._system.build_exclude_options(avoided)))
         )
         if isinstance(result, BatchSubmitRejected) and avoided:
             self._excluded_nodes.clear(ref.task)
-            result = await self._submitter.submit(AttemptToSubmit(directory, resource_options, bool(job.secrets)))
+            result = await self._submitter.submit(attempt)
         return result
+
+    async def reduce_time_limits(self, runner: BatchCommandRunner) -> None:
+        """Remove the time that was added to the timeout from the batches that cannot start because of it."""
+        for batch, time_s in list(self._reduced_times_s.items()):
+            row = next((row for row in self._queue.get_batch_statuses(batch) if row.phase == "unschedulable"), None)
+            command = None if row is None else self._system.build_time_limit_command(row, time_s)
+            if command is not None and not await self.is_fenced():
+                await asyncio.to_thread(self._store.mark_time_reduced, batch)
+                if await runner.run(command):
+                    self._reduced_times_s.pop(batch, None)
+                self._queue.refresh_soon()
 
     async def is_fenced(self) -> bool:
         """Return whether a standby worker has taken over from this one, which must then not change anything."""
@@ -198,6 +213,7 @@ class BatchAttemptStarter:
             self._attempts_by_batch[batch].discard(ref.file_name)
             if not self._attempts_by_batch[batch]:
                 del self._attempts_by_batch[batch]
+                self._reduced_times_s.pop(batch, None)
                 emptied.append(batch)
         return emptied
 
@@ -242,6 +258,8 @@ class BatchAttemptStarter:
     def _register_batch(self, stored: StoredJobArray, attempts: Collection[str]) -> None:
         if stored.id is not None:
             self._queue.add_id(stored.batch.name, stored.id)
+        if stored.batch.reduced_time_s is not None:
+            self._reduced_times_s[stored.batch.name] = stored.batch.reduced_time_s
         self._attempts_by_batch[stored.batch.name].update(attempts)
         for attempt in attempts:
             own_member = JobArrayMember(stored.batch.name, stored.members.index(attempt))

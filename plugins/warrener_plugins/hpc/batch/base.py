@@ -1,13 +1,15 @@
 """The interface of a batch system: pure functions that build commands and parse their output.
 
 A batch is a group of attempts that is submitted with one command. Its members are numbered from 0 and differ only in
-the attempt that they run. A batch has a unique name, which is the only way to find it if its submission was not
-confirmed.
+the attempt that they run. A batch has a unique name, which is the last component of its jobs' working directory. Jobs
+are recognized by that directory, because sites and users may rename them.
+
+A batch's ID is a number. If the batch was sent to a named cluster, the ID has the form `NUMBER;CLUSTER`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import PurePath
 from typing import Final, Generic, Literal, NamedTuple, Protocol, TypeVar
@@ -29,6 +31,13 @@ class BatchSystemCommand(Generic[T]):
     timeout_s: float = 60.0
     rate_class: Literal["", "query", "update"] = ""
     """The rate limit that applies: `query` for queries to the controller, `update` for updates, or empty for none."""
+    unset_env: Collection[str] = ()
+    """The environment variables that the command must not inherit."""
+
+
+def get_cluster(batch_id: str) -> str:
+    """Return the cluster of a batch, or an empty string for the cluster that this host belongs to."""
+    return batch_id.partition(";")[2]
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +50,8 @@ class JobArray:
         size: The number of members.
         command: The shell command that runs one member.
         resource_options: The options from `BatchSystem.build_resource_options`.
+        job_name: The name under which users see the jobs in the batch system.
+        reduced_time_s: The time limit to request instead if the one in `resource_options` is not allowed.
     """
 
     name: str
@@ -48,6 +59,8 @@ class JobArray:
     size: int
     command: str
     resource_options: Sequence[str] = ()
+    job_name: str = "warrener"
+    reduced_time_s: float | None = None
 
 
 class BatchSubmitAccepted(NamedTuple):
@@ -93,8 +106,9 @@ class JobArrayMember(NamedTuple):
 
 
 TerminationCause = Literal["", "time", "memory", "user", "preempted", "node_failure"]
-BatchJobPhase = Literal["waiting", "held", "unschedulable", "running", "ended"]
+BatchJobPhase = Literal["waiting", "held", "unschedulable", "running", "suspended", "ended"]
 PENDING_PHASES: Final[frozenset[BatchJobPhase]] = frozenset({"waiting", "held", "unschedulable"})
+STARTED_PHASES: Final[frozenset[BatchJobPhase]] = frozenset({"running", "suspended"})
 
 
 class BatchJobStatus(NamedTuple):
@@ -119,10 +133,10 @@ JobStatusResult = Sequence[BatchJobStatus] | JobStatusUnknown
 
 
 class BatchSystem(Protocol):
-    """Builds the commands for one kind of batch system, and parses their output.
+    """Builds the commands for one kind of batch system, and parses their output."""
 
-    A batch's ID must be a number, and the job ID of each member must start with that number.
-    """
+    name: str
+    """The name of the batch system in messages."""
 
     def build_resource_options(self, job: Job) -> Sequence[str]:
         """Return the options that request a job's resources and time limit.
@@ -131,31 +145,48 @@ class BatchSystem(Protocol):
         """
         ...
 
-    def build_submit_command(self, batch: JobArray) -> BatchSystemCommand[SubmitResult]:
-        """Return the command that submits a job array."""
+    def get_reduced_time_s(self, job: Job) -> float | None:
+        """Return the job's timeout if `build_resource_options` requests more time than that, and otherwise `None`."""
         ...
 
-    def build_status_command(self) -> BatchSystemCommand[JobStatusResult]:
+    def build_submit_command(self, batch: JobArray, *, reduce_time: bool = False) -> BatchSystemCommand[SubmitResult]:
+        """Return the command that submits a job array, optionally with its `reduced_time_s`."""
+        ...
+
+    def build_time_limit_command(self, row: BatchJobStatus, time_s: float) -> BatchSystemCommand[bool] | None:
+        """Return the command that lowers the time limit of a job's array, if that limit keeps the job pending."""
+        ...
+
+    def get_clusters(self, resource_options: Sequence[str] = ()) -> str:
+        """Return the clusters that a batch with these options may be sent to, as an argument for the two queries."""
+        ...
+
+    def build_status_command(self, cluster: str = "") -> BatchSystemCommand[JobStatusResult]:
         """Return the command that lists all of this user's pending, running and recently finished jobs."""
         ...
 
-    def build_history_command(self, batches: Collection[str]) -> BatchSystemCommand[JobStatusResult]:
-        """Return the command that lists the finished jobs of the named job arrays.
+    def build_history_command(
+        self, cluster: str = "", *, batch_id: str = "", job_name: str = ""
+    ) -> BatchSystemCommand[JobStatusResult]:
+        """Return the command that lists the latest accounting record of each job with this batch ID, or else name.
 
         Its result is `JobStatusUnknown` if the batch system keeps no accounting history.
         """
         ...
 
-    def build_cancel_command(self, batch_id: str, indexes: Collection[int] | None = None) -> BatchSystemCommand[bool]:
-        """Return the command that cancels a job array, or some of its jobs, in one request.
+    def build_cancel_command(self, jobs: Mapping[str, Collection[int] | None]) -> BatchSystemCommand[bool]:
+        """Return the command that cancels jobs of several arrays on one cluster.
 
         The command's result is whether the batch system received the request. Unknown or finished jobs do not count as
         a failure.
 
         Args:
-            batch_id: The job ID of the batch.
-            indexes: The members to cancel, or `None` for all of them.
+            jobs: The members to cancel, or `None` for all of them, by batch ID.
         """
+        ...
+
+    def format_job_id(self, batch_id: str, index: int) -> str:
+        """Return the ID by which the batch system's commands know a member of a batch."""
         ...
 
     def build_exclude_options(self, nodes: Collection[str]) -> Sequence[str]:
@@ -166,6 +197,6 @@ class BatchSystem(Protocol):
         """Return whether a command's output shows that the controller is rate limiting this client."""
         ...
 
-    def describe_pending(self, row: BatchJobStatus) -> str:
-        """Return a user-facing message that explains why a job has not started yet."""
+    def describe_wait(self, row: BatchJobStatus) -> str:
+        """Return a user-facing message that explains why a job is suspended or has not started yet."""
         ...

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import os
+import re
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -11,12 +11,16 @@ from typing import Final, Protocol, TypeVar
 
 import structlog
 
-from warrener.targets.host_checks import HostCommandResult, run_command
+from warrener.targets.host_checks import HostCommandResult, get_base_env, run_command
 from warrener_plugins.hpc.batch.base import BatchSystemCommand
+from warrener_plugins.hpc.batch.slurm import build_slurm_env
 
 T = TypeVar("T")
-INHERITED_ENV_VARS = ("PATH", "HOME", "USER", "LOGNAME", "LANG", "SLURM_CONF")
-"""The only worker variables that commands inherit. Batch systems pass variables on to jobs and store them in logs."""
+_CLUSTER_ENV_PATTERN: Final = re.compile(
+    r"PATH|HOME|USER|LOGNAME|LANG|TMPDIR|LD_LIBRARY_PATH|LOADEDMODULES|_LMFILES_|BASH_ENV"
+    r"|(?:SLURM_|SBATCH_|BASH_FUNC_|_*MODULE|_*LMOD_|_ModuleTable).*"
+)
+"""The variables that Slurm, environment modules and a Python from a module need."""
 SLOWDOWN_DURATION_S: Final = 600.0
 
 log = structlog.get_logger(__name__)
@@ -31,14 +35,21 @@ class BatchCommandRunner(Protocol):
 
 
 class LocalBatchCommandRunner:
-    """Runs commands on this host, with the additional environment variables in `env`."""
+    """Runs commands on this host with the environment of this process, except for Warrener's own variables.
 
-    def __init__(self, env: Mapping[str, str] | None = None) -> None:
-        found = {name: os.environ[name] for name in INHERITED_ENV_VARS if name in os.environ}
-        self._env = {"PATH": os.defpath} | found | dict(env or {})
+    Args:
+        env: Additional environment variables.
+        inherit_all: If false, commands and their jobs inherit only what Slurm and environment modules need.
+    """
+
+    def __init__(self, env: Mapping[str, str] | None = None, *, inherit_all: bool = True) -> None:
+        found = get_base_env(inherit_all=True)
+        kept = {name: value for name, value in found.items() if inherit_all or _CLUSTER_ENV_PATTERN.fullmatch(name)}
+        self._env = build_slurm_env(kept | dict(env or {}))
 
     async def run(self, command: BatchSystemCommand[T]) -> T:
-        return command.parse(await run_command(command.argv, self._env, command.timeout_s, command.stdin))
+        env = {name: value for name, value in self._env.items() if name not in command.unset_env}
+        return command.parse(await run_command(command.argv, env, command.timeout_s, command.stdin))
 
 
 class RateLimiter:

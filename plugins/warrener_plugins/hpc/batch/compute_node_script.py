@@ -49,10 +49,11 @@ def wait_for_secrets() -> bytes | None:
 
     If the job is stopped in the meantime, it needs no secrets and the result is empty.
     """
-    until = time.monotonic() + SECRETS_TIMEOUT_S
+    polls_left = SECRETS_TIMEOUT_S / POLL_S  # A clock would also count the time in which the job is suspended.
     data = b""
-    while not data.endswith(SECRETS_TERMINATOR) and time.monotonic() < until and not os.path.exists("stop"):
+    while not data.endswith(SECRETS_TERMINATOR) and polls_left > 0 and not os.path.exists("stop"):
         time.sleep(POLL_S)
+        polls_left -= 1
         with open("secrets", "rb") as file:
             data = file.read()
     os.unlink("secrets")
@@ -92,19 +93,14 @@ def main(batch: str, index: str, job: str) -> None:
         with open("secrets", "x"):
             pass
     write_start_event(batch)
-    records = [
-        f"{name}={value}".encode(errors="surrogateescape") for name, value in os.environ.items() if name[:6] == "SLURM_"
-    ]
-    data = b"".join(record + b"\0" for record in records)
-    if has_secrets:
-        secrets = wait_for_secrets()
-        if secrets is None:
-            sys.exit(f"job {job}: no worker delivered the secrets within {SECRETS_TIMEOUT_S:.0f} s")
-        data += secrets
-    set_stdin(data)
+    secrets = wait_for_secrets() if has_secrets else b""
+    if secrets is None:
+        sys.exit(f"job {job}: no worker delivered the secrets within {SECRETS_TIMEOUT_S:.0f} s")
+    set_stdin(secrets)
+    options = ["--time-reduced"] if os.path.exists(os.path.join(batch, "time-reduced")) else []
     # The runner writes its process record to stdout. Discard it, because the batch log is only for errors.
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
-    os.execv(sys.executable, [sys.executable, "-I", "-S", description["runner"], directory])
+    os.execv(sys.executable, [sys.executable, "-I", "-S", description["runner"], directory, *options])
 
 
 if __name__ == "__main__":

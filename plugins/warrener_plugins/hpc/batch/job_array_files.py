@@ -2,7 +2,8 @@
 
     <batch>/batch.json    the members in order, and everything needed to resubmit the batch
     <batch>/submitted     the job ID from the batch system; missing while the submission is unconfirmed
-    <batch>/log           error output of members that could not run
+    <batch>/<index>.log   the error output of the batch system and of the runner for one member
+    <batch>/time-reduced  exists if the members have no time beyond their timeout
     job-ids               names and IDs of recent batches, because a restarted controller may requeue finished jobs
     bin/                  the scripts for the nodes, named after the digest of their content and never modified
 
@@ -32,7 +33,7 @@ from warrener.fs.tree_removal import empty_trash, move_to_trash
 from warrener.targets import runner
 from warrener.targets.attempt_dir import sync_attempt_dirs
 from warrener_plugins.hpc.batch import compute_node_script
-from warrener_plugins.hpc.batch.base import JobArray
+from warrener_plugins.hpc.batch.base import JobArray, JobArrayMember
 from warrener_plugins.hpc.batch.status_files import read_owning_job
 
 log = structlog.get_logger(__name__)
@@ -43,6 +44,8 @@ _JOB_IDS = "job-ids"
 _NAME = re.compile(r"wr[0-9a-z]{12}")
 _ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"
 _MAX_FILE_BYTES = 4 * 1024 * 1024
+_MAX_NAME_CHARS = 100
+_MAX_LOG_BYTES = 16 * 1024
 _CORRUPTION_ERRORS = (OSError, ValueError, KeyError, TypeError, RecursionError)
 
 
@@ -53,6 +56,16 @@ class AttemptToSubmit:
     directory: Path
     resource_options: tuple[str, ...]
     has_secrets: bool
+    name: str = ""
+    """The names of the workflow and the task, as in `Job.name`."""
+    run: str = ""
+    reduced_time_s: float | None = None
+
+    @property
+    def job_name(self) -> str:
+        """The name for the batch system, `WORKFLOW.TASK.RUN`. All items of a map have the same one."""
+        name = re.sub(r"[^A-Za-z0-9_.-]+", "_", re.sub(r"\[.*?\]", "", self.name))[:_MAX_NAME_CHARS]
+        return f"{name or 'warrener'}.{self.run}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,12 +89,14 @@ class JobArrayFileStore:
     def create(self, attempts: Sequence[AttemptToSubmit]) -> StoredJobArray:
         """Store and return a new job array for the attempts, after syncing their files. Raises `OSError` on failure."""
         sync_attempt_dirs([attempt.directory for attempt in attempts])
-        # The name is short and starts with a letter, so that every batch system accepts it.
+        other_names = len({attempt.job_name for attempt in attempts}) - 1
         name = "wr" + "".join(secrets.choice(_ALPHABET) for _ in range(12))
         description = {
             "runner": str(self._install_script(Path(str(runner.__file__)), "container_runner.py")),
             "member": str(self._install_script(Path(str(compute_node_script.__file__)))),
             "resource_options": attempts[0].resource_options,
+            "reduced_time_s": attempts[0].reduced_time_s,
+            "job_name": attempts[0].job_name + (f"+{other_names}" if other_names else ""),
             "members": [(str(attempt.directory), attempt.has_secrets) for attempt in attempts],
         }
         new = self._directory / f".new-{name}"
@@ -159,11 +174,21 @@ class JobArrayFileStore:
             with contextlib.suppress(RecursionError):
                 shutil.rmtree(self._directory / name, ignore_errors=True)
 
-    def read_log_tail(self, name: str) -> str:
-        """Return the end of a batch's log."""
+    def mark_time_reduced(self, name: str) -> None:
+        """Tell a batch's members that they must finish within their timeout. If that fails, Slurm stops them."""
         with contextlib.suppress(OSError), open_directory(self._directory / name) as dir_fd:
-            return read_regular_file("log", _MAX_FILE_BYTES, dir_fd=dir_fd)[-500:].decode(errors="replace").strip()
-        return ""
+            write_atomically(dir_fd, "time-reduced", b"")
+
+    def read_log_tail(self, member: JobArrayMember) -> bytes:
+        """Return the end of what the batch system and the runner have written to a member's standard error."""
+        with (
+            contextlib.suppress(OSError),
+            open_directory(self._directory / member.batch) as dir_fd,
+            open_regular_file(f"{member.index_in_batch}.log", dir_fd=dir_fd) as file,
+        ):
+            file.seek(max(0, file.seek(0, os.SEEK_END) - _MAX_LOG_BYTES))
+            return file.read(_MAX_LOG_BYTES)
+        return b""
 
     def _read(self, name: str) -> StoredJobArray:
         directory = self._directory / name
@@ -174,9 +199,11 @@ class JobArrayFileStore:
                 number = read_regular_file("submitted", 100, dir_fd=dir_fd).decode()
         command = shlex.join([sys.executable, "-I", "-S", description["member"], str(directory)])
         members = [Path(attempt).name for attempt, _ in description["members"]]
-        return StoredJobArray(
-            JobArray(name, directory, len(members), command, tuple(description["resource_options"])), members, number
-        )
+        batch = JobArray(
+            name, directory, len(members), command, tuple(description["resource_options"]), description["job_name"],
+            description["reduced_time_s"],
+        )  # fmt: skip
+        return StoredJobArray(batch, members, number)
 
     def _install_script(self, source: Path, *modules: str) -> Path:
         """Copy a script and the named modules beside it to the shared `bin` directory, and return the script's path."""

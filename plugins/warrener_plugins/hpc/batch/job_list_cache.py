@@ -1,12 +1,13 @@
 """A cache of this user's jobs in the batch system, as of the last successful query.
 
-Any job of the same account can use the name of one of our batches. A row is therefore trusted, and its job may be
+Any job of the same account can use the directory of one of our batches. A row is therefore trusted, and its job may be
 cancelled, only if its ID was returned by a submission or found in an attempt's `owner` file.
 """
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from itertools import islice
@@ -14,7 +15,7 @@ from itertools import islice
 import structlog
 
 from warrener.targets.base import JobStatusUnknown
-from warrener_plugins.hpc.batch.base import PENDING_PHASES, BatchJobStatus, BatchSystem, JobArrayMember
+from warrener_plugins.hpc.batch.base import PENDING_PHASES, BatchJobStatus, BatchSystem, JobArrayMember, get_cluster
 from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner
 from warrener_plugins.hpc.batch.job_array_files import MAX_REMEMBERED_IDS
 from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
@@ -22,12 +23,13 @@ from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
 log = structlog.get_logger(__name__)
 
 _MAX_CANCEL_TRIES = 5
+_MAX_ARRAYS_PER_CANCEL = 100
 
 
 class BatchQueueCache:
     """Queries the status of all jobs with one command, caches the result, and cancels jobs.
 
-    `on_refresh` is called after each successful query, with the time at which the query started.
+    `on_refresh` is called after each successful query. `is_open` returns whether a batch still has attempts.
     """
 
     def __init__(
@@ -35,10 +37,12 @@ class BatchQueueCache:
         system: BatchSystem,
         runner: BatchCommandRunner,
         timeouts: BatchSystemTimings,
-        on_refresh: Callable[[float], Awaitable[None]],
+        on_refresh: Callable[[], Awaitable[None]],
+        is_open: Callable[[str], bool],
     ) -> None:
+        self._is_open = is_open
         self._system, self._runner, self._timeouts, self._on_refresh = system, runner, timeouts, on_refresh
-        self._batches: Mapping[str, Mapping[int, Sequence[BatchJobStatus]]] = {}
+        self._batches: Mapping[str, Mapping[int, list[BatchJobStatus]]] = {}
         """The jobs of each member, by batch name and index. A resubmitted batch has several jobs per member."""
         self._ids: dict[str, set[str]] = {}
         """The job IDs that are known to be ours, by batch name, oldest first."""
@@ -46,22 +50,29 @@ class BatchQueueCache:
         """When the last successful query started."""
         self.error = ""
         """Why the last query failed, or an empty string if it succeeded."""
+        self._failing_since = ""
         self.poll_count = 0
         """The number of queries so far, including failed ones."""
-        self._history: dict[str, Sequence[BatchJobStatus]] = {}
-        """Accounting history by batch name. It is cleared by the next successful query."""
+        self._history: dict[str, Mapping[JobArrayMember, BatchJobStatus]] = {}
+        """Accounting history by batch ID. It is cleared by the next successful query."""
         self._refresh_at_s = 0.0
         self._debounce_until_s = float("inf")
         self._refresh_task: asyncio.Task[None] | None = None
 
     def add_id(self, batch: str, batch_id: str) -> None:
         """Record that a job ID belongs to the named job array. Only jobs with recorded IDs are trusted to be ours."""
-        self._ids.setdefault(batch, set()).add(batch_id)
+        if batch_id:
+            self._ids.setdefault(batch, set()).add(batch_id)
 
-    def prune_ids(self, is_open: Callable[[str], bool]) -> None:
+    def get_job_id(self, member: JobArrayMember) -> str:
+        """Return the job ID of a member, or an empty string if its submission is unconfirmed."""
+        ids = self._ids.get(member.batch)
+        return self._system.format_job_id(min(ids), member.index_in_batch) if ids else ""
+
+    def _prune_ids(self) -> None:
         """Forget the job IDs of the oldest finished job arrays, so that memory stays bounded."""
         for batch in list(islice(self._ids, max(0, len(self._ids) - MAX_REMEMBERED_IDS))):
-            if not is_open(batch):
+            if not self._is_open(batch):
                 del self._ids[batch]
 
     def _filter_own(self, batch: str, rows: Iterable[BatchJobStatus]) -> list[BatchJobStatus]:
@@ -97,56 +108,78 @@ class BatchQueueCache:
         if is_due and (self._refresh_task is None or self._refresh_task.done()):
             self._refresh_task = asyncio.create_task(self._refresh())
 
-    async def get_history(self, batches: Collection[str]) -> Sequence[BatchJobStatus]:
-        """Return the batch system's accounting records for the jobs of the named job arrays."""
-        if unknown := [batch for batch in batches if batch not in self._history]:
-            history = await self._runner.run(self._system.build_history_command(unknown))
-            found: dict[str, list[BatchJobStatus]] = {batch: [] for batch in unknown}
-            for row in () if isinstance(history, JobStatusUnknown) else history:
-                found.setdefault(row.member.batch, []).append(row)
-            self._history.update(found)
-        return [row for batch in batches for row in self._filter_own(batch, self._history.get(batch, ()))]
+    async def get_history(self, members: Collection[JobArrayMember]) -> Sequence[BatchJobStatus]:
+        """Return the batch system's latest accounting record of each job of these members."""
+        rows = []
+        for member in members:
+            for batch_id in sorted(self._ids.get(member.batch, ())):
+                if batch_id not in self._history:
+                    command = self._system.build_history_command(get_cluster(batch_id), batch_id=batch_id)
+                    history = await self._runner.run(command)
+                    found = () if isinstance(history, JobStatusUnknown) else history
+                    self._history[batch_id] = {row.member: row for row in found if row.batch_id == batch_id}
+                if member in self._history[batch_id]:
+                    rows.append(self._history[batch_id][member])
+        return rows
 
-    async def cancel(self, rows: Collection[BatchJobStatus]) -> None:
-        """Cancel jobs with one request per batch, starting with the batches that have the most jobs to cancel."""
+    async def cancel(self, rows: Collection[BatchJobStatus]) -> bool:
+        """Cancel jobs, many arrays at a time, and return whether the batch system has received every request."""
         indexes: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
         for row in rows:
             indexes[row.member.batch, row.batch_id].add(row.member.index_in_batch)
-        for (batch, batch_id), requested in sorted(indexes.items(), key=lambda item: -len(item[1])):
+        by_cluster: defaultdict[str, list[tuple[str, set[int] | None]]] = defaultdict(list)
+        for (batch, batch_id), requested in indexes.items():
             batch_rows = (row for row in self.get_batch_statuses(batch) if row.batch_id == batch_id)
             unfinished = {row.member.index_in_batch for row in batch_rows if row.phase != "ended"}
-            await self._cancel(batch_id, None if unfinished <= requested else requested)
+            by_cluster[get_cluster(batch_id)].append((batch_id, None if unfinished == requested else requested))
+        for arrays in by_cluster.values():
+            for first in range(0, len(arrays), _MAX_ARRAYS_PER_CANCEL):
+                if not await self._cancel(dict(arrays[first : first + _MAX_ARRAYS_PER_CANCEL])):
+                    return False
+        for row in filter_pending(rows):  # These jobs are gone at once, and must not be cancelled a second time.
+            cached = self._batches.get(row.member.batch, {}).get(row.member.index_in_batch, [])
+            if row in cached:
+                cached.remove(row)
+        return True
 
     async def cancel_batch(self, batch: str) -> None:
-        """Cancel a job array whose attempts have all finished, if the batch system still lists pending jobs for it.
+        """Cancel the jobs that are still listed as pending in an array whose attempts have all finished.
 
         Such jobs can only be duplicates or requeued jobs.
         """
-        for batch_id in {row.batch_id for row in filter_pending(self.get_batch_statuses(batch))}:
-            await self._cancel(batch_id)
+        await self.cancel(filter_pending(self.get_batch_statuses(batch)))
 
-    async def _cancel(self, batch_id: str, indexes: Collection[int] | None = None) -> None:
+    async def _cancel(self, jobs: Mapping[str, Collection[int] | None]) -> bool:
         for _ in range(_MAX_CANCEL_TRIES):
-            if await self._runner.run(self._system.build_cancel_command(batch_id, indexes)):
-                return
+            if await self._runner.run(self._system.build_cancel_command(jobs)):
+                return True
             await asyncio.sleep(self._timeouts.fast_queue_poll_s)
+        return False
 
     async def _refresh(self) -> None:
         """Query the batch system for the status of all jobs. On failure, the previous result stays in effect."""
-        started_s = asyncio.get_running_loop().time()
+        started_s, started_at = asyncio.get_running_loop().time(), time.strftime("%H:%M UTC", time.gmtime())
         self._refresh_at_s, self._debounce_until_s = started_s + self._timeouts.queue_poll_s, float("inf")
-        rows = await self._runner.run(self._system.build_status_command())
+        open_ids = (batch_id for batch, ids in self._ids.items() if self._is_open(batch) for batch_id in ids)
+        rows: list[BatchJobStatus] = []
+        # Each cluster is queried separately, because a joint answer may silently omit one of them.
+        for cluster in {get_cluster(batch_id) for batch_id in open_ids} or {self._system.get_clusters()}:
+            answer = await self._runner.run(self._system.build_status_command(cluster))
+            if isinstance(answer, JobStatusUnknown):
+                self._failing_since = self._failing_since if self.error else started_at
+                self.error = f"{self._system.name} has not responded since {self._failing_since}: {answer.reason}"
+                self.poll_count += 1
+                log.warning("cannot query the batch system, its jobs keep running", reason=answer.reason)
+                return
+            rows += answer
         self.poll_count += 1
-        if isinstance(rows, JobStatusUnknown):
-            self.error = rows.reason
-            log.warning("cannot query the batch system, its jobs keep running", reason=rows.reason)
-            return
         batches: defaultdict[str, defaultdict[int, list[BatchJobStatus]]] = defaultdict(lambda: defaultdict(list))
         for row in rows:
             batches[row.member.batch][row.member.index_in_batch].append(row)
         self.error, self.polled_s, self._batches = "", started_s, batches
         self._history.clear()
-        await self._on_refresh(started_s)
+        self._prune_ids()
+        await self._on_refresh()
 
 
 def filter_pending(rows: Iterable[BatchJobStatus]) -> list[BatchJobStatus]:

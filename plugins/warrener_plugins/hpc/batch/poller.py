@@ -22,12 +22,13 @@ from typing import Final
 from warrener.core.ids import AttemptRef
 from warrener.targets.base import NEVER_STARTED, JobActive, JobFinished, JobLost, JobStatus, JobStatusUnknown
 from warrener_plugins.hpc.batch.attempt_starter import BatchAttemptStarter
-from warrener_plugins.hpc.batch.base import BatchJobStatus, BatchSystem, JobArrayMember
+from warrener_plugins.hpc.batch.base import STARTED_PHASES, BatchJobStatus, BatchSystem, JobArrayMember
 from warrener_plugins.hpc.batch.job_array_files import JobArrayFileStore
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache, filter_pending
 from warrener_plugins.hpc.batch.status_files import (
     AttemptStartEndMarkerWatcher,
     AttemptStatusFiles,
+    append_to_log,
     deliver_secrets,
     read_status_files,
     save_verdict,
@@ -48,7 +49,7 @@ def infer_final_state(
 ) -> JobFinished | JobLost:
     """Infer the final state of an attempt whose jobs have all ended, from the batch system's last status.
 
-    `log_tail` is the end of the batch's log, which is added to the error message.
+    `log_tail` is the end of the job's error output, which is added to the error message.
     """
     if not rows:
         return JobLost(
@@ -65,15 +66,16 @@ def infer_final_state(
             -signal.SIGTERM, 0.0, error=f"job {row.id} was cancelled in the batch system {row.reason}".strip()
         )
     if row.phase != "ended":
-        consequence = "the cause was not reported" if row.phase == "running" else "requeued"
+        consequence = "the cause was not reported" if row.phase in STARTED_PHASES else "requeued"
         return JobLost(
             f"job {row.id} was interrupted in the batch system, and {consequence} ({row.reason or row.native_state})",
             True,
         )
     summary = "was terminated by the cluster" if row.termination_cause else "ended without reporting a result"
     where = f" on node {row.node}" if row.node else ""
+    state = f"{row.native_state}: {row.reason}" if row.reason and not row.termination_cause else row.native_state
     return JobLost(
-        f"job {row.id} {summary}{where} ({row.native_state}){_format_log_suffix(log_tail)}",
+        f"job {row.id} {summary}{where} ({state}){_format_log_suffix(log_tail)}",
         row.termination_cause in ("preempted", "node_failure"),
     )
 
@@ -109,6 +111,7 @@ def _format_log_suffix(log_tail: str) -> str:
 
 
 _NOT_SUBMITTED: Final = JobActive("queued", "not submitted yet")
+_MAX_QUOTED_BYTES: Final = 500
 _EVALUATION_BATCH_SIZE: Final = 50
 """The number of attempts whose inferred final states are saved together.
 
@@ -126,6 +129,8 @@ class TrackedBatchAttempt:
     is_starting: bool = False
     stop_requested_s: float | None = None
     """When the attempt was requested to stop."""
+    is_blocked: bool | None = None
+    """Whether the stop request came before any job had started the attempt. `None` until that has been determined."""
     status_files: AttemptStatusFiles | None = None
     state: JobStatus = _NOT_SUBMITTED
     event_count: int = 1
@@ -250,13 +255,39 @@ class BatchJobPoller:
         )
         for first in range(0, len(changed), _EVALUATION_BATCH_SIZE):
             for attempt, state in (await self._evaluate(changed[first : first + _EVALUATION_BATCH_SIZE])).items():
-                attempt.state, attempt.poll_number = state, poll_count
+                if isinstance(attempt.state, JobLost):  # It was cancelled in the meantime.
+                    continue
+                attempt.state, attempt.poll_number = self._add_job_identity(attempt, state), poll_count
                 if isinstance(state, JobStatusUnknown):
                     self.mark_dirty(attempt)  # Retry on the next poll.
                 elif attempt.is_finished:
                     self._unread.discard(attempt)
         if changed:
             self._has_new_states, self.job_counts = True, self._count_jobs()
+
+    def mark_never_started(self, attempts: Collection[TrackedBatchAttempt]) -> None:
+        """Finish attempts that no job can start any more, and whose jobs have been cancelled."""
+        for attempt in attempts:
+            if not attempt.is_finished:
+                attempt.state = self._add_job_identity(attempt, NEVER_STARTED)
+                self._unread.discard(attempt)
+        if attempts:
+            self._has_new_states, self.job_counts = True, self._count_jobs()
+
+    def _add_job_identity(self, attempt: TrackedBatchAttempt, state: JobStatus) -> JobStatus:
+        """Return a status with the ID and the node of the attempt's job, as far as they are known."""
+        if isinstance(state, JobStatusUnknown):
+            return state
+        job_id = node = ""
+        if attempt.status_files is not None and (owner := attempt.status_files.owner) is not None:
+            job_id, node = owner.id, owner.node
+        else:
+            for member in self._starter.get_members(attempt.ref):
+                rows = self._queue.get_member_statuses(member)
+                job_id, node = (rows[-1].id, rows[-1].node) if rows else (self._queue.get_job_id(member), "")
+        if isinstance(state, JobFinished):
+            return replace(state, job_id=job_id, node=node)
+        return state._replace(job_id=job_id, node=node)
 
     def _count_jobs(self) -> BatchJobCounts:
         submitted = [
@@ -281,6 +312,7 @@ class BatchJobPoller:
             # An earlier worker process requested the stop.
             if status_files.stop_requested and attempt.stop_requested_s is None:
                 attempt.stop_requested_s = asyncio.get_running_loop().time()
+                self._queue.refresh_debounced()
             if attempt.event_count == event_count:
                 self._unread.discard(attempt)
             if status_files.needs_secrets:
@@ -296,7 +328,7 @@ class BatchJobPoller:
             return False
         rows = self._get_job_statuses(attempt.status_files, self._starter.get_members(attempt.ref))
         if attempt.status_files.has_started:
-            return any(row.phase == "running" for row in rows)
+            return any(row.phase in STARTED_PHASES for row in rows)
         return bool(rows) and len(filter_pending(rows)) == len(rows)
 
     async def _evaluate(
@@ -314,15 +346,20 @@ class BatchJobPoller:
                 inferred[attempt] = await self._evaluate_unfinished(attempt, status_files)
             else:
                 inferred[attempt] = self._evaluate_external_stop(attempt, status_files, status_files.end)
-        if stopped := [attempt for attempt, state in inferred.items() if state is NEVER_STARTED]:
-            inferred |= await asyncio.to_thread(
-                lambda: {attempt: _close_unstarted(attempt, NEVER_STARTED) for attempt in stopped}
-            )
         states |= inferred
         verdicts = {attempt: state for attempt, state in inferred.items() if isinstance(state, JobFinished | JobLost)}
         if verdicts and not await self._starter.is_fenced():
             states.update(await asyncio.to_thread(_save_verdicts, verdicts))
+        if ended := [attempt for attempt, state in states.items() if isinstance(state, JobFinished | JobLost)]:
+            await asyncio.to_thread(self._copy_error_output, ended)
         return states
+
+    def _copy_error_output(self, attempts: Sequence[TrackedBatchAttempt]) -> None:
+        for attempt in attempts:
+            append_to_log(attempt.directory, self._read_error_output(attempt))
+
+    def _read_error_output(self, attempt: TrackedBatchAttempt) -> bytes:
+        return b"".join(map(self._store.read_log_tail, self._starter.get_members(attempt.ref)))
 
     def _get_recorded_end(self, attempt: TrackedBatchAttempt, status_files: AttemptStatusFiles) -> JobStatus | None:
         """Return the final state recorded in an attempt's files, or `None` if they are not conclusive."""
@@ -347,7 +384,7 @@ class BatchJobPoller:
         now_s = asyncio.get_running_loop().time()
         since_s = attempt.missing_since_s = now_s if attempt.missing_since_s is None else attempt.missing_since_s
         rows = self._get_job_statuses(status_files, ())
-        is_known = self._queue.polled_s > since_s and all(row.phase != "running" for row in rows)
+        is_known = self._queue.polled_s > since_s and all(row.phase not in STARTED_PHASES for row in rows)
         if not is_known and now_s - since_s < self._timeouts.report_wait_s:
             self._queue.refresh_soon()
             self.mark_dirty(attempt)
@@ -359,24 +396,28 @@ class BatchJobPoller:
         if not members and not status_files.has_started and attempt.stop_requested_s is None:
             return _NOT_SUBMITTED
         rows = self._get_job_statuses(status_files, members)
-        # A job that has started but is pending again was requeued. An attempt never runs twice, so it is lost.
-        startable = [row for row in filter_pending(rows) if not row.termination_cause]
-        if active := [row for row in rows if row.phase == "running"] or (
-            startable if not status_files.has_started else []
-        ):
-            attempt.missing_since_s = None
-            # The files are more recent than the batch system's job list.
-            return (
-                JobActive("running") if status_files.has_started else await self._evaluate_pending(attempt, active[0])
-            )
-        return await self._evaluate_missing(attempt, status_files, rows, members)
+        if (row := _find_active(rows, has_started=status_files.has_started)) is None:
+            return await self._evaluate_missing(attempt, status_files, rows, members)
+        attempt.missing_since_s = None
+        if row.phase == "suspended" or status_files.has_started:  # The files are more recent than the job list.
+            return self._get_active_status(row, has_started=status_files.has_started)
+        return await self._evaluate_pending(attempt, row)
+
+    def _get_active_status(self, row: BatchJobStatus | None, *, has_started: bool) -> JobActive:
+        if row is not None and row.phase == "suspended":
+            return JobActive("suspended", self._system.describe_wait(row))
+        if has_started:
+            return JobActive("running")
+        if self._queue.error:
+            return JobActive("queued", f"submitted, but {self._queue.error}")
+        return JobActive("queued", self._system.describe_wait(row) if row else f"submitted to {self._system.name}")
 
     async def _evaluate_pending(self, attempt: TrackedBatchAttempt, row: BatchJobStatus) -> JobStatus:
         """Return the status of a pending attempt. If it stays unschedulable for too long, it is rejected."""
-        reason = self._system.describe_pending(row)
         if row.phase != "unschedulable" or self._queue.error:
             attempt.unschedulable_since_s = None if row.phase != "unschedulable" else attempt.unschedulable_since_s
-            return JobActive("queued", self._queue.error or reason)
+            return self._get_active_status(row, has_started=False)
+        reason = self._system.describe_wait(row)
         attempt.unschedulable_since_s = (
             self._queue.polled_s if attempt.unschedulable_since_s is None else attempt.unschedulable_since_s
         )
@@ -407,33 +448,26 @@ class BatchJobPoller:
         """Return the status of an attempt that has reported no result, although its job is no longer listed as active.
 
         The attempt keeps its status for `report_wait_s`, in case the result is late. After that, its final state is
-        inferred from the batch system's records.
+        inferred from the batch system's records, unless those show that the job is still active.
         """
-        present = (
-            JobActive("running")
-            if status_files.has_started
-            else JobActive("queued", self._queue.error or "submitted to the batch system")
-        )
-        polled_s = self._queue.polled_s
-        if attempt.is_starting or polled_s == float("-inf"):
+        present, polled_s = self._get_active_status(None, has_started=status_files.has_started), self._queue.polled_s
+        is_being_cancelled = attempt.stop_requested_s is not None and not status_files.has_started
+        if attempt.is_starting or polled_s == float("-inf") or (is_being_cancelled and attempt.is_blocked is not False):
             return present
-        if (
-            attempt.stop_requested_s is not None
-            and not status_files.has_started
-            and polled_s > attempt.stop_requested_s
-        ):
-            return NEVER_STARTED  # A job may still claim the attempt until `_evaluate` has blocked its start.
         # The batch system has forgotten the job, but it is still running.
         if attempt.heartbeat_mtime != status_files.heartbeat_mtime:
             attempt.heartbeat_mtime, attempt.missing_since_s = status_files.heartbeat_mtime, None
-        attempt.missing_since_s = polled_s if attempt.missing_since_s is None else attempt.missing_since_s
+        if attempt.missing_since_s is None:  # The job list may be much older than the job, so its time does not count.
+            attempt.missing_since_s = asyncio.get_running_loop().time()
         if polled_s - attempt.missing_since_s < self._timeouts.report_wait_s:
             self._queue.refresh_soon()
             return present
-        names = sorted({member.batch for member in members})
-        if not rows and names:
-            rows = [row for row in await self._queue.get_history(names) if row.member in members]
-        log_tail = await asyncio.to_thread(self._store.read_log_tail, names[0]) if names else ""
+        rows = rows or await self._queue.get_history(members)
+        row = _find_active(rows, has_started=status_files.has_started)
+        if row is not None and attempt.stop_requested_s is None:
+            return self._get_active_status(row, has_started=status_files.has_started)
+        errors = await asyncio.to_thread(self._read_error_output, attempt)
+        log_tail = errors[-_MAX_QUOTED_BYTES:].decode(errors="replace").strip()
         end = self._exclude_failed_node(
             attempt, infer_final_state(rows, has_started=status_files.has_started, log_tail=log_tail), rows
         )
@@ -447,6 +481,15 @@ class BatchJobPoller:
         if isinstance(end, JobLost) and (node := find_failed_node(rows, owner.node if owner is not None else "")):
             self._starter.exclude_node(node, attempt.ref.task)
         return end
+
+
+def _find_active(rows: Sequence[BatchJobStatus], *, has_started: bool) -> BatchJobStatus | None:
+    """Return a job that is running the attempt or can still start it.
+
+    A job that has started but is pending again was requeued. It does not count, because an attempt never runs twice.
+    """
+    startable = [] if has_started else [row for row in filter_pending(rows) if not row.termination_cause]
+    return next((row for row in rows if row.phase in STARTED_PHASES), startable[0] if startable else None)
 
 
 def _close_unstarted(attempt: TrackedBatchAttempt, end: JobFinished | JobLost) -> JobStatus:

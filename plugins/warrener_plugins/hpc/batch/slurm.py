@@ -1,10 +1,9 @@
 """Slurm support: job arrays, managed with `sbatch`, `squeue`, `sacct` and `scancel`.
 
-The same commands work on Slurm 22.05, 24.11 and 26.05. Submitting an array costs the controller one request regardless
-of its size, and `squeue` costs three.
+Submitting an array costs the controller one request regardless of its size, and `squeue` costs three.
 
 The tables of job states, pending reasons and `sbatch` errors are based on the manual pages of squeue, sacct and sbatch,
-and on the actual output of those three versions.
+and on the actual output of Slurm 22.05, 24.11 and 26.05.
 """
 
 from __future__ import annotations
@@ -12,9 +11,10 @@ from __future__ import annotations
 import math
 import os
 import re
+import secrets
 import shlex
-from collections.abc import Callable, Collection, Sequence
-from functools import cache
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import cache, lru_cache, partial
 from typing import Final
 
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, Job, JobStatusUnknown
@@ -33,14 +33,14 @@ from warrener_plugins.hpc.batch.base import (
     JobStatusResult,
     SubmitResult,
     TerminationCause,
+    get_cluster,
 )
 
 PHASE_BY_STATE: Final[dict[str, BatchJobPhase]] = {
     **dict.fromkeys(("PENDING", "CONFIGURING", "REQUEUED", "REQUEUE_FED", "POWER_UP_NODE"), "waiting"),
     **dict.fromkeys(("REQUEUE_HOLD", "RESV_DEL_HOLD", "SPECIAL_EXIT"), "held"),
-    **dict.fromkeys(
-        ("RUNNING", "SUSPENDED", "STOPPED", "SIGNALING", "RESIZING", "COMPLETING", "STAGE_OUT", "UPDATE_DB"), "running"
-    ),
+    **dict.fromkeys(("RUNNING", "SIGNALING", "RESIZING", "COMPLETING", "STAGE_OUT", "UPDATE_DB"), "running"),
+    **dict.fromkeys(("SUSPENDED", "STOPPED"), "suspended"),
     **dict.fromkeys(
         (
             "COMPLETED", "FAILED", "TIMEOUT", "DEADLINE", "OUT_OF_MEMORY", "NODE_FAIL", "BOOT_FAIL", "LAUNCH_FAILED",
@@ -64,7 +64,8 @@ _UNSCHEDULABLE_REASONS: Final = (
     ("partitionnodelimit maxnode*perjob",
      "it requests more nodes than allowed", "lower `nodes` in its `resources`, or use another partition"),
     ("maxcpu*perjob", "it requests more CPUs than allowed", "lower `cpus` in its `resources`"),
-    ("maxmem*perjob", "it requests more memory than allowed", "lower `memory` in its `resources`"),
+    ("maxmem*perjob maxmem*pernode maxmemperlimit",
+     "it requests more memory than allowed", "lower `memory` in its `resources`"),
     ("maxgres*perjob", "it requests more GPUs than allowed", "lower `gpus` in its `resources`"),
     ("partitionconfig badconstraints",
      "no node in its partition has the requested resources", "lower its `resources`, or use another partition"),
@@ -98,7 +99,8 @@ SUBMIT_LIMIT_PATTERN: Final = re.compile(
 TEMPORARY_FAILURE_PATTERN: Final = re.compile(
     r"unable to accept job|MaxJobCount|Rate limit exceeded"
     r"|Unable to contact slurm controller|submissions disabled|inactive or drain|in standby mode|Resource temporarily"
-    r"|authentication error|failed to fetch config|Unable to process configuration",
+    r"|authentication error|failed to fetch config|Unable to process configuration"
+    r"|problem talking to the database|failed to open persistent connection",
     re.IGNORECASE,
 )
 """`sbatch` errors that are not the job's fault, and that clear up with time or after an administrator acts."""
@@ -109,20 +111,53 @@ CONNECTION_FAILURE_PATTERN: Final = re.compile(
 )
 """`sbatch` errors that indicate a broken connection. The job may have been submitted nevertheless."""
 
-RATE_LIMIT_PATTERN: Final = re.compile(r"rate.?limit", re.IGNORECASE)
+RATE_LIMIT_PATTERN: Final = re.compile(r"RPC rate.?limit|Rate limit exceeded", re.IGNORECASE)
 """Matches the controller's rate limit message, in an error or in the warnings of a command that had to wait."""
 
 
 _SUBMIT_TIMEOUT_S = 150.0
 """`sbatch` itself retries for 120 s while the controller is not accepting jobs."""
 _TIME_LIMIT_MARGIN_S = 60.0
-"""Added to Slurm's time limit, so that the runner enforces the job's timeout first and can report the result."""
+"""Added to the time limit of a job that has work to do after its timeout, so that the runner can report the result."""
+_TIME_LIMIT_REASON_PATTERN = re.compile(r"PartitionTimeLimit|MaxWallDurationPerJob")
 _MIB = 1024 * 1024
-_JOB_ID_PATTERN = re.compile(r"(\d+)(;\S+)?")
-_ARRAY_TASK_PATTERN = re.compile(r"(\d+)_(\d+)")
-_STATUS_HEADER = "jobid|state|reason|nodelist|"
+_JOB_ID_PATTERN = re.compile(r"(?:Submitted batch job )?(\d+)(?:(?:;| on cluster )([\w.-]+))?")
+_TIMESTAMP_PATTERN = re.compile(r"[\d-]+T[\d:]+")
+_SUBMIT_FAILED = "Batch job submission failed: "
+_LIMIT_NAME_PATTERN = re.compile(r"(?:QOS|Assoc|Max)\w+")
+"""Matches the line that names the limit which a rejected job violates."""
+_STATUS_HEADER_PATTERN = re.compile(r"jobid\|.*state\|", re.IGNORECASE)
 """The header of valid output. Some sites' `squeue` wrappers print nothing and succeed when Slurm is down."""
-_MAX_ERROR_CHARS = 300
+_MAX_ERROR_CHARS = 800
+_MAX_ARRAY_INDEX = 1000
+"""Larger indexes belong to other programs' arrays, whose ranges are not worth expanding."""
+_MEMORY_OPTIONS = ("--mem", "--mem-per-cpu", "--mem-per-gpu")
+"""`sbatch` accepts only one of these."""
+_CLUSTERS_ENV = ("SLURM_CLUSTERS",)
+
+_INTERFERING_ENV_PATTERN = re.compile(r"(?:SQUEUE|SCANCEL|SACCT|SCONTROL)_.*|SBATCH_(?:WAIT|ARRAY_INX|INPUT|DEBUG)")
+_ALLOCATION_ENV_PATTERN = re.compile(
+    r"SLURM_(?!(?:CONF|CONF_SERVER|CLUSTERS|JWT|ACCOUNT|MPI_TYPE|HINT)$).*|SLURMD_.*|PMIX?_.*|SRUN_CPUS_PER_TASK"
+    r"|SBATCH_MEM_BIND.*|(?:CUDA|ROCR)_VISIBLE_DEVICES|GPU_DEVICE_ORDINAL|ZE_AFFINITY_MASK|TMPDIR"
+)
+
+
+def build_slurm_env(login_env: Mapping[str, str]) -> dict[str, str]:
+    """Return the environment for Slurm's commands, which `sbatch` passes on to the jobs.
+
+    It lacks the user's defaults that would hide jobs or make a command wait. If the worker itself runs in a Slurm job,
+    it also lacks the variables that describe that job, which would mislead `srun` in other jobs.
+    """
+    is_in_job = "SLURM_JOB_ID" in login_env
+    env = {
+        name: value
+        for name, value in login_env.items()
+        if not _INTERFERING_ENV_PATTERN.fullmatch(name) and not (is_in_job and _ALLOCATION_ENV_PATTERN.fullmatch(name))
+    }
+    if "SBATCH_EXPORT" in env:  # The Python that supervises a job may need any variable in order to start.
+        items = [item for item in env["SBATCH_EXPORT"].split(",") if item.upper() not in ("", "ALL", "NONE", "NIL")]
+        env["SBATCH_EXPORT"] = ",".join(["ALL", *items])
+    return env | {"SLURM_BITSTR_LEN": "0"}  # Otherwise `sacct` truncates long lists of array indexes.
 
 
 class SlurmBatchSystem:
@@ -133,38 +168,81 @@ class SlurmBatchSystem:
         uid: The user's numeric ID, if the commands run on another host.
     """
 
+    name = "Slurm"
+
     def __init__(self, options: Sequence[str] = (), uid: int | None = None) -> None:
         self._options, self._uid = tuple(options), os.getuid() if uid is None else uid
 
     def build_resource_options(self, job: Job) -> Sequence[str]:
         resources, options = job.resources, dict(job.options)
         gpu = f"gpu:{options.pop('gpu')}" if "gpu" in options else "gpu"
-        lines = [f"--{name}={value}" for name, value in sorted(options.items())]
+        lines = [f"--{name}={value}" if value else f"--{name}" for name, value in sorted(options.items())]
         # Without --nodes, Slurm could spread the tasks over any number of nodes and allocate the full memory on each.
         if resources.nodes or resources.tasks:
             lines += [f"--nodes={resources.nodes or 1}", f"--ntasks={resources.tasks or resources.nodes}"]
         if resources.cpus is not None:
             lines.append(f"--cpus-per-task={math.ceil(resources.cpus)}")
-        if resources.memory_bytes is not None:
-            lines.append(f"--mem={math.ceil(resources.memory_bytes / _MIB)}M")
+        if resources.memory_bytes is not None and not _get_option(lines, *_MEMORY_OPTIONS):
+            lines.append(self._build_memory_option(resources.memory_bytes, lines))
         if resources.gpus:
-            lines.append(f"--gres={gpu}:{resources.gpus}")
+            others = _get_option([*self._options, *lines], "--gres") or os.environ.get("SBATCH_GRES", "")
+            kept = [item for item in others.split(",") if item.partition(":")[0] not in ("", "gpu", "none")]
+            lines.append(f"--gres={','.join([*kept, f'{gpu}:{resources.gpus}'])}")
         if resources.disk_bytes is not None:
             lines.append(f"--tmp={math.ceil(resources.disk_bytes / _MIB)}M")
         if job.timeout_s is not None:
-            lines.append(f"--time={math.ceil(_compute_time_limit_s(job, job.timeout_s) / 60)}")
+            lines.append(f"--time={math.ceil((job.timeout_s + _compute_extra_time_s(job)) / 60)}")
         return lines
 
-    def build_submit_command(self, batch: JobArray) -> BatchSystemCommand[SubmitResult]:
+    def _build_memory_option(self, memory_bytes: int, job_options: Sequence[str]) -> str:
+        """Request a job's memory per node, or per CPU if the user's defaults do, because some sites allow only that."""
+        options = [*self._options, *job_options]
+        is_per_cpu = _get_option(options, "--mem-per-cpu") or (
+            "SBATCH_MEM_PER_CPU" in os.environ and not _get_option(options, *_MEMORY_OPTIONS)
+        )
+        if not is_per_cpu or "--exclusive" in options or "SBATCH_EXCLUSIVE" in os.environ:
+            return f"--mem={math.ceil(memory_bytes / _MIB)}M"
+
+        def count(*names: str) -> int:
+            value = _get_option(options, *names)
+            return max(1, int(value)) if value.isdecimal() else 1
+
+        tasks_per_node = max(count("--ntasks-per-node"), count("--ntasks", "-n") // count("--nodes", "-N"))
+        return f"--mem-per-cpu={math.ceil(memory_bytes / _MIB / tasks_per_node / count('--cpus-per-task', '-c'))}M"
+
+    def merge_options(self, resource_options: Sequence[str]) -> Sequence[str]:
+        """Return the default options followed by a job's own, without those that conflict or keep `sbatch` waiting."""
+        defaults: Sequence[str] = self._options
+        if _get_option(resource_options, *_MEMORY_OPTIONS):
+            _, defaults = _split_options(defaults, *_MEMORY_OPTIONS)
+        excluded, options = _split_options([*defaults, *resource_options], "--exclude", "-x")
+        kept = [option for option in options if option not in ("--wait", "-W", "--quiet", "-Q", "--test-only")]
+        return [*kept, *self.build_exclude_options(excluded)]
+
+    def get_reduced_time_s(self, job: Job) -> float | None:
+        return job.timeout_s if _compute_extra_time_s(job) else None
+
+    def get_clusters(self, resource_options: Sequence[str] = ()) -> str:
+        chosen = _get_option([*self._options, *resource_options], "--clusters", "--cluster", "-M")
+        return chosen or os.environ.get("SLURM_CLUSTERS") or os.environ.get("SBATCH_CLUSTERS", "")
+
+    def build_submit_command(self, batch: JobArray, *, reduce_time: bool = False) -> BatchSystemCommand[SubmitResult]:
+        directory = str(batch.directory)
+        # Slurm does not expand `%a` in a path with a backslash. The script's own redirection still works there.
+        errors = os.devnull if "\\" in directory else f"{directory.replace('%', '%%')}/%a.log"
         # Without --requeue, a node that cannot start the last member of an array makes Slurm cancel all members.
+        # Later options take precedence, so users can override only the first two.
         options = [
-            f"--job-name={batch.name}", f"--array=0-{batch.size - 1}", "--output=/dev/null",
-            f"--chdir={batch.directory}", "--requeue", *self._options, *batch.resource_options,
+            f"--job-name={batch.job_name}", "--requeue", *self.merge_options(batch.resource_options),
+            f"--array=0-{batch.size - 1}", f"--chdir={directory}", "--output=/dev/null", f"--error={errors}",
+            "--open-mode=append",
         ]  # fmt: skip
-        member = '"$SLURM_ARRAY_TASK_ID" "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID"'
-        # The shell does the redirection, because Slurm would expand any `%` in an --output path.
-        log = shlex.quote(f"{batch.directory}/log")
-        script = f"#!/bin/sh\nexec {batch.command} {member} >>{log} 2>&1\n"
+        if reduce_time and batch.reduced_time_s is not None:
+            options.append(f"--time={math.ceil(batch.reduced_time_s / 60)}")
+        cluster = ";$SLURM_CLUSTER_NAME" if self.get_clusters(batch.resource_options) else ""
+        member = f'"$SLURM_ARRAY_TASK_ID" "${{SLURM_ARRAY_JOB_ID}}_$SLURM_ARRAY_TASK_ID{cluster}"'
+        # Other shells than Bash drop exported functions, such as `module`.
+        script = f'#!/bin/bash\nexec {batch.command} {member} 2>>{shlex.quote(directory)}/"$SLURM_ARRAY_TASK_ID.log"\n'
         return BatchSystemCommand(
             ("sbatch", "--parsable", *options),
             _parse_submit_result,
@@ -173,20 +251,43 @@ class SlurmBatchSystem:
             rate_class="update",
         )
 
-    def build_status_command(self) -> BatchSystemCommand[JobStatusResult]:
-        # Another job's name can contain anything, even a newline. It is the only free-text column requested, and it is
-        # truncated to one character more than our own names, which is too short to hold a forged line.
-        argv = ("squeue", "-r", "-t", "all", "-u", str(self._uid), "-o", "%i|%T|%r|%N|%15j")
-        return BatchSystemCommand(argv, _parse_status_result, rate_class="query")
+    def build_time_limit_command(self, row: BatchJobStatus, time_s: float) -> BatchSystemCommand[bool] | None:
+        if not _TIME_LIMIT_REASON_PATTERN.search(row.reason):
+            return None
+        argv = ("scontrol", *_select_cluster(get_cluster(row.batch_id)), "update",
+                f"JobId={_get_number(row.batch_id)}", f"TimeLimit={math.ceil(time_s / 60)}")  # fmt: skip
+        return BatchSystemCommand(argv, _was_received, rate_class="update", unset_env=_CLUSTERS_ENV)
 
-    def build_history_command(self, batches: Collection[str]) -> BatchSystemCommand[JobStatusResult]:
-        argv = ("sacct", "-P", "-X", "-D", "-S", "now-7days", "--name", ",".join(sorted(batches)),
-                "-o", "JobID,State,Reason,NodeList,JobName")  # fmt: skip
-        return BatchSystemCommand(argv, _parse_status_result)
+    def build_status_command(self, cluster: str = "") -> BatchSystemCommand[JobStatusResult]:
+        separator = _create_separator()
+        fields = ("JobArrayID", "State", "Reason", "NodeList", "WorkDir", "PreemptTime")
+        columns = ",".join(f"{field}:{separator}" for field in fields)
+        # Without --all, jobs in hidden partitions are not listed.
+        argv = ("squeue", *_select_cluster(cluster), "--all", "-r", "-t", "all", "-u", str(self._uid), "-O", columns)
+        parse = partial(_parse_status_result, separator=separator, clusters=cluster)
+        return BatchSystemCommand(argv, parse, rate_class="query", unset_env=(*_CLUSTERS_ENV, "SLURM_TIME_FORMAT"))
 
-    def build_cancel_command(self, batch_id: str, indexes: Collection[int] | None = None) -> BatchSystemCommand[bool]:
-        which = batch_id if indexes is None else f"{batch_id}_[{_format_ranges(sorted(indexes))}]"
-        return BatchSystemCommand(("scancel", which), _parse_cancel_result, rate_class="update")
+    def build_history_command(
+        self, cluster: str = "", *, batch_id: str = "", job_name: str = ""
+    ) -> BatchSystemCommand[JobStatusResult]:
+        separator = _create_separator()
+        which = ("-j", _get_number(batch_id)) if batch_id else ("-S", "now-7days", "--name", job_name)
+        argv = ("sacct", *_select_cluster(cluster), "-p", "-X", "-D", *which,
+                "-o", "JobID,State,Reason,NodeList,WorkDir,Cluster", f"--delimiter={separator}")  # fmt: skip
+        parse = partial(_parse_status_result, separator=separator, clusters=cluster)
+        return BatchSystemCommand(argv, parse, unset_env=_CLUSTERS_ENV)
+
+    def build_cancel_command(self, jobs: Mapping[str, Collection[int] | None]) -> BatchSystemCommand[bool]:
+        (cluster,) = {get_cluster(batch_id) for batch_id in jobs}
+        which = [
+            _get_number(batch_id) + ("" if indexes is None else f"_[{_format_ranges(sorted(indexes))}]")
+            for batch_id, indexes in jobs.items()
+        ]
+        argv = ("scancel", *_select_cluster(cluster), *which)
+        return BatchSystemCommand(argv, _was_received, rate_class="update", unset_env=_CLUSTERS_ENV)
+
+    def format_job_id(self, batch_id: str, index: int) -> str:
+        return f"{_get_number(batch_id)}_{index}"
 
     def build_exclude_options(self, nodes: Collection[str]) -> Sequence[str]:
         return [f"--exclude={','.join(sorted(nodes))}"] if nodes else []
@@ -194,15 +295,50 @@ class SlurmBatchSystem:
     def is_rate_limited(self, result: HostCommandResult) -> bool:
         return RATE_LIMIT_PATTERN.search(result.stderr) is not None
 
-    def describe_pending(self, row: BatchJobStatus) -> str:
+    def describe_wait(self, row: BatchJobStatus) -> str:
+        cluster, reason = get_cluster(row.batch_id), row.reason or row.native_state
+        if row.phase == "suspended":
+            return "suspended by Slurm"
+        if row.phase == "running":
+            return "Slurm has started it, and it has not reported yet"
         if row.phase == "held":
-            return (
-                f"job {row.id} is held in Slurm ({row.reason or row.native_state}); release it with `scontrol release`"
-            )
+            release = shlex.join(["scontrol", *_select_cluster(cluster), "release", row.id])
+            return f"job {row.id} is held in Slurm ({reason}); release it with `{release}`"
         if row.phase == "unschedulable":
             problem, change = explain_unschedulable(row.reason) or ("", "")
             return f"job {row.id} will never start in Slurm: {problem} ({row.reason}). To fix this, {change}"
-        return f"job {row.id} is pending in Slurm ({row.reason or row.native_state})"
+        return f"queued in Slurm ({reason})" + (f" on the cluster {cluster}" if cluster else "")
+
+
+def _split_options(options: Sequence[str], *names: str) -> tuple[list[str], list[str]]:
+    """Return the values of the named options, and all other arguments. `--a=1`, `--a 1`, `-a1` and `-a 1` are read."""
+    values, others, remaining = [], [], iter(options)
+    for option in remaining:
+        name, value = option.partition("=")[::2] if option.startswith("--") else (option[:2], option[2:])
+        if name in names:
+            values.append(next(remaining, "") if option == name else value)
+        else:
+            others.append(option)
+    return values, others
+
+
+def _get_option(options: Sequence[str], *names: str) -> str:
+    """Return the last value of any of the named options, or an empty string."""
+    values, _ = _split_options(options, *names)
+    return values[-1] if values else ""
+
+
+def _select_cluster(cluster: str) -> Sequence[str]:
+    return [f"--clusters={cluster}"] if cluster else []
+
+
+def _get_number(batch_id: str) -> str:
+    return batch_id.partition(";")[0]
+
+
+def _create_separator() -> str:
+    """Return an unpredictable column separator, so that neither a banner nor the text of a job can pass for a row."""
+    return f"|{secrets.token_hex(4)}|"
 
 
 def _format_ranges(indexes: Sequence[int]) -> str:
@@ -216,78 +352,115 @@ def _format_ranges(indexes: Sequence[int]) -> str:
     return ",".join(str(first) if first == last else f"{first}-{last}" for first, last in ranges)
 
 
-def _compute_time_limit_s(job: Job, timeout_s: float) -> float:
-    """Return the time limit to request from Slurm: a job's timeout plus its checkpoint, `after` and grace periods.
+def _parse_ranges(text: str) -> Iterator[int]:
+    """Yield the indexes in Slurm's range syntax, for example `7` or `[0-3,8-12:2%5]`."""
+    for first, last, step in re.findall(r"(\d+)(?:-(\d+)(?::([1-9]\d*))?)?", text.partition("%")[0]):
+        yield from range(int(first), min(int(last or first), _MAX_ARRAY_INDEX) + 1, int(step or 1))
 
-    A margin is added, so that the result can still be reported after a timeout.
+
+def _compute_extra_time_s(job: Job) -> float:
+    """Return the time that a job needs after its timeout, for its last checkpoint and its `after` command.
+
+    Other jobs need none: their result is the same whether the runner or Slurm stops them.
     """
+    if job.after is None and job.checkpoint is None:
+        return 0.0
     after_s = 0.0 if job.after is None else job.after.timeout_s or DEFAULT_AFTER_TIMEOUT_S
     checkpoint_s = 0.0 if job.checkpoint is None else job.checkpoint.grace_s
-    return timeout_s + checkpoint_s + after_s + 2 * job.grace_s + _TIME_LIMIT_MARGIN_S
+    return checkpoint_s + after_s + 2 * job.grace_s + _TIME_LIMIT_MARGIN_S
 
 
 def _parse_submit_result(result: HostCommandResult) -> SubmitResult:
-    message = _summarize_error(result.stderr or result.stdout)
+    output = f"{result.stdout}\n{result.stderr}"
     if result.code is None:
         return BatchSubmitUnconfirmed("sbatch timed out")
     if result.code == 0:
-        last = result.stdout.strip().rpartition("\n")[2]  # A site's wrapper may print its own messages first.
-        found = _JOB_ID_PATTERN.fullmatch(last.strip())
-        return (
-            BatchSubmitAccepted(found[1]) if found else BatchSubmitUnconfirmed(f"sbatch printed no job ID: {message}")
-        )
-    if result.code == NOT_STARTED_EXIT_CODE:
+        matches = (_JOB_ID_PATTERN.fullmatch(line.strip()) for line in result.stdout.splitlines())
+        ids = {";".join(filter(None, match.groups())) for match in matches if match}
+        if len(ids) == 1:  # A site's wrapper may print other numbers.
+            return BatchSubmitAccepted(ids.pop())
+        return BatchSubmitUnconfirmed(f"sbatch did not print exactly one job ID: {_summarize_error(output)}")
+    return _classify_submit_failure(result.code, output)
+
+
+def _classify_submit_failure(code: int, output: str) -> SubmitResult:
+    cause, message = _find_submit_error(output)
+    if code == NOT_STARTED_EXIT_CODE:
         return BatchSubmitDeferred(message)
-    if result.code < 0 or CONNECTION_FAILURE_PATTERN.search(message):
+    if code < 0 or CONNECTION_FAILURE_PATTERN.search(cause):
         return BatchSubmitUnconfirmed(f"sbatch may or may not have submitted the job: {message}")
-    if SUBMIT_LIMIT_PATTERN.search(message):
+    if SUBMIT_LIMIT_PATTERN.search(cause):
         return BatchSubmitTooLarge(f"Slurm's submission limit is reached: {message}")
-    return (
-        BatchSubmitDeferred(f"Slurm is not accepting jobs right now: {message}")
-        if TEMPORARY_FAILURE_PATTERN.search(message)
-        else BatchSubmitRejected(f"Slurm rejected the job: {message}")
-    )
+    if TEMPORARY_FAILURE_PATTERN.search(cause):
+        return BatchSubmitDeferred(f"Slurm is not accepting jobs right now: {message}")
+    advice = explain_unschedulable(cause)
+    return BatchSubmitRejected(f"Slurm rejected the job: {message}" + (f". To fix this, {advice[1]}" if advice else ""))
 
 
-def _parse_cancel_result(result: HostCommandResult) -> bool:
+def _find_submit_error(output: str) -> tuple[str, str]:
+    """Return the part of `sbatch`'s output that says why it failed, and a message for the user.
+
+    A site's banner may mention limits and outages, so it is judged only if Slurm itself has said nothing.
+    """
+    lines = [line.rpartition("sbatch: error: ")[2].strip() for line in output.splitlines()]
+    for index, line in enumerate(lines):
+        if not line.startswith(_SUBMIT_FAILED):
+            continue
+        # Slurm has one sentence for all limits, whether waiting helps or not. The line before it names the limit.
+        if "Job violates" in line and _LIMIT_NAME_PATTERN.fullmatch(limit := lines[index - 1]):
+            return limit, _summarize_error(f"{limit}: {line.removeprefix(_SUBMIT_FAILED)}")
+        return line, _summarize_error("\n".join(lines[: index + 1]))
+    own_lines = [line for line in output.splitlines() if "sbatch: " in line]
+    return "\n".join(own_lines) or output, _summarize_error(output)
+
+
+def _was_received(result: HostCommandResult) -> bool:
+    """Return whether the controller has received a request, even if it did not apply to every job."""
     is_unreachable = (
-        result.code is None
+        result.code in (None, NOT_STARTED_EXIT_CODE)
         or CONNECTION_FAILURE_PATTERN.search(result.stderr)
         or TEMPORARY_FAILURE_PATTERN.search(result.stderr)
     )
     return result.code == 0 or not is_unreachable
 
 
-def _parse_status_result(result: HostCommandResult) -> JobStatusResult:
+def _parse_status_result(result: HostCommandResult, *, separator: str, clusters: str) -> JobStatusResult:
+    """Parse the array members in the output of `squeue` or `sacct`. `clusters` is the value of `--clusters`."""
     if result.code != 0:
-        return JobStatusUnknown(f"Slurm is not responding: {_summarize_error(result.stderr) or 'timed out'}")
-    if _STATUS_HEADER not in result.stdout.lower():
-        return JobStatusUnknown(
-            f"unexpected output from Slurm: {_summarize_error(result.stdout + result.stderr) or '(empty)'}"
-        )
+        fallback = "timed out" if result.code is None else f"exit code {result.code}"
+        return JobStatusUnknown(_summarize_error(result.stderr or result.stdout) or fallback)
+    if not _STATUS_HEADER_PATTERN.search(result.stdout):
+        return JobStatusUnknown(f"unexpected output: {_summarize_error(result.stdout + result.stderr) or '(empty)'}")
     intern_text = cache(str)  # Share equal strings, because the members of an array have mostly identical fields.
-    return [row for line in result.stdout.splitlines() if (row := _parse_status_line(line, intern_text)) is not None]
+    is_ambiguous, heading, end = "," in clusters or clusters == "all", "", re.escape(separator)
+    pattern = rf"^CLUSTER: (\S+)$|^(\d+)_(\S+?){end}" + rf"(.*?){end}" * 5
+    rows: dict[tuple[str, JobArrayMember], BatchJobStatus] = {}
+    for match in re.finditer(pattern, result.stdout, re.MULTILINE | re.DOTALL):
+        if match[1]:
+            heading = match[1]
+            continue
+        _, number, indexes, state_text, reason, nodes, directory, last = match.groups()
+        # The last column is the cluster for `sacct`, and the time of preemption for `squeue`, which prints headings.
+        cluster = (heading or last) if is_ambiguous else clusters
+        state, _, by = state_text.partition(" by ")
+        if state == "FAILED" and _TIMESTAMP_PATTERN.fullmatch(last):  # Its steps were terminated in the grace time.
+            state = "PREEMPTED"
+        detail = f"by user {by}" if by else ("" if reason == "None" else reason)
+        cause = "node_failure" if LAUNCH_FAILED_PATTERN.fullmatch(reason) else TERMINATION_CAUSE_BY_STATE.get(state, "")
+        phase, node = _get_phase(state, reason), "" if nodes == "None assigned" else nodes
+        name, batch_id, state, detail = map(
+            intern_text, (directory.rpartition("/")[2], f"{number};{cluster}" if cluster else number, state, detail)
+        )
+        for index in _parse_ranges(indexes):
+            member = JobArrayMember(name, index)
+            # A member's own record is newer than that of the pending rest of its array.
+            if indexes.isdecimal() or (batch_id, member) not in rows:
+                job_id = f"{number}_{index}"
+                rows[batch_id, member] = BatchJobStatus(member, batch_id, job_id, phase, state, detail, node, cause)
+    return list(rows.values())
 
 
-def _parse_status_line(line: str, intern_text: Callable[[str], str]) -> BatchJobStatus | None:
-    """Parse one line of `squeue` or `sacct` output. Returns `None` if it does not describe an array member."""
-    fields = line.split("|", 4)
-    match = _ARRAY_TASK_PATTERN.fullmatch(fields[0])
-    if match is None or len(fields) < 5:  # noqa: PLR2004 - the number of requested columns
-        return None
-    _, state_text, reason, node, name = fields
-    state, _, by = state_text.partition(" by ")
-    detail = f"by user {by}" if by else ("" if reason == "None" else reason)
-    termination_cause: TerminationCause = (
-        "node_failure" if LAUNCH_FAILED_PATTERN.fullmatch(reason) else TERMINATION_CAUSE_BY_STATE.get(state, "")
-    )
-    phase = _get_phase(state, reason)
-    name, batch_id, state, detail = map(intern_text, (name.rstrip(), match[1], state, detail))
-    return BatchJobStatus(
-        JobArrayMember(name, int(match[2])), batch_id, fields[0], phase, state, detail, node, termination_cause
-    )
-
-
+@lru_cache
 def _get_phase(state: str, reason: str) -> BatchJobPhase:
     phase = PHASE_BY_STATE.get(state, "running")
     if phase != "waiting":
@@ -298,6 +471,7 @@ def _get_phase(state: str, reason: str) -> BatchJobPhase:
 
 
 def _summarize_error(text: str) -> str:
-    """Join the first lines of an error output into one short, printable line."""
-    summary = " ".join(line.strip().removeprefix("sbatch: error: ") for line in text.strip().splitlines()[:3])
-    return "".join(character for character in summary if character.isprintable())[:_MAX_ERROR_CHARS]
+    """Join an error output into one printable line. If it is too long, keep its end, because banners come first."""
+    summary = " ".join(text.replace("sbatch: error: ", "").split())
+    summary = "".join(character for character in summary if character.isprintable())
+    return summary if len(summary) <= _MAX_ERROR_CHARS else f"…{summary[-_MAX_ERROR_CHARS:]}"

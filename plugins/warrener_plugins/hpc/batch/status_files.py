@@ -30,6 +30,7 @@ from warrener_plugins.hpc.batch.base import JobArrayMember
 
 _SIGNAL_EXIT_CODES = frozenset(code for number in (signal.SIGTERM, signal.SIGKILL) for code in (-number, 128 + number))
 """Exit codes of a command that the batch system may have killed. Its signal can reach the command before the runner."""
+_LAST_LOG_FILE = "log.999999999"
 _VERDICT_BYTES = 64 * 1024
 
 
@@ -39,11 +40,13 @@ class StartedBatchJob(NamedTuple):
     member: JobArrayMember
     id: str
     node: str = ""
+    cluster: str = ""
 
     @property
     def batch_id(self) -> str:
-        """The ID of the job's batch, which is the numeric prefix of its own ID. It is empty if the file is damaged."""
-        return "".join(takewhile(str.isdecimal, self.id))
+        """The ID of the job's batch. It is empty if the file is damaged."""
+        number = "".join(takewhile(str.isdecimal, self.id))
+        return f"{number};{self.cluster}" if number and self.cluster else number
 
 
 class AttemptStatusFiles(NamedTuple):
@@ -102,6 +105,16 @@ def deliver_secrets(directory: Path, secrets: Mapping[str, str]) -> None:
             writer.write(records + b"\0")
 
 
+def append_to_log(directory: Path, errors: bytes) -> None:
+    """Add text to the standard error of a finished attempt, as its last log file. A second call changes nothing.
+
+    `warrener.targets.runner.JobOutputRecorder` describes the format.
+    """
+    if errors and not os.path.lexists(directory / _LAST_LOG_FILE):
+        with contextlib.suppress(OSError), open_directory(directory) as dir_fd:
+            write_atomically(dir_fd, _LAST_LOG_FILE, b"0 0\ne" + len(errors).to_bytes(4, "big") + errors)
+
+
 def try_block_start(directory: Path) -> bool:
     """Prevent any job from starting an attempt. Return False if it is too late, because a job already has.
 
@@ -123,7 +136,7 @@ def save_verdict(directory: Path, verdict: JobFinished | JobLost) -> JobFinished
     again.
     """
     if isinstance(verdict, JobLost):
-        fields: list[object] = ["lost", *verdict]
+        fields: list[object] = ["lost", verdict.reason, verdict.is_target_fault]
     else:
         fields = ["ended", verdict.exit_code, verdict.stop_reason, verdict.error, verdict.out_of_memory]
     temp_name = f"verdict.{os.urandom(8).hex()}"
@@ -179,7 +192,8 @@ def _read_owner(directory: Path) -> str:
 def _parse_owner(text: str) -> StartedBatchJob | None:
     match text.split(" "):
         case [batch, index, number, *node] if index.isdecimal():
-            return StartedBatchJob(JobArrayMember(batch, int(index)), number, " ".join(node))
+            job_id, _, cluster = number.partition(";")
+            return StartedBatchJob(JobArrayMember(batch, int(index)), job_id, " ".join(node), cluster)
         case _:
             return None
 

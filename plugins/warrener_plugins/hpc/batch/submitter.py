@@ -26,6 +26,7 @@ from warrener_plugins.hpc.batch.base import (
     BatchSubmitTooLarge,
     BatchSubmitUnconfirmed,
     BatchSystem,
+    JobArray,
     SubmitResult,
 )
 from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner
@@ -40,6 +41,10 @@ log = structlog.get_logger(__name__)
 
 _REQUIRED_CLEAN_POLLS = 2
 _MAX_BACKOFF_S = 300.0
+_MAX_SEPARATE_NAMES = 10
+"""An array has only one job name. Up to this many waiting tasks get their own arrays; more share one, for speed."""
+_RequestKey = tuple[tuple[str, ...], float | None]
+"""The `resource_options` and `reduced_time_s` that the attempts of an array have in common."""
 
 
 class BatchSystemTimings(NamedTuple):
@@ -107,7 +112,7 @@ class JobArraySubmitter:
     ) -> None:
         self._store, self._system, self._runner, self._timeouts = store, system, runner, timeouts
         self._get_job_counts = get_job_counts
-        self._pending: dict[tuple[str, ...], _PendingJobArray] = {}
+        self._pending: dict[_RequestKey, _PendingJobArray] = {}
         self._task: asyncio.Task[None] | None = None
         self._batch_full = asyncio.Event()
         self._lock = asyncio.Lock()
@@ -138,7 +143,8 @@ class JobArraySubmitter:
         """
         loop = asyncio.get_running_loop()
         future: asyncio.Future[StoredJobArray | BatchSubmitDeferred | BatchSubmitRejected] = loop.create_future()
-        pending = self._pending.setdefault(attempt.resource_options, _PendingJobArray(loop.time()))
+        key = attempt.resource_options, attempt.reduced_time_s
+        pending = self._pending.setdefault(key, _PendingJobArray(loop.time()))
         pending.attempts.append((attempt, future))
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._submit_all())
@@ -164,10 +170,10 @@ class JobArraySubmitter:
     async def _submit_all(self) -> None:
         """Submit each group of waiting attempts as a job array, once it is full or has waited long enough for more."""
         while self._pending:
-            resource_options, pending = min(self._pending.items(), key=lambda item: self._get_due_time_s(item[1]))
+            key, pending = min(self._pending.items(), key=lambda item: self._get_due_time_s(item[1]))
             remaining_s = self._get_due_time_s(pending) - asyncio.get_running_loop().time()
             if remaining_s <= 0:
-                await self._submit_pending(resource_options, pending)
+                await self._submit_pending(key, pending)
                 continue
             self._batch_full.clear()
             try:
@@ -180,15 +186,25 @@ class JobArraySubmitter:
         """Return the time at which a group of pending attempts should be submitted."""
         if len(pending.attempts) >= self._max_batch_size:
             return float("-inf")
-        share = min(1.0, self._get_job_counts().waiting / MAX_BATCH_SIZE)
-        return pending.since_s + max(self._timeouts.batch_window_s, share * self._timeouts.max_batch_window_s)
+        return pending.since_s + self._get_window_s()
 
-    async def _submit_pending(self, resource_options: tuple[str, ...], pending: _PendingJobArray) -> None:
-        entries = pending.attempts[: self._max_batch_size]
-        del pending.attempts[: self._max_batch_size]
-        pending.since_s = asyncio.get_running_loop().time()
+    def _get_window_s(self) -> float:
+        share = min(1.0, self._get_job_counts().waiting / MAX_BATCH_SIZE)
+        return max(self._timeouts.batch_window_s, share * self._timeouts.max_batch_window_s)
+
+    async def _submit_pending(self, key: _RequestKey, pending: _PendingJobArray) -> None:
+        entries, others = pending.attempts[: self._max_batch_size], []
+        if 1 < len({attempt.job_name for attempt, _ in entries}) <= _MAX_SEPARATE_NAMES:
+            job_name = entries[0][0].job_name
+            others = [entry for entry in entries if entry[0].job_name != job_name]
+            entries = [entry for entry in entries if entry[0].job_name == job_name]
+        pending.attempts[: self._max_batch_size] = others
+        if others:  # The rest has already waited, but must not keep other requests from their turn.
+            pending.since_s = asyncio.get_running_loop().time() - self._get_window_s()
+        else:
+            pending.since_s = asyncio.get_running_loop().time()
         if not pending.attempts:
-            del self._pending[resource_options]
+            del self._pending[key]
         result: StoredJobArray | BatchSubmitDeferred | BatchSubmitTooLarge | BatchSubmitRejected
         try:
             result = self.get_deferral() or await self._submit_batch([attempt for attempt, _ in entries])
@@ -199,7 +215,7 @@ class JobArraySubmitter:
         if isinstance(result, BatchSubmitTooLarge):
             self._max_batch_size = max(1, len(entries) // 2)
             if len(entries) > 1:
-                requeued = self._pending.setdefault(resource_options, pending)
+                requeued = self._pending.setdefault(key, pending)
                 requeued.attempts[:0], requeued.since_s = entries, float("-inf")
                 return
             result = BatchSubmitDeferred(result.reason)
@@ -239,18 +255,26 @@ class JobArraySubmitter:
         If a submission has an unknown outcome, the array is looked for in the batch system and resubmitted if it is not
         there. With `unconfirmed`, this starts with the search.
         """
-        name, command = stored.batch.name, self._system.build_submit_command(stored.batch)
+        name = stored.batch.name
         result: SubmitResult = BatchSubmitUnconfirmed("the worker exited during the submission")
         if not unconfirmed:
-            result = await self._runner.run(command)
+            result = await self._run_submit_command(stored.batch)
         while isinstance(result, BatchSubmitUnconfirmed):
             log.warning("batch submission is unconfirmed, searching for the batch", batch=name, reason=result.reason)
-            found = await self._find_submitted(name)
-            result = await self._runner.run(command) if found is None else found
+            found = await self._find_submitted(stored.batch)
+            result = await self._run_submit_command(stored.batch) if found is None else found
         if not isinstance(result, BatchSubmitAccepted):
             await asyncio.to_thread(self._store.remove, name)
             return result
         return await self._record_accepted(stored, result)
+
+    async def _run_submit_command(self, batch: JobArray) -> SubmitResult:
+        result = await self._runner.run(self._system.build_submit_command(batch))
+        # Sites word their time limits freely, so any rejection may be due to the time that was added to the timeout.
+        if isinstance(result, BatchSubmitRejected) and batch.reduced_time_s is not None:
+            await asyncio.to_thread(self._store.mark_time_reduced, batch.name)
+            return await self._runner.run(self._system.build_submit_command(batch, reduce_time=True))
+        return result
 
     async def _record_accepted(self, stored: StoredJobArray, accepted: BatchSubmitAccepted) -> StoredJobArray:
         await asyncio.to_thread(self._store.record_submitted, stored.batch.name, accepted.id)
@@ -260,25 +284,25 @@ class JobArraySubmitter:
         number = await asyncio.to_thread(self._store.find_started_id, name)
         return None if number is None else BatchSubmitAccepted(number)
 
-    async def _find_submitted(self, name: str) -> BatchSubmitAccepted | None:
+    async def _find_submitted(self, batch: JobArray) -> BatchSubmitAccepted | None:
         """Look for a job array whose submission had an unknown outcome. Return its job ID, or None if it never arrived.
 
         The array is found through a job that has started, or by its name. It counts as absent once two successful
         queries in a row do not list it.
         """
-        clean_polls = 0
+        clean_polls, name, clusters = 0, batch.name, self._system.get_clusters(batch.resource_options)
         while clean_polls < _REQUIRED_CLEAN_POLLS:
             await asyncio.sleep(self._timeouts.confirm_poll_s)
             if accepted := await self._find_started(name):
                 return accepted
-            current = await self._runner.run(self._system.build_status_command())
-            history = await self._runner.run(self._system.build_history_command([name]))
+            current = await self._runner.run(self._system.build_status_command(clusters))
+            history = await self._runner.run(self._system.build_history_command(clusters, job_name=batch.job_name))
             if isinstance(current, JobStatusUnknown):
                 clean_polls = 0
                 continue
             known = [*current, *(() if isinstance(history, JobStatusUnknown) else history)]
             if ids := {row.batch_id for row in known if row.member.batch == name}:
                 # The lowest ID is ours, because any other job must have copied the name later.
-                return BatchSubmitAccepted(min(ids, key=int))
+                return BatchSubmitAccepted(min(ids, key=lambda batch_id: (len(batch_id), batch_id)))
             clean_polls += 1
         return None

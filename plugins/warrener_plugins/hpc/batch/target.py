@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Literal
 
@@ -29,7 +30,6 @@ from warrener.targets.active_worker_lease import FENCED_RETRY_S, FailoverLeaseDi
 from warrener.targets.base import (
     DISK_FULL,
     Job,
-    JobFinished,
     JobHandle,
     JobOutputReader,
     JobPostponed,
@@ -38,11 +38,12 @@ from warrener.targets.base import (
 )
 from warrener.targets.output_reader import LocalOutputReader
 from warrener_plugins.hpc.batch.attempt_starter import BatchAttemptStarter
-from warrener_plugins.hpc.batch.base import BatchJobStatus, BatchSystem
+from warrener_plugins.hpc.batch.base import BatchSystem
+from warrener_plugins.hpc.batch.canceller import BatchJobCanceller, FileOperationBatcher
 from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner, RateLimitedCommandRunner
 from warrener_plugins.hpc.batch.job_array_files import JobArrayFileStore
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache, filter_pending
-from warrener_plugins.hpc.batch.poller import BatchJobPoller, TrackedBatchAttempt
+from warrener_plugins.hpc.batch.poller import BatchJobPoller
 from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchSystemTimings, JobArraySubmitter
 
 STOP_POLL_INTERVAL_S = 5.0
@@ -55,6 +56,8 @@ class BatchTarget:
     `attempts` is the parent of the attempt directories. It must be on a file system that the compute nodes share with
     this host. The directories for batches and events are created next to it.
     """
+
+    provides_env: Literal[True] = True
 
     def __init__(
         self,
@@ -69,14 +72,14 @@ class BatchTarget:
         """Create the target. A shorter `stop_poll_interval_s` stops jobs sooner but adds load on the file server."""
         self._attempts, self._timeouts = attempts.absolute(), timeouts
         self._store = JobArrayFileStore(self._attempts.with_name("batches"))
-        runner = RateLimitedCommandRunner(
+        runner = self._runner = RateLimitedCommandRunner(
             runner,
             system.is_rate_limited,
             queries_per_minute=timeouts.queries_per_minute,
             updates_per_second=timeouts.updates_per_second,
         )
         submitter = JobArraySubmitter(self._store, system, runner, timeouts, lambda: self._poller.job_counts)
-        self._queue = BatchQueueCache(system, runner, timeouts, self._on_queue_refresh)
+        self._queue = BatchQueueCache(system, runner, timeouts, self._on_queue_refresh, self._is_open)
         self._starter = BatchAttemptStarter(
             self._attempts,
             system,
@@ -89,6 +92,8 @@ class BatchTarget:
         self._poller = BatchJobPoller(
             self._attempts, self._store, system, self._queue, self._starter, timeouts=timeouts
         )
+        self._canceller = BatchJobCanceller(self._queue, self._starter, self._poller, timeouts)
+        self._removals = FileOperationBatcher()
         self._starting: dict[AttemptRef, asyncio.Task[JobHandle | JobPostponed]] = {}
 
     async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:
@@ -134,14 +139,8 @@ class BatchTarget:
         return LocalOutputReader(self.get_attempt_dir(job.ref))
 
     async def kill(self, job: JobHandle, reason: Literal["cancelled", "revoked"]) -> None:
-        if await self._starter.is_fenced():
-            return
-        await asyncio.to_thread(disk.write_stop_reason, self.get_attempt_dir(job.ref), reason)
-        attempt = self._poller.get_or_track(job.ref)
-        self._poller.mark_dirty(attempt)
-        if attempt.stop_requested_s is None:
-            attempt.stop_requested_s = asyncio.get_running_loop().time()
-        self._queue.refresh_debounced()  # A pending job is cancelled after the next query.
+        if not await self._starter.is_fenced():
+            await self._canceller.stop(self._poller.get_or_track(job.ref), reason)
 
     async def list_jobs(self) -> Sequence[JobHandle]:
         found = await asyncio.to_thread(lambda: list(disk.iter_attempts(self._attempts)))
@@ -151,7 +150,7 @@ class BatchTarget:
     async def clean_up(self, job: JobHandle) -> None:
         if await self._starter.is_fenced():
             return
-        await asyncio.to_thread(self._remove, job.ref)
+        await self._removals.run(partial(self._remove, job.ref))
         for batch in await self._starter.forget(job.ref):
             await self._queue.cancel_batch(batch)
             await asyncio.to_thread(self._store.remove, batch)
@@ -164,10 +163,13 @@ class BatchTarget:
         disk.remove_attempt_dir(self.get_attempt_dir(ref))
         self._poller.untrack(ref)
 
-    async def _on_queue_refresh(self, now_s: float) -> None:
-        await self._cancel_stopped(now_s)
+    def _is_open(self, batch: str) -> bool:
+        return self._starter.is_open(batch)
+
+    async def _on_queue_refresh(self) -> None:
+        await self._canceller.cancel_stopped()
         await self._cancel_removed()
-        self._queue.prune_ids(self._starter.is_open)
+        await self._starter.reduce_time_limits(self._runner)
 
     async def _cancel_removed(self) -> None:
         """Cancel the pending jobs of job arrays whose directories have already been deleted.
@@ -182,27 +184,3 @@ class BatchTarget:
             await self._queue.cancel(
                 [row for batch in removed for row in filter_pending(self._queue.get_batch_statuses(batch))]
             )
-
-    async def _cancel_stopped(self, now_s: float) -> None:
-        """Cancel the batch jobs of attempts that were told to stop, if they are still pending or are overdue."""
-        if rows := [
-            row for attempt in self._poller.list_tracked() for row in self._find_jobs_to_cancel(attempt, now_s)
-        ]:
-            await self._queue.cancel(rows)
-            self._queue.refresh_soon()
-            if filter_pending(rows):  # Pending jobs disappear immediately, and no runner reports that.
-                self._queue.refresh_debounced()
-
-    def _find_jobs_to_cancel(self, attempt: TrackedBatchAttempt, now_s: float) -> Sequence[BatchJobStatus]:
-        stop_requested_s, is_rejected = (
-            attempt.stop_requested_s,
-            isinstance(attempt.state, JobFinished) and attempt.state.stop_reason == "rejected",
-        )
-        if stop_requested_s is None and not is_rejected:
-            return ()
-        rows = [
-            row for member in self._starter.get_members(attempt.ref) for row in self._queue.get_member_statuses(member)
-        ]
-        if stop_requested_s is not None and now_s - stop_requested_s > self._timeouts.stop_grace_s:
-            return [row for row in rows if row.phase != "ended"]
-        return filter_pending(rows)

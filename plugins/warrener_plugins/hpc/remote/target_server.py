@@ -76,7 +76,8 @@ class _TargetRpcHandler:
 
     async def start(self, ref: list[Any], job: dict[str, Any], metadata: bytes) -> Any:
         parsed_job = codec.decode_job(job)
-        parsed_job = replace(parsed_job, env={**get_base_env(), **parsed_job.env})
+        if isinstance(self._target, LocalTarget):
+            parsed_job = replace(parsed_job, env={**get_base_env(), **parsed_job.env})
         if parsed_job.directory == self._create_tracker(codec.decode_ref(ref)).job_dir:
             await asyncio.to_thread(self._record_inputs, codec.decode_ref(ref))
         result = await self._target.start(codec.decode_ref(ref), parsed_job, metadata=metadata)

@@ -1,0 +1,137 @@
+"""Stops attempts and cancels their batch jobs, thousands at a time.
+
+A runner that has started obeys the `stop` file. Any other attempt is blocked with an empty `owner` file, and is
+finished as soon as the batch system has received the request to cancel its job. Only jobs that the batch system has
+listed as ours are cancelled, because it reuses IDs after losing its state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from warrener.targets.attempt_dir import write_stop_reason
+from warrener.targets.base import JobFinished
+from warrener_plugins.hpc.batch.attempt_starter import BatchAttemptStarter
+from warrener_plugins.hpc.batch.base import BatchJobStatus
+from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache, filter_pending
+from warrener_plugins.hpc.batch.poller import BatchJobPoller, TrackedBatchAttempt
+from warrener_plugins.hpc.batch.status_files import try_block_start
+from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
+
+_MAX_WINDOWS: Final = 25
+"""For how many batching windows a steady stream of stop requests may delay the first cancellation."""
+
+
+class FileOperationBatcher:
+    """Runs concurrent file operations in one thread call, which costs a fraction of one call for each."""
+
+    def __init__(self) -> None:
+        self._operations: list[Callable[[], None]] = []
+        self._next: asyncio.Task[dict[int, OSError]] | None = None
+        self._lock = asyncio.Lock()
+
+    async def run(self, operation: Callable[[], None]) -> None:
+        """Run an operation, and raise its `OSError` if it fails."""
+        index = len(self._operations)
+        self._operations.append(operation)
+        if self._next is None:
+            self._next = asyncio.create_task(self._run_waiting())
+        if error := (await asyncio.shield(self._next)).get(index):
+            raise error
+
+    async def _run_waiting(self) -> dict[int, OSError]:
+        async with self._lock:
+            operations, self._operations, self._next = self._operations, [], None
+            return await asyncio.to_thread(_run_all, operations)
+
+
+def _run_all(operations: Sequence[Callable[[], None]]) -> dict[int, OSError]:
+    errors = {}
+    for index, operation in enumerate(operations):
+        try:
+            operation()
+        except OSError as error:
+            errors[index] = error
+    return errors
+
+
+class BatchJobCanceller:
+    """Records stop requests, and cancels the jobs that no runner will stop."""
+
+    def __init__(
+        self, queue: BatchQueueCache, starter: BatchAttemptStarter, poller: BatchJobPoller, timeouts: BatchSystemTimings
+    ) -> None:
+        self._queue, self._starter, self._poller, self._timeouts = queue, starter, poller, timeouts
+        self._files, self._lock = FileOperationBatcher(), asyncio.Lock()
+        self._has_new_requests = False
+        self._task: asyncio.Task[None] | None = None
+
+    async def stop(self, attempt: TrackedBatchAttempt, reason: str) -> None:
+        """Record a stop request. Its job is cancelled in the background, together with those of other requests."""
+        await self._files.run(partial(write_stop_reason, attempt.directory, reason))
+        if attempt.stop_requested_s is None:
+            attempt.stop_requested_s = asyncio.get_running_loop().time()
+        self._has_new_requests = True
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._cancel_after_burst())
+
+    async def _cancel_after_burst(self) -> None:
+        while self._has_new_requests:
+            for _ in range(_MAX_WINDOWS):
+                if self._has_new_requests:
+                    self._has_new_requests = False
+                    await asyncio.sleep(self._timeouts.batch_window_s)
+            await self.cancel_stopped()
+
+    async def cancel_stopped(self) -> None:
+        """Cancel the jobs of rejected attempts, and those of stopped attempts that are not running or are overdue."""
+        async with self._lock:
+            tracked = self._poller.list_tracked()
+            stopped = [attempt for attempt in tracked if attempt.stop_requested_s is not None or _is_rejected(attempt)]
+            if not stopped or await self._starter.is_fenced():
+                return
+            await self._starter.recover()
+            await asyncio.to_thread(_block_all, [attempt for attempt in stopped if attempt.is_blocked is None])
+            rows: list[BatchJobStatus] = []
+            unstarted = []
+            for attempt in stopped:
+                jobs = await self._find_jobs(attempt)
+                if jobs is None:
+                    self._queue.refresh_debounced()
+                elif attempt.is_blocked:
+                    rows += jobs
+                    unstarted.append(attempt)
+                else:
+                    rows += [job for job in jobs if job.phase != "running" or self._is_overdue(attempt)]
+                    self._queue.refresh_soon()
+            if await self._queue.cancel(rows):
+                self._poller.mark_never_started(unstarted)
+
+    async def _find_jobs(self, attempt: TrackedBatchAttempt) -> Sequence[BatchJobStatus] | None:
+        """Return an attempt's unfinished jobs, or `None` if the job list is too old to tell."""
+        members = self._starter.get_members(attempt.ref)
+        rows = [row for member in members for row in self._queue.get_member_statuses(member)]
+        if attempt.is_finished or attempt.stop_requested_s is None:
+            return filter_pending(rows)
+        is_stale = self._queue.polled_s <= attempt.stop_requested_s
+        if attempt.is_starting or (is_stale and not (rows and attempt.is_blocked)):
+            return None
+        return [row for row in rows or await self._queue.get_history(members) if row.phase != "ended"]
+
+    def _is_overdue(self, attempt: TrackedBatchAttempt) -> bool:
+        since_s = attempt.stop_requested_s
+        return since_s is not None and self._queue.polled_s - since_s > self._timeouts.stop_grace_s
+
+
+def _is_rejected(attempt: TrackedBatchAttempt) -> bool:
+    return isinstance(attempt.state, JobFinished) and attempt.state.stop_reason == "rejected"
+
+
+def _block_all(attempts: Sequence[TrackedBatchAttempt]) -> None:
+    for attempt in attempts:
+        with contextlib.suppress(OSError):  # The disk may be full. The next query of the job list tries again.
+            attempt.is_blocked = None if attempt.is_starting else try_block_start(attempt.directory)
