@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import subprocess
 import sys
 import tempfile
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
+from tests.support.account import get_ordinary_account
 from tests.support.servers.installation import SERVICES, LocalInstallation
 from tests.support.servers.process import ServerError, install_cleanup_signal_handlers
 from tests.support.servers.slurm import SlurmServer
+from tests.support.servers.sshd import SshServer
 from warrener.client.ui_links import is_private_terminal
 
 
@@ -29,17 +33,24 @@ def main() -> int:
 
 
 def _run_with_slurm(command: Sequence[str], directory: Path) -> int:
-    """Send the command's jobs to a private Slurm cluster, and list them at the end."""
-    directory.chmod(0o755)  # Slurm may run jobs as other users.
-    slurm = SlurmServer(directory)
-    print("Starting a private Slurm cluster")
-    try:
+    """Send the command's jobs through SSH to a private Slurm cluster, and list them at the end."""
+    directory.chmod(0o755)  # The jobs run under another account.
+    account, slurm = get_ordinary_account(), SlurmServer(directory)
+    home = account.make_directory()
+    # The cluster builds the job's environment, so it needs this machine's way to the package index.
+    names = [name for name in os.environ if re.fullmatch(r"PIP_(.*INDEX_URL|CERT)|SSL_CERT_\w+|(?i:\w+_proxy)", name)]
+    (home / ".profile").write_text("".join(f"export {name}={shlex.quote(os.environ[name])}\n" for name in names))
+    print("Starting a private Slurm cluster, and an SSH server for its login node")
+    with ExitStack() as servers:
+        servers.callback(slurm.stop)
         slurm.start()
-        exit_code = _run(command, {**slurm.env, "WARRENER_TARGET": "slurm"})
+        sshd = SshServer(home / "sshd", user=account.name, SetEnv=f"HOME={home} SLURM_CONF={slurm.env['SLURM_CONF']}")
+        servers.callback(sshd.stop)
+        sshd.start()
+        target = f"slurm+ssh://127.0.0.1:{sshd.port}"
+        exit_code = _run([*command, "--target", target], {"WARRENER_SSH": str(sshd.client)})
         print(f"\n$ squeue --states=all\n{slurm.run('squeue', '--states=all')}")
         return exit_code
-    finally:
-        slurm.stop()
 
 
 def _run_with_fleet(command: Sequence[str], directory: Path) -> int:
