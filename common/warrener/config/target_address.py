@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import re
+from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 LOCAL_TYPE = "local"
+TARGETS_DIR = "targets"
+"""The part of a single user's state directory that has the settings of each target, in `NAME.json`."""
 TARGET_FORMS = "local, slurm, ssh://HOST or slurm+ssh://HOST, where HOST can also be USER@HOST:PORT/DIRECTORY"
 _PATTERN = re.compile(
     r"(?P<type>[a-z][a-z0-9+.-]*)"
@@ -63,3 +68,12 @@ def parse_target_address(text: str) -> TargetAddress:
         int(found["port"]) if found["port"] else None,
         directory[1:] if directory.startswith("/~") else directory,
     )
+
+
+def list_registered_targets(state: Path) -> list[TargetAddress]:
+    """Return the targets on which the user of a state directory has asked to run jobs."""
+    found = []
+    for path in (state / TARGETS_DIR).glob("*.json"):
+        with suppress(OSError, ValueError, KeyError):
+            found.append(parse_target_address(json.loads(path.read_bytes())["target"]))
+    return found

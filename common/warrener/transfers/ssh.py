@@ -6,14 +6,17 @@ Without that setting, a single user's server allows every host that passes the c
 
 from __future__ import annotations
 
+import asyncio
 import posixpath
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Final, Self
 from urllib.parse import unquote, urlsplit
 
-from warrener.config.settings import Settings, SiteSettings
+from warrener.config.settings import SiteSettings
+from warrener.config.target_address import list_registered_targets
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.plugins import PluginGroup
@@ -37,6 +40,8 @@ class StagingConnectionPool(SshConnectionPool):
     is that of the host which the SSH configuration substitutes for the name.
     """
 
+    state: Path | None = None
+    """The state directory. The hosts of its targets count as named, even if they are added later."""
     named_hosts: frozenset[str] = frozenset()
     private_hosts: frozenset[str] = frozenset()
 
@@ -44,15 +49,15 @@ class StagingConnectionPool(SshConnectionPool):
     def from_settings(cls, settings: SiteSettings, *, user: str = "") -> Self:
         pool = super().from_settings(settings, user=user)
         named = {AllowedSshDirectory.parse(root).host for root in settings.stage_sftp}
-        if isinstance(settings, Settings):
-            named.add(SshLocation(settings.target_address.host, settings.target_address.port, "").host_name)
+        pool.state = settings.state
         pool.named_hosts, pool.private_hosts = frozenset(named), frozenset(map(str.lower, settings.stage_hosts))
         return pool
 
     async def resolve(self, host: SshHost) -> SshDestination:
         """Return the configuration for a host. Raises `TaskFailedError` if its address is not allowed."""
         destination, name = await super().resolve(host), SshLocation(*host, "").host_name
-        if name in self.named_hosts:
+        targets = await asyncio.to_thread(list_registered_targets, self.state) if self.state else ()
+        if name in self.named_hosts or any((target.host, target.port) == host for target in targets):
             return destination
         real_name, port = destination.get("hostname"), int(destination.get("port"))
         if not {name.lower(), real_name.lower(), f"{real_name.lower()}:{port}"} & self.private_hosts:

@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any
 import structlog
 
 from warrener.config.settings import Settings
+from warrener.config.target_address import TARGETS_DIR
 from warrener.core.concurrency import raise_if_cancelled
 from warrener.core.doctor_findings import DoctorCheckStatus
 from warrener.core.errors import InvalidSettingsError, StoreUnavailableError, UnavailableError, describe_error
@@ -89,7 +90,7 @@ class TargetWorkers:
     """
 
     def __init__(self, settings: Settings, store: Store) -> None:
-        self._settings, self._store, self._directory = settings, store, settings.state / "targets"
+        self._settings, self._store, self._directory = settings, store, settings.state / TARGETS_DIR
         self.names = {path.stem for path in self._directory.glob("*.json")}
         self._running: dict[str, _RunningTarget] = {}
         self._wanted: set[str] = set()
