@@ -110,6 +110,7 @@ def test_local_and_cluster_tasks_share_files_and_the_cache(project: Project, slu
         "a": {"shell": f"{WHERE} >a", "outputs": "a", "options": options},
         "b": {"shell": f"(cat a; {WHERE}) >b", "inputs": "a", "outputs": "b", "target": "local", "options": options},
         "c": {"shell": f"(cat b; {WHERE}) >c", "inputs": "b", "outputs": "c", "resources": {"cpus": 2}},
+        "copy": {"stage": [{"from": "b", "to": f"sftp://HPC{project.remote_home}/b"}], "needs": ["b"]},
         "child": {"workflow": "inner"},
     }
     inner = {"tasks": {"t": {"shell": f"{WHERE} >>{project.directory}/children"}}}
@@ -119,6 +120,7 @@ def test_local_and_cluster_tasks_share_files_and_the_cache(project: Project, slu
     there, here = f"slurm {project.remote_home}", f" {project.directory}"
     assert project.read_lines("results/c") == [there, here, there]
     assert (project.remote_home / "my jobs/a b/bin").is_dir()
+    assert (project.remote_home / "b").read_text().splitlines() == [there, here]
     jobs = slurm.run("squeue", "-h", "-t", "all", "-o", "%k %m %O")
     assert "of-the-task 7M 1" in jobs
     assert "of-the-run" in jobs
@@ -169,13 +171,20 @@ def test_run_keeps_its_target_for_commands_without_the_flag(project: Project, sl
 
 
 def test_up_has_a_default_target_and_serves_others(project: Project) -> None:
-    project.write("w.yaml", tasks={"t": {"shell": f"{WHERE} >>{project.directory}/places"}})
+    tasks = {"t": {"shell": f"{WHERE} >>{project.directory}/places"}}
+    project.write("w.yaml", tasks=tasks)
     (project.directory / "warrener.toml").write_text('[profiles.remote]\ntarget = "ssh://HPC"')
     with project.start("warrener", "up", "--target", CLUSTER) as up:
         try:
             gateway = next(line.split()[1] for line in up.stdout if line.startswith("  gateway"))
             for flags in ((), ("--target", "local"), ("--profile", "remote")):
                 project.run("warrener", "run", "w.yaml", *flags)
+            assert "run --detach" in project.run("warrener", "--profile", "remote", "submit", "w.yaml", exit_code=2)
+            project.write("t.yaml", workflow="t", on={"datasets": ["d/*"]}, tasks=tasks)
+            project.run("warrener", "deploy", "t.yaml")
+            project.write("p.yaml", tasks={"p": {"shell": "true", "produces": ["d/1"], "target": "local"}})
+            project.run("warrener", "run", "p.yaml")
+            wait_until_sync(lambda: len(project.read_lines("places")) == 4, timeout_s=200)
             for target, message in ((CLUSTER, "uses a shared server"), ("slurm", "has no target 'slurm'")):
                 flags = ("--target", target)
                 assert message in project.run(
@@ -185,7 +194,7 @@ def test_up_has_a_default_target_and_serves_others(project: Project) -> None:
             up.terminate()
             print(up.communicate()[0])  # noqa: T201
     home = project.remote_home
-    assert project.read_lines("places") == [f"slurm {home}", f" {project.directory}", f" {home}"]
+    assert project.read_lines("places") == [f"slurm {home}", f" {project.directory}", f" {home}", f"slurm {home}"]
 
 
 FLOW = """
@@ -232,4 +241,6 @@ def test_unusable_target_is_reported_before_a_run_starts(project: Project) -> No
         assert message in project.run("warrener", "run", "w.yaml", "--target", *flags, exit_code=2)
     without_slurm = ("env", "PATH=/nowhere", get_ordinary_account().python, "-m", "warrener_services.cli")
     assert "sbatch cannot be started" in project.run(*without_slurm, "up", "--target", "slurm", exit_code=2)
+    project.write("w.yaml", tasks={"t": {"shell": "true", "target": "hpc"}})
+    assert "there is no target 'hpc'" in project.run("warrener", "run", "w.yaml", exit_code=2)
     assert "no runs" in project.run("warrener", "runs").lower()

@@ -46,7 +46,7 @@ class GatewayConnection(ABC):
         if self._session is not None and self._session.is_automatic:
             self._session.allow_new_project()
             if submits:
-                self._session.require_full_server()
+                self._session.expect_submission()
 
     async def send(self, request: HttpRequest) -> Json:
         """Send a request, with retries, and return the body of the response."""

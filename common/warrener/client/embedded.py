@@ -200,7 +200,7 @@ def _choose_own_target(
     if not settings.target_address.is_local:
         return session.add_target(settings.dump_target_settings(), 0 if read_only else min(slots or 1, _MAX_SLOTS))
     # `warrener up` got its target on purpose. An embedded server has that of whichever command came first.
-    if session.settings["target"] and not (is_chosen or session.is_embedded):
+    if session.settings["target"] != LOCAL_TYPE and not (is_chosen or session.is_embedded):
         return None
     wanted = slots or (settings.slots if "slots" in settings.model_fields_set else 0)
     if not read_only and session.record is not None and wanted > (actual := session.settings["slots"]):

@@ -134,7 +134,7 @@ class LocalServerSession:
     Attributes:
         state_dir: The state directory of the server, once there is one.
         record: Describes the server, once there is one.
-        settings: The server's `slots` and the name of its default `target`, once it is ready.
+        settings: The server's `slots` on this machine and its default `target`, once it is ready.
         is_automatic: Whether each request decides which kind of server is needed, and whether it keeps running.
         on_interrupted_runs: Called when a read-only server is ready, if some runs are unfinished.
     """
@@ -160,7 +160,7 @@ class LocalServerSession:
         self._configuration, self._directory = configuration, directory
         self._creates_state, self._read_only, self._slots = creates_state, read_only, slots
         self.is_automatic = not creates_state
-        self._has_workflow = False
+        self._has_workflow = self._submits = False
         self.on_interrupted_runs: Callable[[], None] = lambda: None
         self.state_dir: Path | None = None
         self.record: ServerRecord | None = None
@@ -195,6 +195,19 @@ class LocalServerSession:
     def require_full_server(self) -> None:
         """From now on, require a server with a scheduler and workers. A read-only server is replaced by one."""
         self._read_only = False
+
+    def expect_submission(self) -> None:
+        """From now on, require a full server whose default target is the configured one, if any."""
+        self._read_only, self._submits = False, True
+        if self._configuration.get("target") and self.live_gateway:
+            self._check_default_target()
+
+    def _check_default_target(self) -> None:
+        if self._submits and (wanted := self._configuration.get("target")) not in ("", self.settings["target"]):
+            raise InvalidSettingsError(
+                f"a server is already running on {self.state_dir} with the target {self.settings['target']}; "
+                f"to start a run on {wanted}, use `warrener run --detach`"
+            )
 
     def allow_new_project(self) -> None:
         """From now on, make the current directory a project if there is neither a project nor a server."""
@@ -397,6 +410,7 @@ class LocalServerSession:
                 return None
             self._greeting = message
             self._gateway, self.settings = str(message["gateway"]), message["settings"]
+            self._check_default_target()
             for runs in self._detached_runs:
                 self._connection.send(keep=runs)
             if message["has_interrupted_runs"]:

@@ -24,7 +24,9 @@ from warrener.client.sync_client import Client
 from warrener.client.ui_links import describe_run_page, is_private_terminal
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.config.settings import Settings
+from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
+from warrener.core.task_queues import LOCAL_TARGET, get_queue_target
 from warrener.workflows.planning.plan import RunAttributes
 
 
@@ -188,8 +190,22 @@ def _notify_of_page(follower: RunFollower, run: StartedRun, stream: TextIO | Non
 def _create_starter(
     connection: Connection, follower: RunFollower, workflow: LoadedWorkflow, options: dict[str, Any]
 ) -> RunStarter:
+    if connection.is_embedded:
+        _reject_other_targets(workflow, connection.target)
     state_dir, options = connection.state_dir or Settings.read().state, options | {"target": connection.target}
     return RunStarter(follower, workflow, state_dir, options, is_target_chosen=connection.is_target_chosen)
+
+
+def _reject_other_targets(workflow: LoadedWorkflow, run_target: str | None) -> None:
+    """Raise `InvalidWorkflowError` if a job would wait forever, because no worker can join an embedded server."""
+    for definition in (workflow.definition, *workflow.definition.children.values()):
+        for task in definition.task_templates:
+            if (name := get_queue_target(task.scheduling_key.task_queue)) not in (None, LOCAL_TARGET, run_target):
+                message = (
+                    f"tasks.{task.name}.target: there is no target '{name}'. Remove this field to use the target of "
+                    f'--target, or set `target` and `target_name = "{name}"` in warrener.toml'
+                )
+                raise InvalidWorkflowError([message])
 
 
 def _create_follower(

@@ -478,7 +478,7 @@ async def _announce_when_ready(
         async with asyncio.timeout(_WORKER_START_TIMEOUT_S):
             for name in started.keys() & set(_WORKERS):
                 await started[name].wait()
-    shared = {"slots": slots, "target": settings.default_target}
+    shared = {"slots": slots, "target": settings.target}
     has_interrupted_runs = "scheduler" not in started and await _has_unfinished(store, None)
     control.announce_ready(gateway=settings.listen_url, settings=shared, has_interrupted_runs=has_interrupted_runs)
 
