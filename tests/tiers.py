@@ -82,6 +82,12 @@ def _unless_samtools() -> str:
     return "bwa, bcftools, or samtools with its sample reads is not installed. Run `scripts/setup examples` as root."
 
 
+def _unless_container_tools() -> str:
+    if (_TESTS.parent / ".warrener/containers/.complete").exists() and shutil.which("docker-registry"):
+        return ""
+    return "The container engines are not installed. Install micromamba, and run `scripts/setup containers` as root."
+
+
 _chromium_missing = _unless_installed("Chromium", "chromium", "browser")
 _slurm_missing = _unless_installed("Slurm", "slurmctld", "cluster")
 
@@ -130,6 +136,12 @@ REQUIREMENTS = {
         "needs RabbitMQ 4", Tier.ALL, ("rabbitmq4", "rabbitmq_cluster"), skip_reason=cache(RABBITMQ_4.get_skip_reason)
     ),
     "docker": Requirement("needs a Docker engine with the stack's images", Tier.ALL, ("docker_host",)),
+    "containers": Requirement(
+        "needs Docker, Podman, Apptainer, a registry, Lmod and Environment Modules",
+        Tier.ALL,
+        programs=("dockerd", "docker-registry"),
+        skip_reason=lambda: _unless_container_tools() or _unless_root(),
+    ),
     "root": Requirement(
         "mounts file systems or creates network namespaces", Tier.ALL, ("small_disk",), skip_reason=_unless_root
     ),

@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 
 from tests.chaos.campaign import CampaignOptions, run_campaign
-from tests.chaos.campaigns import duplicate_jobs, failover, remote_site, shared_resources, slurm
+from tests.chaos.campaigns import containers, duplicate_jobs, failover, remote_site, shared_resources, slurm
 from tests.chaos.plans import PLANS
 from tests.support.history.checker import check_history
 from tests.support.servers.process import ServerError
@@ -19,6 +19,7 @@ from warrener.runtime.logs import configure_logs
 
 _STANDALONE_CAMPAIGNS = {
     "batch": (slurm.run_campaign, slurm.DESCRIPTION, slurm.MINUTES),
+    "containers": (containers.run_campaign, containers.DESCRIPTION, containers.MINUTES),
     "duplicates": (duplicate_jobs.run_campaign, duplicate_jobs.DESCRIPTION, duplicate_jobs.MINUTES),
     "sharing": (shared_resources.run_campaign, shared_resources.DESCRIPTION, shared_resources.MINUTES),
     "failover": (failover.run_campaign, failover.DESCRIPTION, failover.MINUTES),

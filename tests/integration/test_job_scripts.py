@@ -65,7 +65,7 @@ def test_host_without_bash_warns_and_still_stops_at_a_failure():
     ]
     done = subprocess.run(argv, env={"PATH": "/nowhere"}, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (3, "a\n")
-    assert "warning: this host has no bash" in done.stderr
+    assert "warning: bash is not installed" in done.stderr
 
 
 async def test_parent_directories_of_outputs_are_created(worker):

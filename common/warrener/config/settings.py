@@ -95,7 +95,8 @@ class WorkerSettings(CommonSettings):
     inherit_env: bool = False
     """Whether jobs inherit all of the worker's environment variables, except those that start with `WARRENER_`.
 
-    Otherwise they inherit only PATH, HOME, LANG and TMPDIR. The embedded server enables this by default, and so does
+    Otherwise they inherit only PATH, HOME, LANG, TMPDIR and the locations of modules and container engines.
+    The embedded server enables this by default, and so does
     `warrener up` unless it listens on a TCP port. Jobs on SSH hosts never inherit variables from the worker.
     Slurm jobs inherit the environment on the login node unless this is explicitly false for a worker on that node.
     """

@@ -17,7 +17,7 @@ _FIND_BASH = """\
 for bash in bash /bin/bash; do
   command -v "$bash" >/dev/null && exec "$bash" "$@"
 done
-echo "warrener: warning: this host has no bash, so /bin/sh runs the script and may ignore a failure inside a pipeline.\
+echo "warrener: warning: bash is not installed, so /bin/sh runs the script and may ignore a failure inside a pipeline.\
  Install bash, or begin the script with #!/bin/sh." >&2
 (set -o pipefail) 2>/dev/null && exec /bin/sh "$@"
 shift 4

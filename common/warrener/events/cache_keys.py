@@ -43,6 +43,7 @@ _PART_BY_FIELD = {
     "env": "variables",
     "secrets": "variables",
     "environment": "environment",
+    "modules": "environment",
     "setup": "environment",
     "target": "environment",
     "python": "environment",

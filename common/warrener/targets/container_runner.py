@@ -57,6 +57,8 @@ DAEMON_DOWN_PATTERN = re.compile(
     r"(?i)cannot connect to|failed to connect to the docker|error during connect|daemon running"
 )
 TEMP_DIRS = ("/tmp", "/var/tmp")  # noqa: S108 - these are inside the container
+EXIT_FILE = f"{TEMP_DIRS[1]}/.warrener-exit"
+"""A copy of the exit code, which saves a command that succeeds just as the engine dies from running again."""
 GPU_VARIABLES = (b"CUDA_VISIBLE_DEVICES", b"ROCR_VISIBLE_DEVICES")
 FORWARDED_PREFIXES = (b"WARRENER_", b"SLURM_", b"CUDA_DEVICE_ORDER", b"OMP_NUM_THREADS")
 """The variables of the host that describe the job. The others describe the host, and would be wrong in the image."""
@@ -139,7 +141,7 @@ class Engine:
     def adapt_to(self, error: str) -> None:
         """Do without a feature that the host lacks, according to the error of a failed start."""
         self._unpacks = self._unpacks or bool(re.search(r"(?i)\b(squash)?fuse|loop device", error))
-        self._keeps_id = False  # This needs a range in /etc/subuid, and fails with various messages.
+        self._keeps_id = False  # It needs a range in /etc/subuid, and fails with various messages.
         if re.search(r"controller .cpu. is not available|cpu\.max", error):
             self._cpus = None  # Older versions of systemd do not delegate this controller to users.
 
@@ -207,6 +209,7 @@ class Container:
         self.name = f"warrener-{Path.cwd().name}-{os.urandom(4).hex()}"
         self.is_ready = False
         self.exit_code: int | None = None
+        self.exit_file = ""  # The path of `EXIT_FILE` on the host.
         self.engine_output = b""
         self.unsent = b""
         self.shell = 0  # The PID of the container's shell, if it is visible on this host.
@@ -214,7 +217,9 @@ class Container:
         self._kill_pipe: tuple[int, ...] = ()
         self._marker, self._held = b"\x1e" + self.name.encode() + b" ", b""
         parent = os.fsdecode(env.get(b"TMPDIR", b""))
-        self.temp_dir = tempfile.mkdtemp(prefix="warrener-", dir=parent if os.access(parent, os.W_OK) else None)
+        self.temp_dir = tempfile.mkdtemp(
+            prefix="warrener-container-", dir=parent if os.access(parent, os.W_OK) else None
+        )
         self._cleanup = subprocess.Popen(  # noqa: S603 - the script is a constant
             ["/bin/sh", "-c", CLEANUP_SCRIPT, self.temp_dir, *engine.build_remove_command(self.name)],
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,
@@ -277,6 +282,7 @@ class Container:
     def clean_up(self, *, is_removed: bool) -> None:
         """Remove the temporary files, and the container unless the engine has done so. The wait for it is limited."""
         assert self._cleanup.stdin is not None
+        assert self._cleanup.stdout is not None
         self.close_stdin()
         if is_removed:
             self._tell_cleanup(b"removed\n")
@@ -320,11 +326,13 @@ class ContainerJobRunner(runner.JobRunner):
         self._container: Container | None = None
         self._start_error: str | None = None
         self._start_delay_s = 0
+        self._client_argv: list[str] = []
 
     def _get_client_env(self) -> dict[bytes, bytes]:
         return {name: value for name, value in self._env.items() if not name.startswith(b"WARRENER_")}
 
     def _create_process(self, out: int, err: int) -> None:
+        self._start_error = None
         # The cleanup shell has to outlive the step. So do Podman's helpers, one of which all containers share.
         set_subreaper(enabled=False)
         try:
@@ -336,6 +344,7 @@ class ContainerJobRunner(runner.JobRunner):
         try:
             gpus = os.fsdecode(self._env.get(GPU_VARIABLES[0], b""))
             mounts = prepare_mounts(self._list_mounts(), container.temp_dir)
+            container.exit_file = next(EXIT_FILE.replace(path, to) for path, to, _ in mounts if path == TEMP_DIRS[1])
             self._client_argv = self._engine.build_run_command(container.name, mounts, gpus)
         except OSError as error:
             self._error = f"cannot mount the job's files in the container: {error}"
@@ -375,8 +384,9 @@ class ContainerJobRunner(runner.JobRunner):
         """Supervise a step. A failed start is repeated once, or for a while if the daemon does not answer."""
         deadline, retries, self._start_delay_s = time.monotonic() + ENGINE_TIMEOUT_S, 1, 0
         while True:
-            self._start_error = None
             super()._supervise()
+            if self._is_batch_job and self._stop_reason is None:
+                self._detect_termination()
             self._close()
             if self._start_error is None:
                 return
@@ -426,6 +436,8 @@ class ContainerJobRunner(runner.JobRunner):
                 is_limited = not container.shell or self._usage.attach(container.shell)
                 container.unsent = self._build_script(container, has_engine_limit=is_limited)
                 self._poll.register(container.stdin, select.POLLOUT)
+                if self._checkpoint_at is not None:  # The command needs time to install its handler.
+                    self._checkpoint_at = time.monotonic() + (self._checkpoint_interval_s or 0)
         elif report == b"missing":
             self._error = (
                 f"the image has no command {self._argv[0].decode(errors='replace')[:200]}; "
@@ -460,7 +472,7 @@ class ContainerJobRunner(runner.JobRunner):
             lines.append(f"ulimit -d {memory // 1024}")
         if "max_file_bytes" in self._ulimits:
             lines.append(f"ulimit -f {self._ulimits['max_file_bytes'] // 512}")
-        end = f") </dev/null; {container.format_report('$?')}\n"
+        end = f") </dev/null; code=$?; echo $code 2>/dev/null >{EXIT_FILE}; {container.format_report('$code')}\n"
         return os.fsencode("\n".join(["(", *lines, f"exec {shlex.join(argv)}", end]))
 
     def _check_deadlines(self, now: float) -> None:
@@ -477,9 +489,9 @@ class ContainerJobRunner(runner.JobRunner):
             runner.send_signal(pid, signal.SIGTERM)
             runner.send_signal(pid, signal.SIGCONT)
 
-    def _request_checkpoint(self) -> None:
+    def _signal_command(self, number: int) -> None:
         for pid in self._container.list_processes()[:1] if self._container else []:
-            runner.send_signal(pid, self._checkpoint_signal)
+            runner.send_signal(pid, number)
 
     def _close(self) -> None:
         container = self._container
@@ -493,9 +505,10 @@ class ContainerJobRunner(runner.JobRunner):
         if container.unsent:
             with suppress(KeyError, ValueError):
                 self._poll.unregister(container.stdin)
-        container.clean_up(
-            is_removed=self._engine.is_apptainer or (client_code == 0 and container.exit_code is not None)
-        )
+        is_removed = self._engine.is_apptainer or (client_code == 0 and container.exit_code is not None)
+        if container.exit_code is None and runner.read_text(container.exit_file) == "0":
+            container.exit_code = 0
+        container.clean_up(is_removed=is_removed)
         if container.exit_code is not None:
             self._status = container.exit_code << 8
             return

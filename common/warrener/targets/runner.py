@@ -384,7 +384,7 @@ class JobRunner:
                 None if at is None else at + pause_s for at in (self._end_at, self._kill_at, self._checkpoint_at)
             )
         elif self._command and self._status is None:  # As with `sbatch --signal=B:USR1`, it is meant for the script.
-            send_signal(self._command, number)
+            self._signal_command(number)
 
     def _detect_termination(self) -> None:
         """Find out whether the command has exited because the batch system is terminating the job.
@@ -559,7 +559,7 @@ class JobRunner:
             return
         if self._checkpoint_at is not None and self._checkpoint_interval_s is not None and now >= self._checkpoint_at:
             self._checkpoint_at = now + self._checkpoint_interval_s
-            self._request_checkpoint()
+            self._signal_command(self._checkpoint_signal)
         if self._orphan_detector is not None and self._orphan_detector.is_orphaned(now):
             self._terminate("orphaned", self._grace_s)
             return
@@ -573,12 +573,12 @@ class JobRunner:
         elif self._timeout_s is not None and now >= self._started + self._timeout_s:
             if self._checkpoint_signal and self._command:
                 self._stop_reason, self._end_at = "timeout", now + self._checkpoint_grace_s
-                self._request_checkpoint()
+                self._signal_command(self._checkpoint_signal)
             else:
                 self._terminate("timeout", self._grace_s)
 
-    def _request_checkpoint(self) -> None:
-        send_signal(self._command, self._checkpoint_signal)
+    def _signal_command(self, number: int) -> None:
+        send_signal(self._command, number)
 
     def _get_poll_timeout_ms(self) -> int:
         pause = min(

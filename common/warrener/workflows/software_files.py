@@ -55,7 +55,7 @@ class SoftwareFileInliner:
         return {**task, section: self._inline_fields(task[section], (*path, section))}
 
     def _inline_fields(self, fields: Json, path: JsonPath) -> Json:
-        for name, read in (("pip", self._read_pip), ("conda", self._read_conda)):
+        for name, read in (("pip", self._read_pip), ("conda", self._read_conda), ("container", self._locate_image)):
             if not isinstance(fields, dict) or name not in fields:
                 continue
             try:
@@ -65,6 +65,11 @@ class SoftwareFileInliner:
                 hint = "; name a file next to the workflow, or a list of packages" * isinstance(error, MissingFileError)
                 self.problems.append(ValidationProblem((*path, name), f"{error}{hint}"))
         return fields
+
+    def _locate_image(self, value: Json) -> Json:
+        """Make the relative path of a SIF file absolute. Images are too large to embed."""
+        is_file = isinstance(value, str) and value.endswith(".sif") and "://" not in value and value[0] != "~"
+        return str(self.directory.path / value) if is_file else value
 
     def _read(self, name: str) -> str:
         if command := _EXPORT_COMMANDS.get(posixpath.basename(name)):

@@ -175,7 +175,8 @@ class RunProvenance:
                 spec_text = self._format_spec(row, spec)
                 if row.kind == TaskKind.ENV and isinstance(output := json.loads(row.output or "null"), dict):
                     built[row.name] = str(output.get("digest"))
-                    packages = self._redactor.redact_value(output.get("packages") or [spec_text])
+                    modules = [f"module {name}" for name in output.get("modules", ())]
+                    packages = self._redactor.redact_value([*output.get("packages", ()), *modules] or [spec_text])
                     self.environments[built[row.name]] = "\n".join(map(str, packages))
                 if row.kind == TaskKind.WORKFLOW and (child := self._tx.runs.get_child(row.ref)):
                     self._runs += self._apply_limit("runs", [(child, f"{step}/")])

@@ -6,6 +6,8 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
 
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError, UnavailableError
 from warrener.core.json_utils import Json, dump_json
@@ -39,11 +41,12 @@ class EnvironmentTaskExecutor:
     async def execute(self, assignment: AssignedAttempt) -> Json:
         spec, started_s = assignment.parse_spec(EnvironmentTaskSpec), time.monotonic()
         built = await self._build_when_reachable(assignment, spec)
-        if not self._provider.is_remote:
-            (key,) = get_cache_keys(self.kind, assignment.dispatch.body)
-            await asyncio.to_thread(register_environment, assignment.site, key, built.path)
-        summary = "reused" if built.reused else f"built in {time.monotonic() - started_s:.1f} s:"
-        assignment.log("stdout", f"{summary} {built.path}\n")
+        if spec.to_request().manager != "modules":
+            if not self._provider.is_remote:
+                (key,) = get_cache_keys(self.kind, assignment.dispatch.body)
+                await asyncio.to_thread(register_environment, assignment.site, key, built.path)
+            summary = "reused" if built.reused else f"built in {time.monotonic() - started_s:.1f} s:"
+            assignment.log("stdout", f"{summary} {built.path}\n")
         output = {
             "manager": spec.to_request().manager,
             "path": str(built.path),
@@ -51,14 +54,14 @@ class EnvironmentTaskExecutor:
             "digest": built.digest,
             "details": dict(built.details),
             "reused": built.reused,
-        }
+        } | ({"modules": [*built.modules]} if built.modules else {})
         listed = output | {"packages": [*built.packages]}
         return listed if len(dump_json(listed)) <= MAX_OUTPUT_BYTES else output
 
     async def _build_when_reachable(self, assignment: AssignedAttempt, spec: EnvironmentTaskSpec) -> BuiltEnvironment:
         """Build the environment, and start again whenever the connection to the target is lost."""
         request, reason = spec.to_request(), ""
-        builder = self._get_builder(request.manager)
+        builder = None if request.manager == "modules" else self._get_builder(request.manager)
         while True:
             try:
                 async with self._open_agent() as call:
@@ -66,8 +69,11 @@ class EnvironmentTaskExecutor:
                         call, assignment.log, is_remote=self._provider.is_remote, run_id=assignment.dispatch.run
                     )
                     assignment.progress = None
+                    if builder is None:
+                        return await _resolve_modules(host, spec)
                     await _apply_shell_setup(host, spec)
-                    return await get_or_build(builder, request, host, spec.pinned)
+                    built = await get_or_build(builder, request, host, spec.pinned)
+                    return replace(built, modules=_list_loaded_modules(host)) if spec.modules else built
             except UnavailableError as error:
                 if reason != (reason := f"waiting for the target: {error}"):
                     assignment.log("stderr", f"{reason}\n")
@@ -110,3 +116,21 @@ async def _apply_shell_setup(host: EnvironmentHost, spec: EnvironmentTaskSpec) -
     host.environ = dict(variable.partition("=")[::2] for variable in variables)
     if (loaded := await host.which("python3")) and loaded != python:
         host.python = loaded
+
+
+async def _resolve_modules(host: EnvironmentHost, spec: EnvironmentTaskSpec) -> BuiltEnvironment:
+    """Return the environment of a job that has only modules. Nothing is built, so it has no directory."""
+    default_python = host.python
+    try:
+        await _apply_shell_setup(host, spec)
+    except TaskFailedError as error:  # They may exist only on the compute nodes. Otherwise the job reports the error.
+        host.log("stderr", f"warning: the versions of the modules are unknown: {error}\n")
+        return BuiltEnvironment(Path(), (), None, {}, reused=True, modules=spec.modules)
+    python = None if host.python == default_python else Path("python3")
+    return BuiltEnvironment(Path(), (), python, {}, reused=True, modules=_list_loaded_modules(host))
+
+
+def _list_loaded_modules(host: EnvironmentHost) -> list[str]:
+    modules = [*filter(None, host.environ.get("LOADEDMODULES", "").split(":"))]
+    host.log("stdout", f"loaded the modules {', '.join(modules)}\n")
+    return modules

@@ -26,11 +26,12 @@ class BuiltEnvironment:
     python: Path | None
     details: Mapping[str, Json]
     reused: bool
+    modules: Sequence[str] = ()
 
     @property
     def digest(self) -> str:
-        """Identifies the installed packages, however they were requested and wherever they are."""
-        return _hash(self.packages)
+        """Identifies the packages and the loaded modules, however they were requested and wherever they are."""
+        return _hash([*self.packages, *self.modules])
 
 
 async def get_or_build(

@@ -174,6 +174,8 @@ class JobExecutor:
                 await self._functions.stage(assignment.dispatch, spec, partial(report_wait, assignment))
             if spec.declares_files:
                 crash_point("worker.inputs-staged")
+        if job.container is not None:
+            job = await _shield_from_stop(assignment, run_in_thread(self._add_mounts, job, assignment.dispatch, spec))
         self._redactors[assignment.ref] = redactor
         del spec  # Free the memory, because thousands of jobs may be queued at the target for days.
         handle = await self._start(assignment, job)
@@ -407,6 +409,13 @@ class JobExecutor:
                 await _await_uninterrupted(self._kill_and_wait(existing, assignment.stop_reason or "revoked"))
             raise
 
+    def _add_mounts(self, job: Job, dispatch: Dispatch, spec: JobSpec) -> Job:
+        """Return a job whose container sees the inputs and the code that are outside its directory. This blocks."""
+        assert job.container is not None
+        mounts = [*job.container.mounts, *(self._functions.list_mounts(dispatch, spec) if spec.function else ())]
+        mounts += self._stager.list_mounts(dispatch.ref, get_staging_spec(spec), Path(job.directory))
+        return replace(job, container=job.container._replace(mounts=mounts))
+
     async def _build_job(self, dispatch: Dispatch, spec: JobSpec, directory: Path) -> Job:
         def build() -> Job:
             command = spec if spec.function is None else self._functions.build_command(dispatch, spec)
@@ -550,7 +559,7 @@ def _resolve_output(
         if checkpoint is not None and ended.exit_code == checkpoint.exit and ended.stop_reason == "timeout":
             # The job saved its state in time, and its exit code requests a continuation.
             ended = replace(ended, stop_reason=None)
-        if spec.setup is not None:
+        if spec.setup is not None or spec.environment is not None:
             ended, stderr_tail = extract_setup_error(ended, stderr_tail)
         if ended.parts:
             ended, part, assignment.exit_summary = select_deciding_step(ended, spec)

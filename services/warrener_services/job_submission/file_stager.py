@@ -43,7 +43,7 @@ from warrener.fs.threads import acquire_in_thread, run_in_steps, run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
 from warrener.runtime.crash_points import crash_point
-from warrener.targets.base import DiskFullError, Job, Target, TargetFileStore
+from warrener.targets.base import ContainerMount, DiskFullError, Job, Target, TargetFileStore
 from warrener.targets.provider import CrossSiteStager
 from warrener.transfers.base import TransferSourceFile
 from warrener.transfers.confined_paths import confine_to_run_dir
@@ -57,6 +57,7 @@ from warrener_services.job_submission.input_links import (
     check_originals,
     detach_outputs,
     get_job_dir,
+    list_input_mounts,
     place_inputs,
     place_shared_inputs,
     record_originals,
@@ -111,6 +112,13 @@ class JobFileStager:
         if self._remote_store is not None and spec.directory is not None:
             return replace(job, source_dir=str(self.get_work_dir(ref)))
         return job
+
+    def list_mounts(self, ref: AttemptRef, spec: JobSpec, job_dir: Path) -> list[ContainerMount]:
+        """Return the mounts through which a container reads the staged inputs that were not copied. This blocks."""
+        if self.remote_site is not None:
+            return [ContainerMount(name, name) for name in spec.inputs if name.startswith("/")]
+        with _translate_os_errors("cannot list the job's inputs"):
+            return list_input_mounts(spec, self._get_local_work_dir(ref).directory, job_dir)
 
     async def stage_inputs(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter = lambda _: None) -> None:
         """Give a job its inputs and code: in a private directory if it declares files, or else in the run directory.
@@ -185,7 +193,8 @@ class JobFileStager:
         if self._remote_store is None:
             is_first = dispatch.attempt - dispatch.cache_attempts == 1
             await run_in_thread(partial(remove_unsafe_copies, inputs, spec, run, is_first_attempt=is_first))
-        if not (sources := [job_input for job_input in inputs if job_input.origin == "workflow"]):
+        origins = ("workflow", "external") if spec.is_in_container and self.remote_site is None else ("workflow",)
+        if not (sources := [job_input for job_input in inputs if job_input.origin in origins]):
             return
         if self._remote_store is None:
             await run_in_steps(place_shared_inputs(sources, self._get_local_work_dir(dispatch.ref).directory, run))

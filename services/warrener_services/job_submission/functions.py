@@ -36,6 +36,7 @@ from warrener.messages.dispatches import Dispatch
 from warrener.sdk.encoding import CONTENT_FILE, VALUES_DIR, SerializationError, get_digest, iter_references
 from warrener.sdk.job import BOOTSTRAP, CALL_ENV_PREFIX
 from warrener.sdk.storage import ValueStore, copy_tree, find_nested_references, iter_all_references
+from warrener.targets.base import ContainerMount
 from warrener.workflows.job_inputs import JobInput
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.file_stager import JobFileStager
@@ -86,6 +87,21 @@ class FunctionJobs:
         argv = (self._choose_interpreter(spec), "-u", "-c", BOOTSTRAP, str(source / CODE_DIR / _read_sdk()[0]))
         return spec.model_copy(update={"argv": argv, "env": env})
 
+    def list_mounts(self, dispatch: Dispatch, spec: JobSpec) -> list[ContainerMount]:
+        """Return the mounts for the paths that `build_command` gives to a function. This blocks."""
+        run_dir, own_dir = self._stager.get_run_dir(dispatch).absolute(), self._stager.get_work_dir(dispatch.ref)
+        paths = {own_dir: True} if self._is_remote(dispatch) else {}
+        if self._stager.remote_site is None:
+            paths |= {run_dir / CODE_DIR: False, run_dir / VALUES_DIR: True}
+        mounts = [ContainerMount(str(path), str(path), is_writable) for path, is_writable in paths.items()]
+        if directory := self._choose_directory(spec)[0]:
+            # Warrener's state, with its keys and secrets, is usually inside the workflow's directory.
+            private = {Path(directory, ".warrener"), *self._stager.access.forbidden}
+            inside = {path for path in private if Path(directory) in path.parents and path.is_dir()}
+            mounts.append(ContainerMount(directory, directory, is_writable=True))
+            mounts += [ContainerMount(str(path), "", True) for path in inside if inside.isdisjoint(path.parents)]
+        return mounts
+
     def _build_watch_request(self, spec: JobSpec) -> Json:
         """Return the arguments of the job's `ReadWatcher`, or None if it needs none."""
         if not spec.has_private_dir or spec.directory is None or self._stager.remote_site is not None:
@@ -94,7 +110,9 @@ class FunctionJobs:
         return [spec.directory, sources, str(self._site.root.absolute())]
 
     def _choose_interpreter(self, spec: JobSpec) -> str:
-        if spec.environment is not None:
+        if spec.is_in_container:
+            return "python3"
+        if spec.environment is not None and (spec.environment.python or spec.environment.manager != "modules"):
             return spec.environment.python or f"{spec.environment.path}/bin/python"
         if self._stager.remote_site is not None:
             return self._remote_python

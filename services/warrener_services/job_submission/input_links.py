@@ -22,6 +22,7 @@ import secrets
 from collections import deque
 from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import starmap
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
@@ -41,6 +42,7 @@ from warrener.fs.job_files import (
 )
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.source_copies import get_source_version, has_markers, install_source_copy, is_source_copy, mark_damaged
+from warrener.targets.base import ContainerMount
 from warrener.workflows.job_inputs import JobInput, list_job_words, list_written_paths
 from warrener.workflows.spec.task_kinds import JobSpec
 
@@ -104,6 +106,9 @@ def place_shared_inputs(inputs: Sequence[JobInput], attempt_dir: Path, run_dir: 
     originals = []
     for job_input in inputs:
         file, version = job_input.file, _get_version(job_input.path)
+        if job_input.origin == "external":  # It is recorded only for `list_input_mounts`.
+            originals.append(_Original(file.name, str(job_input.path), "", is_in_run=False))
+            continue
         if file.kind == "directory":
             with open_parent(run_dir, f"{file.name}/*", create=True):
                 continue
@@ -154,6 +159,28 @@ def _list_source_copies(run_dir: Path, patterns: Iterable[str]) -> list[str]:
 def record_originals(inputs: Sequence[JobInput], spec: JobSpec, attempt_dir: Path) -> None:
     """Record the originals of a remote job's inputs, which are uploaded instead of being placed."""
     _write_record(attempt_dir, _list_originals(inputs, spec))
+
+
+def list_input_mounts(spec: JobSpec, attempt_dir: Path, job_dir: Path) -> list[ContainerMount]:
+    """Return the mounts for the inputs that a job reads through a symlink or in place.
+
+    An undeclared path outside the workflow's directory, such as `/etc/os-release`, means the image's file.
+    """
+    mounts: dict[str, str] = {}
+    sources: dict[Path, Path] = {}
+    declared = [name for name in spec.inputs if is_external_path(name)]
+    for name, source, _, _ in _read_record(attempt_dir):
+        path = Path(os.path.normpath(job_dir / name))
+        if not is_external_path(name):
+            if path.is_symlink() and path.readlink() == Path(source):
+                mounts[source] = source
+        elif name.startswith(f"{spec.directory}/") or has_overlap([name], declared):
+            sources[path] = Path(source)
+            if path.parent not in sources:
+                mounts[str(path)] = source
+            elif (entry := sources[path.parent] / path.name).is_symlink():  # The mounted directory contains this link.
+                mounts[os.path.normpath(path.parent / entry.readlink())] = source
+    return [*starmap(ContainerMount, mounts.items())]
 
 
 def check_originals(attempt_dir: Path) -> None:

@@ -16,7 +16,15 @@ from warrener.environments.lifecycle import COMPLETE_MARKER
 from warrener.fs.secrets import read_secret
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
-from warrener.targets.base import AfterCommand, BeforeCommand, CheckpointConfig, Job, JobFinished
+from warrener.targets.base import (
+    AfterCommand,
+    BeforeCommand,
+    CheckpointConfig,
+    ContainerMount,
+    Job,
+    JobContainer,
+    JobFinished,
+)
 from warrener.targets.shell_setup import SETUP_ERROR_PREFIX, SETUP_FAILED_EXIT_CODE, wrap_with_setup
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput, JobSpec, TargetSetupSpec
 
@@ -26,13 +34,20 @@ CHECKPOINTS_DIR = ".checkpoints"
 
 def _wrap_command(spec: JobSpec, argv: Sequence[str]) -> Sequence[str]:
     """Return one of a job's commands with the shell setup that it needs."""
-    setup = spec.setup or TargetSetupSpec()
-    return wrap_with_setup(activate_environment(spec.environment, add_shell_fallback(argv)), setup.init, setup.modules)
+    argv = add_shell_fallback(argv)
+    return argv if spec.is_in_container else _add_host_setup(spec, activate_environment(spec.environment, argv))
+
+
+def _add_host_setup(spec: JobSpec, argv: Sequence[str]) -> Sequence[str]:
+    """Wrap a command with the target's `init` lines, and with the versions of the modules that the run has resolved."""
+    setup, loaded = spec.setup or TargetSetupSpec(), spec.environment.modules if spec.environment else ()
+    modules = [next((full for full in loaded if full.rpartition("/")[0] == name), name) for name in spec.modules]
+    return wrap_with_setup(argv, setup.init, (*setup.modules, *modules))
 
 
 def activate_environment(environment: EnvironmentTaskOutput | None, argv: Sequence[str]) -> Sequence[str]:
     """Return a command that executes `argv` in an environment. It fails instead of using the host's own software."""
-    if environment is None or environment.manager == "container":
+    if environment is None or environment.manager in ("container", "modules"):
         return argv
     path = shlex.quote(environment.path)
     message = (
@@ -67,7 +82,7 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
     Raise `TaskFailedError` with the cause `REJECTED` if a secret is missing.
     """
     trace_env = {TRACEPARENT_VARIABLE: dispatch.traceparent} if dispatch.traceparent else {}
-    env = {**base, **trace_env, **spec.env}
+    env = {**trace_env, **spec.env}
     task_env = {
         "WARRENER_RUN": dispatch.run,
         "WARRENER_TASK": dispatch.task_name,
@@ -79,13 +94,18 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
         task_env["WARRENER_LAST_PROGRESS"] = dispatch.progress
     if spec.checkpoint is not None:
         task_env[CHECKPOINT_ENV_VAR] = str(directory / CHECKPOINTS_DIR / str(dispatch.n) / str(dispatch.first_attempt))
-    secret = spec.secrets.keys() - task_env.keys() - {"WARRENER_OUTPUT", "WARRENER_PROGRESS"}
+    reserved = {*task_env, "WARRENER_OUTPUT", "WARRENER_PROGRESS"}
+    secret, container = spec.secrets.keys() - reserved, None
+    if spec.is_in_container:
+        own_env = {name: value for name, value in env.items() if name not in reserved}
+        container, env = _build_container(spec, own_env, directory, task_env.get(CHECKPOINT_ENV_VAR)), {}
     return Job(
         argv=_wrap_command(spec, spec.argv),
         directory=directory,
         files=spec.files,
         subdirectories=_get_output_dirs(spec.outputs),
-        env=env | task_env,
+        env={**base, **env, **task_env},
+        container=container,
         secrets={name: read_secret(spec.secrets[name], secrets) for name in sorted(secret)},
         timeout_s=dispatch.timeout_s,
         before=BeforeCommand(_wrap_command(spec, spec.before.argv), spec.before.skip_exit) if spec.before else None,
@@ -96,6 +116,21 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
         options=spec.options,
         config=spec.setup.config if spec.setup else {},
         name=f"{dispatch.workflow}.{dispatch.task_name}",
+    )
+
+
+def _build_container(spec: JobSpec, env: dict[str, str], run_dir: Path, checkpoint_dir: str | None) -> JobContainer:
+    """Return a job's container. The mounts of its inputs and code are added when these have been staged."""
+    assert spec.environment is not None
+    details = spec.environment.details
+    return JobContainer(
+        image=details.get("image") or str(Path(spec.environment.path, details["file"])),
+        engine=details["engine"],
+        env=env,
+        mounts=[ContainerMount(checkpoint_dir, checkpoint_dir, is_writable=True)] if checkpoint_dir else [],
+        resources=spec.resources.to_resources(),
+        launcher=_add_host_setup(spec, ()),
+        run_dir=str(run_dir),
     )
 
 

@@ -49,6 +49,10 @@ class Registry:
         if self._server is not None:
             self._server.kill()
 
+    def count_layer_downloads(self) -> int:
+        """Return how often a blob of at least 100 kB was downloaded."""
+        return len(re.findall(r'"GET \S+/blobs/[^"]+" 200 \d{6}', self.log.read_text()))
+
     def push(self, name: str, layer: bytes) -> str:
         """Publish an image as `NAME:TAG`, and return its full name. Its entry point and user would break a job."""
         repository, _, tag = name.partition(":")
@@ -93,6 +97,8 @@ def build_layer(programs: Sequence[str] = (), texts: Mapping[str, str] | None = 
     binaries = [path for path in files.values() if path.suffix != ".py"]
     needed = subprocess.run(["ldd", *binaries], capture_output=True, text=True, check=False).stdout
     files |= {path: Path(path) for path in re.findall(r"(/\S+) \(0x", needed)}
+    if programs:  # The C library loads this one at run time.
+        files |= {str(path): path for path in Path("/lib").glob("*/libgcc_s.so.1")}
     contents = {name: path.read_bytes() for name, path in files.items()}
     contents |= {name: text.encode() for name, text in {"/etc/passwd": "", "/etc/group": "", **(texts or {})}.items()}
     buffer = io.BytesIO()
@@ -183,7 +189,8 @@ def prepare_home(home: Path, engine: str, registry: Registry) -> dict[str, str]:
     )
     (config / "containers.conf").write_text(
         f'[containers]\nnetns = "none"\ndefault_ulimits = []\n[network]\nnetwork_config_dir = "{home}/networks"\n'
-        f'[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "none"\nlock_type = "file"\ntmp_dir = "{home}/run/tmp"\n'
+        f'[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "none"\nlock_type = "file"\n'
+        f'tmp_dir = "{home}/run/tmp"\n'
     )
     for path in home.rglob("*"):
         shutil.chown(path, home.stat().st_uid, home.stat().st_gid)
@@ -203,3 +210,13 @@ def stop_podman(home: Path) -> None:
     for file in (home / "run").rglob("pause.pid"):
         with suppress(ProcessLookupError):
             os.kill(int(file.read_text()), signal.SIGKILL)
+
+
+def find_processes(text: str) -> dict[int, str]:
+    """Return the command lines that contain a text, by process ID. This includes the processes in containers."""
+    found = {}
+    for path in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if text in (command := (path / "cmdline").read_text(errors="replace").replace("\0", " ")):
+                found[int(path.name)] = command
+    return found

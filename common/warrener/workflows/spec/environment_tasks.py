@@ -21,7 +21,7 @@ from warrener.core.validation_messages import JsonPath, ValidationProblem
 from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
-from warrener.workflows.spec.software import ENVIRONMENT_FIELDS, SOFTWARE_FIELDS, lacks_python, merge_software
+from warrener.workflows.spec.software import SOFTWARE_FIELDS, lacks_python, merge_software
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression, compile_template, iter_strings
@@ -55,7 +55,7 @@ def add_environment_tasks(
             spec = {name: value for name, value in task.spec.items() if name not in SOFTWARE_FIELDS}
             spec |= {"modules": software["modules"]} if software.get("modules") else {}
             name = ""
-            if field := next((field for field in ENVIRONMENT_FIELDS if field in software), None):
+            if field := next((field for field in SOFTWARE_FIELDS if field in software), None):
                 request = _build_request(task, software, problems)
                 name = _build_name(field, request, task)
                 requests.setdefault(name, (request, task.spec_path if field in task.spec else ("defaults",), []))
@@ -74,6 +74,8 @@ def add_environment_tasks(
 def _build_request(job: TaskSpec, software: dict[str, Json], problems: list[ValidationProblem]) -> dict[str, Json]:
     """Return the spec of a job's env task."""
     request = software | ({"target": job.spec["target"]} if job.spec.get("target") else {})
+    if "container" in software:
+        problems.extend(_validate_container_job(job))
     if "function" not in job.spec or not isinstance(conda := request.get("conda"), (list, dict)):
         return request
     conda = conda if isinstance(conda, dict) else {"dependencies": conda}
@@ -84,6 +86,16 @@ def _build_request(job: TaskSpec, software: dict[str, Json], problems: list[Vali
     if conda.get("lock") or isinstance(packages, str) or any(re.match(r"python(?![\w.-])", one) for one in packages):
         return request
     return request | {"conda": {**conda, "dependencies": [*packages, "python"]}}
+
+
+def _validate_container_job(job: TaskSpec) -> Iterator[ValidationProblem]:
+    resources = job.spec.get("resources")
+    if isinstance(resources, dict) and isinstance(nodes := resources.get("nodes"), int) and nodes > 1:
+        message = "a container runs on one node; set `container: false`, and use `srun apptainer exec` in the command"
+        yield ValidationProblem((*job.spec_path, "resources", "nodes"), message)
+    if "application" in job.spec:
+        message = "an application is installed on the target, and not in the image; remove one of the two"
+        yield ValidationProblem((*job.spec_path, "container"), message)
 
 
 def _build_name(field: str, request: Mapping[str, Json], job: TaskSpec) -> str:

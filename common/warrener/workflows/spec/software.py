@@ -17,6 +17,7 @@ from warrener.core.json_utils import Json
 from warrener.core.validation_messages import describe_value
 from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentRequest
 from warrener.plugins import PluginError
+from warrener.targets.shell_setup import validate_module_name
 from warrener.workflows.spec.base import SpecModel
 from warrener.workflows.templates import TEMPLATE_OPEN
 
@@ -55,6 +56,10 @@ def _validate_requirement(manager: str, value: str, info: ValidationInfo) -> str
     except PluginError as error:
         raise ValueError(str(error)) from error
     return value.strip()
+
+
+def _validate_module(value: str, info: ValidationInfo) -> str:
+    return value if _is_unrendered(value, info) else validate_module_name(value)
 
 
 def _validate_python_version(value: str, info: ValidationInfo) -> str:
@@ -181,9 +186,12 @@ class SoftwareSpec(SpecModel):
         Annotated[str, AfterValidator(partial(_validate_requirement, "container"))] | None,
         BeforeValidator(_accept_false, str | _Off),
     ] = None
-    """The container image to run in."""
-    modules: Annotated[tuple[str, ...], BeforeValidator(lambda value: value or (), list[str] | _Off)] = ()
-    """The environment modules to load."""
+    """The image to run in, such as `debian:12`, or the path of a SIF file."""
+    modules: Annotated[
+        tuple[Annotated[str, AfterValidator(_validate_module)], ...],
+        BeforeValidator(lambda value: [value] if isinstance(value, str) else value or (), list[str] | str | _Off),
+    ] = Field(default=(), max_length=100)
+    """The environment modules to load, in order."""
 
     @model_validator(mode="after")
     def _validate_combination(self) -> Self:
@@ -207,6 +215,8 @@ class SoftwareSpec(SpecModel):
             return EnvironmentRequest("container", (self.container,))
         for manager, packages in (self.packages or {}).items():
             return EnvironmentRequest(manager, tuple(packages))
+        if self.modules and self.pip is None and self.conda is None:
+            return EnvironmentRequest("modules")
         if (conda := self.conda) is None:
             return _build_pip_request(self.pip or PipSpec())
         pip = self.pip or conda.pip
@@ -228,4 +238,5 @@ def merge_software(defaults: Mapping[str, Json], fields: Mapping[str, Json]) -> 
     """Return the software fields that are in effect. An environment in `fields` replaces the whole default one."""
     has_own = any(fields.get(name) not in (None, False) for name in ENVIRONMENT_FIELDS)
     merged = {**defaults, **dict.fromkeys(ENVIRONMENT_FIELDS if has_own else ()), **fields}
+    merged["modules"] = merged.get("modules") or None
     return {name: merged[name] for name in SOFTWARE_FIELDS if merged.get(name) not in (None, False)}

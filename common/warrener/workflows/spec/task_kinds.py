@@ -522,6 +522,8 @@ class EnvironmentTaskOutput(BaseModel):
     python: str | None = None
     digest: str
     details: dict[str, Any] = Field(default={})
+    modules: tuple[str, ...] = ()
+    """All modules that were loaded, with their versions."""
 
 
 def _expand_shell(value: Any) -> Any:
@@ -716,6 +718,11 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
         if self.application is None and self.args:
             raise ValueError("args requires application; otherwise put the arguments in argv")
         return self
+
+    @property
+    def is_in_container(self) -> bool:
+        """Whether a dispatched job runs in a container."""
+        return self.environment is not None and self.environment.manager == "container"
 
     @property
     def declares_files(self) -> bool:

@@ -1,0 +1,211 @@
+"""The builder for `container`, which chooses the target's engine, pulls the image and resolves its tag to a digest.
+
+Docker and Podman keep images in their own stores. For Apptainer, the environment's directory holds a SIF file, which is
+therefore created once per digest and removed like any other unused environment.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.environments.base import EnvironmentBuilder, EnvironmentBuildPlan, EnvironmentRequest
+from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost, build_failure
+
+if TYPE_CHECKING:
+    from warrener.config.settings import SiteSettings
+
+_OCI_ENGINES = ("docker", "podman")
+_SIF_ENGINES = ("apptainer", "singularity")
+_SIF_NAME = "image.sif"
+_SIF_PATTERN = re.compile(r"(?P<path>~?/[^\x00-\x1f]+)|(?:oras|library|https)://[\w./:@%+~-]+", re.ASCII)
+_DIGEST_PATTERN = re.compile(r"sha256:[0-9a-f]{64}")
+_REFERENCE_PATTERN = re.compile(
+    r"(?:(?P<registry>localhost(?::\d+)?|[a-zA-Z0-9][a-zA-Z0-9-]*(?:\.[a-zA-Z0-9.-]+(?::\d+)?|:\d+))/)?"
+    r"(?P<repository>[a-z0-9][a-z0-9._-]*(?:/[a-z0-9][a-z0-9._-]*)*)"
+    rf"(?::(?P<tag>\w[\w.-]{{0,127}}))?(?:@(?P<digest>{_DIGEST_PATTERN.pattern}))?",
+    re.ASCII,
+)
+_MAX_REFERENCE_LENGTH = 1000
+_PULL_ADVICE = "Check the image's name and tag. If it is private, run `{} login` on the target's host."
+
+
+class ImageReference(NamedTuple):
+    """The parts of an image's name, with Docker's defaults filled in. `digest` may be empty."""
+
+    registry: str
+    repository: str
+    tag: str
+    digest: str
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Parse a name such as `debian:12` or `docker://quay.io/a/b@sha256:…`. Raise `ValueError` if it is invalid."""
+        found = _REFERENCE_PATTERN.fullmatch(text.removeprefix("docker://"))
+        if found is None or len(text) > _MAX_REFERENCE_LENGTH or text.endswith(".sif"):
+            raise ValueError(
+                f"{text[:80]!r} is not a valid image; write a name such as debian:12 or quay.io/lab/tool:1.2, "
+                "or the absolute path of a .sif file on the target"
+            )
+        registry, repository = found["registry"] or "docker.io", found["repository"]
+        if registry == "docker.io" and "/" not in repository:
+            repository = f"library/{repository}"
+        return cls(registry, repository, found["tag"] or "latest", found["digest"] or "")
+
+    def __str__(self) -> str:
+        return f"{self.registry}/{self.repository}" + (f"@{self.digest}" if self.digest else f":{self.tag}")
+
+
+class ContainerImageBuilder(EnvironmentBuilder):
+    """Provides an image. Its `details` are the `engine`, and either the name of the `image` or its SIF `file`.
+
+    Args:
+        prefers_sif: Whether Apptainer comes first. Its containers stay inside a batch job's allocation, and all nodes
+            can read its images.
+    """
+
+    def __init__(self, *, prefers_sif: bool = False) -> None:
+        self._engines = (*_SIF_ENGINES, "podman", "docker") if prefers_sif else (*_OCI_ENGINES, *_SIF_ENGINES)
+
+    @classmethod
+    def from_settings(cls, settings: SiteSettings) -> Self:
+        address = getattr(settings, "target_address", None)  # The settings of a worker have one.
+        return cls(prefers_sif=address is not None and address.type not in ("local", "ssh"))
+
+    @classmethod
+    def validate_requirement(cls, requirement: str) -> None:
+        if not _SIF_PATTERN.fullmatch(requirement):
+            ImageReference.parse(requirement)
+
+    async def plan(self, request: EnvironmentRequest, host: EnvironmentHost) -> EnvironmentBuildPlan:
+        image = request.requirements[0]
+        sif = _SIF_PATTERN.fullmatch(image)
+        engine = await _choose_engine(host, _SIF_ENGINES if sif else self._engines)
+        if sif:
+            return await _plan_file(host, engine, image) if sif["path"] else _plan_download(host, engine, image)
+        if engine in _SIF_ENGINES:
+            return await _plan_conversion(host, engine, ImageReference.parse(image))
+        return await _plan_oci_image(host, engine, image.removeprefix("docker://"))
+
+    def pin(self, request: EnvironmentRequest, packages: Sequence[str]) -> EnvironmentRequest:
+        return replace(request, requirements=(packages[0],)) if _REFERENCE_PATTERN.fullmatch(packages[0]) else request
+
+
+async def _choose_engine(host: EnvironmentHost, programs: Sequence[str]) -> str:
+    """Return the first engine that works. Raise the error of the first installed one if none does."""
+    failures = []
+    for program in programs:
+        if not await host.which(program):
+            continue
+        if program in _SIF_ENGINES:
+            return program
+        result = await host.run([program, "version"], check=False)
+        if result.code == 0 and program == "docker" and "Podman" not in result.stdout:
+            options = await host.run([program, "info", "--format={{.SecurityOptions}}"])
+            return "docker-rootless" if "rootless" in options.stdout else program
+        if result.code == 0:
+            return "podman"  # It may also be installed under Docker's name.
+        host.log("stderr", f"{program} is not usable: {result.stderr.strip()}\n")
+        advice = (
+            "Start Docker, for example with `systemctl start docker`, and check that your account may use it."
+            if program == "docker"
+            else "Make `podman info` work on the target's host."
+        )
+        failures.append(build_failure(f"{program} is not usable", result.stderr, advice))
+    message = (
+        f"the image needs one of {', '.join(programs)}, but the target's host has none on its PATH; "
+        "install one, or load it with `modules: [apptainer]`"
+    )
+    raise failures[0] if failures else TaskFailedError(FailureCause.ENV, message)
+
+
+async def _plan_oci_image(host: EnvironmentHost, engine: str, name: str) -> EnvironmentBuildPlan:
+    """Pull an image with Docker or Podman, unless it was built on the host or the host already has its digest."""
+    program, reference = engine.removesuffix("-rootless"), ImageReference.parse(name)
+    found, is_pulled = await _inspect(host, program, name), bool(reference.digest)
+    if found is None or (not reference.digest and reference.registry != "localhost" and _find_digest(found, reference)):
+        pull = [program, "pull", str(reference)]
+        result = await host.run(pull, check=found is None, log=True, advice=_PULL_ADVICE.format(program))
+        if is_pulled := result.code == 0:
+            found = await _inspect(host, program, str(reference))
+        else:
+            host.log("stderr", f"warning: {name} cannot be pulled, so the copy on this host is used\n")
+    if found is None:
+        raise TaskFailedError(FailureCause.ENV, f"{name} disappeared from {program} after the pull; run the task again")
+    image_id = f"sha256:{found['Id'].removeprefix('sha256:')}"
+    digest = reference.digest or _find_digest(found, reference)
+    exact = str(reference._replace(digest=digest)) if digest else image_id
+
+    async def install(_: EnvironmentBuildContext) -> list[str]:
+        return [exact]
+
+    # With its name, another node can pull the image too.
+    return EnvironmentBuildPlan(exact, install, details={"engine": engine, "image": exact if is_pulled else image_id})
+
+
+async def _inspect(host: EnvironmentHost, program: str, name: str) -> dict[str, Any] | None:
+    result = await host.run([program, "image", "inspect", name], check=False)
+    return json.loads(result.stdout)[0] if result.code == 0 else None
+
+
+def _find_digest(image: dict[str, Any], reference: ImageReference) -> str:
+    """Return the digest of a local image in the reference's repository, or nothing if it did not come from there."""
+    names = map(ImageReference.parse, filter(_REFERENCE_PATTERN.fullmatch, image.get("RepoDigests") or ()))
+    return min((name.digest for name in names if name[:2] == reference[:2]), default="")
+
+
+async def _plan_conversion(host: EnvironmentHost, engine: str, reference: ImageReference) -> EnvironmentBuildPlan:
+    """Return the plan for converting an image of a registry to a SIF file."""
+    if not reference.digest:
+        script = Path(__file__).with_name("image_digest.py").read_text()
+        result = await host.run([host.python, "-I", "-c", script, *reference[:3]], check=False)
+        if not _DIGEST_PATTERN.fullmatch(result.stdout):
+            # The engine may know a mirror or a credential helper. Otherwise it gives its own error.
+            host.log("stderr", f"cannot look up the digest of {reference}: {result.stderr.strip()}\n")
+            return _plan_download(host, engine, f"docker://{reference}", version=host.run_id or "")
+        reference = reference._replace(digest=result.stdout)
+
+    async def install(build: EnvironmentBuildContext) -> list[str]:
+        # The engine's cache would keep two more copies in the user's home directory.
+        await _pull_sif(build, engine, f"docker://{reference}", "--disable-cache")
+        return [str(reference)]
+
+    details = {"engine": engine, "file": _SIF_NAME}
+    return EnvironmentBuildPlan(f"{host.platform} SIF {reference}", install, details=details)
+
+
+def _plan_download(host: EnvironmentHost, engine: str, url: str, version: str = "") -> EnvironmentBuildPlan:
+    """Return the plan for an image that only its content identifies. It is pulled once for each `version`."""
+
+    async def install(build: EnvironmentBuildContext) -> list[str]:
+        await _pull_sif(build, engine, url)
+        return await _hash_sif(str(build.directory / _SIF_NAME), build)
+
+    return EnvironmentBuildPlan(
+        f"{host.platform} SIF {version}", install, details={"engine": engine, "file": _SIF_NAME}
+    )
+
+
+async def _plan_file(host: EnvironmentHost, engine: str, path: str) -> EnvironmentBuildPlan:
+    """Return the plan for a SIF file that is used in place. It is hashed again whenever it has changed."""
+    path = host.environ.get("HOME", "") + path[1:] if path.startswith("~") else path
+    advice = "Check the path of the image. It must be a SIF file on the target's host."
+    path = (await host.run(["realpath", "-e", path], advice=advice)).stdout.removesuffix("\n")
+    version = await host.run(["stat", "-c", "%i %s %y %n", path], {"TZ": "UTC"}, advice=advice)
+    return EnvironmentBuildPlan(version.stdout, partial(_hash_sif, path), details={"engine": engine, "file": path})
+
+
+async def _pull_sif(build: EnvironmentBuildContext, engine: str, url: str, *options: str) -> None:
+    command = [engine, "pull", *options, str(build.directory / _SIF_NAME), url]
+    await build.run(command, {f"{engine.upper()}_PULLDIR": None}, advice=_PULL_ADVICE.format(f"{engine} registry"))
+
+
+async def _hash_sif(path: str, build: EnvironmentBuildContext) -> list[str]:
+    result = await build.run(["sha256sum", path], advice="The image must be a readable SIF file.")
+    return [f"SIF file with sha256:{result.stdout.split()[0]}"]

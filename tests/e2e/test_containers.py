@@ -1,0 +1,366 @@
+"""Jobs in containers and with modules, on real engines and module systems. The CLI runs as an ordinary account."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import signal
+import subprocess
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.support.account import get_ordinary_account
+from tests.support.job_executor_harness import JobExecutorHarness
+from tests.support.servers.containers import (
+    ENGINES,
+    TOOLS,
+    DockerDaemon,
+    Registry,
+    build_layer,
+    find_processes,
+    prepare_home,
+    stop_podman,
+)
+from tests.support.servers.sshd import SshServer
+from tests.support.waiting import wait_until
+from warrener.core.errors import FailureCause
+from warrener.targets.base import JobHandle
+from warrener_services.job_submission.input_links import MIN_LINKED_BYTES
+
+pytestmark = [pytest.mark.containers, pytest.mark.timeout(400)]
+
+
+@pytest.fixture(scope="module")
+def registry() -> Iterator[Registry]:
+    server = Registry(get_ordinary_account().make_directory())
+    server.start()
+    yield server
+    server.stop()
+
+
+@pytest.fixture(scope="module")
+def docker() -> Iterator[DockerDaemon]:
+    account = get_ordinary_account()
+    daemon = DockerDaemon(account.make_directory(), account.name)
+    try:
+        daemon.start()
+        yield daemon
+    finally:
+        daemon.stop()
+
+
+@pytest.fixture(scope="module")
+def busybox(registry: Registry) -> str:
+    return registry.push("busybox:1", build_layer())
+
+
+@pytest.fixture(scope="module")
+def debian(registry: Registry) -> str:
+    return registry.push("debian:1", build_layer(["bash", "python3", "bwa", "samtools", "bcftools"]))
+
+
+@dataclass
+class User:
+    """The home directory and the variables of a user who has one engine."""
+
+    home: Path
+    env: dict[str, str]
+
+    def run(self, *argv: object, code: int = 0) -> str:
+        done = subprocess.run(
+            get_ordinary_account().wrap_command(*argv), cwd=self.home, env=self.env, text=True, check=False,
+            stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+        )  # fmt: skip
+        assert done.returncode == code, done.stdout
+        return " ".join(done.stdout.split())
+
+    def warrener(self, *args: str, code: int = 0) -> str:
+        return self.run(get_ordinary_account().python, "-m", "warrener_services.cli", *args, code=code)
+
+    def run_workflow(self, *args: str, code: int = 0, **fields: object) -> str:
+        (self.home / "flow.yaml").write_text(json.dumps({"workflow": "flow", **fields}))
+        return self.warrener("run", "flow.yaml", *args, code=code)
+
+
+@pytest.fixture
+def make_user(registry: Registry, docker: DockerDaemon) -> Iterator[Callable[[str], User]]:
+    home = get_ordinary_account().make_directory()
+    settings = {"WARRENER_LOAD_THROTTLE": "false", "LANG": "C.UTF-8", "HOST_ONLY": "1"}
+    yield lambda engine: User(
+        home, prepare_home(home, engine, registry) | settings | (docker.env if engine == "docker" else {})
+    )
+    stop_podman(home)
+
+
+# ── Workflows ──
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_job_sees_only_its_files_and_reruns_when_its_tag_moves(engine, make_user, registry):
+    user, elsewhere = make_user(engine), get_ordinary_account().make_directory()
+    for name in ("declared", "relative", "private"):
+        (elsewhere / name).write_text(f"{name}\n")
+    (user.home / "large").write_bytes(bytes(MIN_LINKED_BYTES))
+    inputs = [f"{elsewhere}/declared", f"../{elsewhere.name}/relative", "large"]
+    script = f"""{{
+        cat /version {inputs[0]} {inputs[1]}; wc -c <large; id -u; echo $FROM_IMAGE ${{HOST_ONLY-unset}}
+        grep -E 'CapEff|NoNewPrivs' /proc/self/status | cut -f2
+        cat {elsewhere}/private || echo hidden
+        [ -w {inputs[0]} ] && touch {inputs[0]} || echo read-only
+    }} >seen; cat /proc/sys/kernel/random/uuid >>seen"""
+    task = {"shell": script, "inputs": inputs, "outputs": ["seen"], "cache": True}
+
+    def run(version: str) -> list[str]:
+        image = registry.push(f"moving:{engine}", build_layer(texts={"/version": f"{version}\n"}))
+        user.run_workflow(defaults={"container": f"docker://{image}"}, publish=["seen"], tasks={"look": task})
+        return (user.home / "results/seen").read_text().split()
+
+    first, uid = run("one"), get_ordinary_account().uid
+    expected = f"one declared relative {MIN_LINKED_BYTES} {uid} yes unset {'0' * 16} 1 hidden read-only"
+    assert first[:-1] == expected.split()
+    downloads = registry.count_layer_downloads()
+    assert run("one") == first
+    assert 0 < downloads == registry.count_layer_downloads()
+    assert run("two")[0] == "two"
+    assert not list((user.home / "tmp").glob("warrener-container-*"))
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_missing_image_quotes_the_engine(engine, make_user, registry):
+    output = make_user(engine).run_workflow(
+        tasks={"a": {"shell": "true", "container": f"{registry.address}/none:1"}}, code=1
+    )
+    assert "manifest unknown" in output
+    assert "Check the image's name and tag" in output
+
+
+def test_stopped_daemon_quotes_docker(make_user, busybox):
+    if any(shutil.which(engine, path="/usr/bin") for engine in ENGINES[1:]):
+        pytest.skip("Another engine is installed in /usr/bin, and would be used instead.")
+    output = make_user("none").run_workflow(tasks={"a": {"shell": "true", "container": busybox}}, code=1)
+    assert "none.sock" in output
+    assert "systemctl start docker" in output
+
+
+FUNCTIONS = """
+import os, pathlib, warrener
+
+@warrener.task(container={image!r})
+def make():
+    return os.environ["FROM_IMAGE"].encode() * 1_000_000
+
+@warrener.task(container={image!r})
+def count(data):
+    return f"{{len(data)}} bytes, {{pathlib.Path('note').read_text()}}, state: {{os.listdir('.warrener')}}"
+
+@warrener.workflow
+def flow():
+    return count(make())
+"""
+
+
+@pytest.mark.samtools
+def test_functions_run_in_an_image_with_python(make_user, debian):
+    user = make_user("docker")
+    (user.home / "note").write_text("a note")
+    (user.home / "flow.py").write_text(FUNCTIONS.format(image=debian))
+    assert "3000000 bytes, a note, state: ['site']" in user.warrener("run", "flow.py")
+
+
+@pytest.mark.samtools
+@pytest.mark.ssh
+def test_variant_calling_gives_the_same_calls_on_every_target(make_user, debian, docker, slurm):
+    user, account = make_user("apptainer"), get_ordinary_account()
+    user.run("cp", "-r", f"{Path(__file__).parents[2]}/examples/variant-calling/.", ".")
+    user.run("bash", "prepare.sh")
+    with (user.home / "variants.yaml").open("a") as file:
+        file.write(f"defaults: {{container: {debian!r}}}\n")
+    user.env |= docker.env | slurm.env
+    remote = account.make_directory()
+    sshd = SshServer(remote / "sshd", user=account.name, SetEnv=f"HOME={remote} DOCKER_HOST={user.env['DOCKER_HOST']}")
+    sshd.start()
+    try:
+        subprocess.run(["chown", "-R", account.name, sshd.client], check=True)
+        user.env["WARRENER_SSH"], calls = str(sshd.client), []
+        for target in ("local", f"ssh://127.0.0.1:{sshd.port}{remote}/jobs", "slurm"):
+            user.warrener("run", "variants.yaml", "--force", "--target", target)
+            lines = (user.home / "results/calls/all.vcf").read_text().splitlines()
+            calls.append([line for line in lines if not line.startswith("#")])
+            shutil.rmtree(user.home / "results")
+            assert len(list(user.home.rglob("image.sif"))) == (target == "slurm")
+    finally:
+        sshd.stop()
+    assert calls[0] == calls[1] == calls[2] != []
+
+
+@pytest.mark.parametrize("system", ["lmod/lmod/lmod", "environment-modules"])
+def test_modules_load_without_init_lines_and_are_in_the_cache_key(system, make_user, busybox):
+    user = make_user("none")
+    modules = user.home / "modules"
+    (modules / "tool").mkdir(parents=True)
+    (modules / "apptainer").write_text(f"#%Module\nprepend-path PATH {TOOLS}/apptainer/bin\n")
+    (user.home / ".bash_profile").write_text(f". {TOOLS}/{system}/init/bash; module use {modules}; cd /\n")
+    tasks = {
+        "a": {"shell": "echo $TOOL >a", "outputs": ["a"], "cache": True},
+        "b": {"shell": "echo $FROM_IMAGE >b", "outputs": ["b"], "container": busybox, "modules": ["apptainer"]},
+    }
+    for version in ("1.0", "2.0"):
+        (modules / "tool" / version).write_text(f"#%Module\nsetenv TOOL {version}\n")
+        user.run_workflow(defaults={"modules": ["tool"]}, publish=["a", "b"], tasks=tasks)
+        assert user.run("cat", "results/a", "results/b") == f"{version} yes"
+    output = user.run_workflow(tasks={"a": {"shell": "true", "modules": ["tool/3"]}}, code=1)
+    assert ("module(s) are unknown" if "lmod" in system else "Unable to locate a modulefile") in output
+    assert "module avail" in output
+
+
+# ── Single attempts ──
+
+
+@pytest.fixture(scope="module", params=ENGINES)
+def engine_setup(request, registry, docker, busybox, tmp_path_factory) -> tuple[dict[str, str], dict[str, object]]:
+    """Pull an image as root, and return the worker's variables and the job's `environment`."""
+    engine, home = request.param, tmp_path_factory.mktemp("h")
+    env = prepare_home(home, engine, registry) | docker.env
+    source = ["image.sif", f"docker://{busybox}"] if engine == "apptainer" else [busybox]
+    subprocess.run([engine, "pull", *source], env=env, cwd=home, check=True)
+    details = {"engine": engine, "file" if engine == "apptainer" else "image": source[0]}
+    return env, {"manager": "container", "path": str(home), "digest": "0", "details": details}
+
+
+class ContainerWorker(JobExecutorHarness):
+    """An executor whose jobs all have one image."""
+
+    def __init__(self, directory: Path, environment) -> None:
+        super().__init__(directory)
+        self.environment, self.engine = environment, environment["details"]["engine"]
+
+    def make_assignment(self, script="true", **body):
+        return super().make_assignment(script, environment=self.environment, **body)
+
+    def list_leftovers(self) -> list[object]:
+        command = ["true"] if self.engine == "apptainer" else [self.engine, "ps", "--all", "--quiet"]
+        containers = subprocess.run(command, capture_output=True, check=True).stdout.split()
+        return [*containers, *Path(os.environ["TMPDIR"]).iterdir()]
+
+
+@pytest.fixture
+def worker(engine_setup, tmp_path, monkeypatch) -> ContainerWorker:
+    for name, value in engine_setup[0].items():
+        monkeypatch.setenv(name, value)
+    (directory := tmp_path / 'a, "b":c').mkdir()
+    return ContainerWorker(directory, engine_setup[1])
+
+
+only_docker = pytest.mark.parametrize("engine_setup", ["docker"], indirect=True)
+
+
+async def test_variables_and_secrets_reach_the_job_but_not_the_engine(worker):
+    canary = os.urandom(8).hex()
+    worker.write_secret("key", secret := f"{canary}\n'$(id)\x10\x11\"")
+    names = ("DOCKER_HOST", "CONTAINER_HOST", "APPTAINER_BIND", "HOME", "TMPDIR", "BASH_ENV")
+    env = dict.fromkeys(names, "/nowhere") | {"LARGE": "x" * 100_000}
+    script = (
+        'printf %s "$KEY" >key; until [ -e go ]; do sleep 0.1; done; echo "\\"$HOME ${#LARGE}\\"" >"$WARRENER_OUTPUT"'
+    )
+    assignment = worker.make_assignment(script, env=env, secrets={"KEY": "secret://key"})
+    execution = asyncio.create_task(worker.executor.execute(assignment))
+    await wait_until(lambda: execution.done() or (worker.run_dir / "key").exists())
+    clients = find_processes(f"warrener-{assignment.ref.file_name}")
+    assert clients
+    for pid in clients:
+        text = clients[pid] + Path(f"/proc/{pid}/environ").read_text()
+        assert canary not in text
+        assert "/nowhere" not in text
+    (worker.run_dir / "go").touch()
+    assert await execution == "/nowhere 100000"
+    holders = [path for path in worker.site.root.rglob("*") if path.is_file() and canary.encode() in path.read_bytes()]
+    assert [path.read_text() for path in holders] == [secret]
+
+
+async def test_steps_keep_their_exit_codes_and_output(worker):
+    after = {"argv": ["sh", "-c", "echo $WARRENER_MAIN_EXIT"]}
+    failed = await worker.expect_failure(worker.make_assignment("cat; printf oh >&2; exit 125", after=after))
+    assert (failed.cause, failed.exit_code) == (FailureCause.EXIT, 125)
+    assert worker.output == {"stdout": "125\n", "stderr": "oh"}
+    failed = await worker.expect_failure(worker.make_assignment(argv=["--privileged"], attempt=2))
+    assert "the image has no command --privileged" in str(failed)
+
+
+async def test_checkpoint_signal_reaches_the_command(worker):
+    script = """trap 'touch "$WARRENER_CHECKPOINT/saved"; exit' INT; while :; do sleep 0.1; done"""
+    await worker.executor.execute(worker.make_assignment(script, checkpoint={"signal": "INT", "every": "2s"}))
+    assert list(worker.run_dir.rglob("saved"))
+
+
+@only_docker
+async def test_only_an_exceeded_memory_limit_is_reported_as_such(worker):
+    for attempt, (script, cause) in enumerate({"tail /dev/zero": "oom", "kill -9 $$": "exit"}.items(), 1):
+        assignment = worker.make_assignment(script, attempt=attempt, resources={"memory": "32Mi"})
+        assert (await worker.expect_failure(assignment)).cause == cause
+
+
+@only_docker
+async def test_link_from_an_earlier_job_is_not_mounted(worker, tmp_path):
+    await worker.executor.execute(worker.make_assignment(f"ln -s {tmp_path} .checkpoints"))
+    failed = await worker.expect_failure(worker.make_assignment(attempt=2, checkpoint={}))
+    assert "leaves the run directory" in str(failed)
+
+
+@pytest.mark.parametrize("fault", ["cancel", "lease", "client", "runner and worker"])
+async def test_container_does_not_outlive_its_attempt(worker, fault):
+    sleep = f"sleep 9{os.getpid()}"
+    assignment = worker.make_assignment(f"(trap '' TERM; setsid {sleep} &); touch started; {sleep}")
+    if fault == "lease":
+        assignment = worker.make_assignment(f"touch started; {sleep}", lease_s=6)
+    execution = asyncio.create_task(worker.expect_failure(assignment))
+    await wait_until(lambda: execution.done() or (worker.run_dir / "started").exists())
+    runner = int((worker.target.get_attempt_dir(assignment.ref) / "runner").read_text().split()[0])
+    if fault == "cancel":
+        await worker.target.kill(JobHandle(assignment.ref, ""), "cancelled")
+    elif fault == "client":
+        os.kill(int(Path(f"/proc/{runner}/task/{runner}/children").read_text().split()[0]), signal.SIGKILL)
+    if fault == "runner and worker":
+        execution.cancel()
+        await asyncio.wait([execution])
+        worker.target.close()
+        os.kill(runner, signal.SIGKILL)
+        await wait_until(lambda: not find_processes(sleep))
+    else:
+        assert (await execution).cause is (FailureCause.CANCELLED if fault == "cancel" else FailureCause.LOST)
+        assert not find_processes(sleep)
+    await wait_until(worker.list_leftovers, lambda left: not left)
+
+
+@only_docker
+async def test_killed_daemon_loses_the_attempt_and_the_next_one_waits_for_it(worker, docker):
+    sleep = f"sleep 8{os.getpid()}"
+    first = asyncio.create_task(worker.expect_failure(worker.make_assignment(f"touch started; {sleep}")))
+    await wait_until((worker.run_dir / "started").exists)
+    docker.kill()
+    try:
+        assert (await first).cause is FailureCause.LOST
+        assert not find_processes(sleep)
+        second = asyncio.create_task(worker.executor.execute(worker.make_assignment(attempt=2)))
+        await wait_until(lambda: "waiting for docker" in worker.output["stderr"])
+    finally:
+        await asyncio.to_thread(docker.start)
+    assert await second == {"exit_code": 0}
+    await wait_until(worker.list_leftovers, lambda left: not left)
+
+
+@only_docker
+async def test_success_is_kept_although_the_client_never_delivers_it(worker):
+    assignment = worker.make_assignment("touch started; until [ -e go ]; do sleep 0.1; done")
+    execution = asyncio.create_task(worker.executor.execute(assignment))
+    await wait_until((worker.run_dir / "started").exists)
+    (client,) = find_processes(f"source={worker.site.outputs_dir}".replace('"', '""'))
+    os.kill(client, signal.SIGSTOP)
+    (worker.run_dir / "go").touch()
+    await wait_until(lambda: any(map(Path.read_text, Path(os.environ["TMPDIR"]).glob("*/*/.warrener-exit"))))
+    os.kill(client, signal.SIGKILL)
+    assert await execution == {"exit_code": 0}
