@@ -19,6 +19,7 @@ from tests.support.slurm import FAST_TIMEOUTS, has_slurm, make_batch_target
 from tests.support.slurm_centre import run_centre
 from tests.support.waiting import wait_until
 from warrener.core.errors import TaskFailedError
+from warrener.core.shell_and_paths import build_script_command
 from warrener.targets.base import AfterCommand, CheckpointConfig, Job, JobHandle, JobLost, JobPostponed, JobResources
 from warrener.targets.host_checks import HostCommandResult
 from warrener_plugins.hpc.batch.base import BatchSystemCommand
@@ -96,8 +97,8 @@ async def test_job_gets_variables_of_hand_written_script(user, monkeypatch) -> N
     }.items():  # fmt: skip
         monkeypatch.setenv(name, value)
     worker = JobExecutorHarness(user.directory, target=user.target)
-    script = "module load x; echo $LD_LIBRARY_PATH $WARRENER_TOKEN $TMPDIR $OMP_NUM_THREADS $CUDA_VISIBLE_DEVICES"
-    argv = ["bash", "-c", f"{script} $SLURM_JOB_PARTITION"]
+    script = "module load x; echo $LD_LIBRARY_PATH ${WARRENER_TOKEN-} $TMPDIR $OMP_NUM_THREADS $CUDA_VISIBLE_DEVICES"
+    argv = build_script_command(f"{script} $SLURM_JOB_PARTITION")
     await worker.executor.execute(
         worker.make_assignment(argv=argv, resources={"gpus": 1}, env={"OMP_NUM_THREADS": "1"})
     )

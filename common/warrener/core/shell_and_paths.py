@@ -62,6 +62,17 @@ def add_shell_fallback(argv: Sequence[str]) -> Sequence[str]:
     return ("/bin/sh", "-c", _FIND_BASH, "sh", *argv[1:])
 
 
+def keep_exported_functions(argv: Sequence[str]) -> Sequence[str]:
+    """Make `/bin/bash` run the wrapper from `add_shell_fallback`, on a host that is known to have it.
+
+    `/bin/sh` may remove exported functions, such as `module`, from the environment.
+    """
+    return [
+        "/bin/bash" if tuple(argv[index : index + 3]) == ("/bin/sh", "-c", _FIND_BASH) else word
+        for index, word in enumerate(argv)
+    ]
+
+
 def normalize_path(path: str) -> str:
     """Return a POSIX path without `.` components, repeated slashes or a trailing slash.
 

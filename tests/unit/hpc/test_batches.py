@@ -29,6 +29,7 @@ from warrener_plugins.hpc.batch.base import (
     JobArray,
     JobArrayMember,
 )
+from warrener_plugins.hpc.batch.call_batcher import CallBatcher
 from warrener_plugins.hpc.batch.command_runner import SLOWDOWN_DURATION_S, RateLimitedCommandRunner
 from warrener_plugins.hpc.batch.job_array_files import AttemptToSubmit, JobArrayFileStore, StoredJobArray
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache
@@ -426,3 +427,15 @@ async def test_tasks_get_their_own_arrays_unless_there_are_many() -> None:
     for tasks in (3, 30):
         await asyncio.gather(*(to.submit(replace(attempt(n), name=f"w.t{n % tasks}[{n}]")) for n in range(60)))
     assert store.sizes == [20, 20, 20, 60]
+
+
+async def test_combined_calls_fail_only_for_the_failing_item() -> None:
+    sizes = []
+
+    async def handle(items: list[int]) -> list[str | None]:
+        sizes.append(len(items))
+        return ["full" if item == 555 else None for item in items]
+
+    results = await asyncio.gather(*map(CallBatcher(handle).run, range(600)), return_exceptions=True)
+    assert sizes == [500, 100]
+    assert {item: str(error) for item, error in enumerate(results) if error} == {555: "full"}

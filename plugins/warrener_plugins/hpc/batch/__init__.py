@@ -15,4 +15,5 @@ job_list_cache.py       a cache of the batch system's job list
 status_files.py         reads the files that jobs write on the compute nodes
 poller.py               derives the status of attempts from the job list and the status files
 canceller.py            stops attempts and cancels their jobs
+call_batcher.py         combines concurrent file operations or remote requests
 """

@@ -15,6 +15,7 @@ from typing import Final
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, TaskRef
+from warrener.core.shell_and_paths import keep_exported_functions
 from warrener.targets import attempt_dir as disk
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import DEFAULT_RESOURCES, Job, JobHandle, JobPostponed
@@ -172,6 +173,13 @@ class BatchAttemptStarter:
     def create_attempt_dir(self, directory: Path, job: Job, metadata: str) -> None:
         """Create the attempt directory, without a lease or resource limits. The batch system enforces the limits."""
         plain = replace(job, lease_until_s=float("inf"), resources=DEFAULT_RESOURCES)
+        if job.container is None:
+            plain = replace(
+                plain,
+                argv=keep_exported_functions(job.argv),
+                before=job.before and job.before._replace(argv=keep_exported_functions(job.before.argv)),
+                after=job.after and job.after._replace(argv=keep_exported_functions(job.after.argv)),
+            )
         event_file = prepare_end_event_path(directory)
         disk.create_attempt_dir(
             directory,

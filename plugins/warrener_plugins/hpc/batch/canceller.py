@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -17,6 +17,7 @@ from warrener.targets.attempt_dir import write_stop_reason
 from warrener.targets.base import JobFinished
 from warrener_plugins.hpc.batch.attempt_starter import BatchAttemptStarter
 from warrener_plugins.hpc.batch.base import BatchJobStatus
+from warrener_plugins.hpc.batch.call_batcher import CallBatcher, run_in_one_thread
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache, filter_pending
 from warrener_plugins.hpc.batch.poller import BatchJobPoller, TrackedBatchAttempt
 from warrener_plugins.hpc.batch.status_files import try_block_start
@@ -26,39 +27,6 @@ _MAX_WINDOWS: Final = 25
 """For how many batching windows a steady stream of stop requests may delay the first cancellation."""
 
 
-class FileOperationBatcher:
-    """Runs concurrent file operations in one thread call, which costs a fraction of one call for each."""
-
-    def __init__(self) -> None:
-        self._operations: list[Callable[[], None]] = []
-        self._next: asyncio.Task[dict[int, OSError]] | None = None
-        self._lock = asyncio.Lock()
-
-    async def run(self, operation: Callable[[], None]) -> None:
-        """Run an operation, and raise its `OSError` if it fails."""
-        index = len(self._operations)
-        self._operations.append(operation)
-        if self._next is None:
-            self._next = asyncio.create_task(self._run_waiting())
-        if error := (await asyncio.shield(self._next)).get(index):
-            raise error
-
-    async def _run_waiting(self) -> dict[int, OSError]:
-        async with self._lock:
-            operations, self._operations, self._next = self._operations, [], None
-            return await asyncio.to_thread(_run_all, operations)
-
-
-def _run_all(operations: Sequence[Callable[[], None]]) -> dict[int, OSError]:
-    errors = {}
-    for index, operation in enumerate(operations):
-        try:
-            operation()
-        except OSError as error:
-            errors[index] = error
-    return errors
-
-
 class BatchJobCanceller:
     """Records stop requests, and cancels the jobs that no runner will stop."""
 
@@ -66,7 +34,7 @@ class BatchJobCanceller:
         self, queue: BatchQueueCache, starter: BatchAttemptStarter, poller: BatchJobPoller, timeouts: BatchSystemTimings
     ) -> None:
         self._queue, self._starter, self._poller, self._timeouts = queue, starter, poller, timeouts
-        self._files, self._lock = FileOperationBatcher(), asyncio.Lock()
+        self._files, self._lock = CallBatcher(run_in_one_thread), asyncio.Lock()
         self._has_new_requests = False
         self._task: asyncio.Task[None] | None = None
 

@@ -39,7 +39,8 @@ from warrener.targets.base import (
 from warrener.targets.output_reader import LocalOutputReader
 from warrener_plugins.hpc.batch.attempt_starter import BatchAttemptStarter
 from warrener_plugins.hpc.batch.base import BatchSystem
-from warrener_plugins.hpc.batch.canceller import BatchJobCanceller, FileOperationBatcher
+from warrener_plugins.hpc.batch.call_batcher import CallBatcher, run_in_one_thread
+from warrener_plugins.hpc.batch.canceller import BatchJobCanceller
 from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner, RateLimitedCommandRunner
 from warrener_plugins.hpc.batch.job_array_files import JobArrayFileStore
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache, filter_pending
@@ -93,7 +94,7 @@ class BatchTarget:
             self._attempts, self._store, system, self._queue, self._starter, timeouts=timeouts
         )
         self._canceller = BatchJobCanceller(self._queue, self._starter, self._poller, timeouts)
-        self._removals = FileOperationBatcher()
+        self._removals = CallBatcher(run_in_one_thread)
         self._starting: dict[AttemptRef, asyncio.Task[JobHandle | JobPostponed]] = {}
 
     async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:

@@ -37,6 +37,7 @@ from warrener.targets.base import (
     JobStatusUnknown,
     TargetUnreachable,
 )
+from warrener_plugins.hpc.batch.call_batcher import CallBatcher
 from warrener_plugins.hpc.remote import codec
 from warrener_plugins.hpc.remote.rpc_channel import (
     ChannelFactory,
@@ -55,8 +56,8 @@ _FILES_ADAPTER = TypeAdapter(list[JobFile])
 _CHUNK_BYTES = 1024 * 1024
 _MAX_CONCURRENT_CHUNKS = 2
 """On a slow link, more concurrent chunks would delay all other requests, and the worker would appear to be dead."""
-_MAX_CONCURRENT_STOPS = 200
-"""The limit for concurrent kill requests, and separately for cleanups. Each open request uses memory on both hosts."""
+_MAX_CONCURRENT_STOPS = 2
+"""The limit for concurrent kill requests, and separately for cleanups. A request can name many jobs."""
 _RETRY_DELAY_S = 30.0
 _READ_TIMEOUT_S = 60.0
 """How long an output reader waits for a response. It occupies a thread while it waits."""
@@ -82,10 +83,8 @@ class RemoteTarget:
         """The reasons of the jobs that were requested to stop, kept until cleanup."""
         self._token = 0
         self._chunk_semaphore = asyncio.Semaphore(_MAX_CONCURRENT_CHUNKS)
-        self._stop_semaphore, self._cleanup_semaphore = (
-            asyncio.Semaphore(_MAX_CONCURRENT_STOPS),
-            asyncio.Semaphore(_MAX_CONCURRENT_STOPS),
-        )
+        self._kills = CallBatcher[Any](partial(self._call_for_jobs, "kill"), _MAX_CONCURRENT_STOPS)
+        self._cleanups = CallBatcher[Any](partial(self._call_for_jobs, "clean_up"), _MAX_CONCURRENT_STOPS)
         self._upload_locks = WeakValueDictionary[str, asyncio.Lock]()
 
     async def read_active_record(self, host: str) -> FailoverHeartbeatRecord:
@@ -133,8 +132,7 @@ class RemoteTarget:
     async def kill(self, job: JobHandle, reason: Literal["cancelled", "revoked"]) -> None:
         # Record this first, because the job may be cleaned up before the response arrives.
         self._stop_reasons[job.ref] = reason
-        async with self._stop_semaphore:
-            await self._call_with_retry("kill", ref=job.ref, reason=reason)
+        await self._kills.run((job.ref, reason))
 
     async def list_jobs(self) -> Sequence[JobHandle]:
         found: list[JobHandle] = []
@@ -150,8 +148,12 @@ class RemoteTarget:
     async def clean_up(self, job: JobHandle) -> None:
         self._with_secrets.pop(job.ref, None)
         self._stop_reasons.pop(job.ref, None)
-        async with self._cleanup_semaphore:
-            await self._call_with_retry("clean_up", ref=job.ref)
+        await self._cleanups.run(job.ref)
+
+    async def _call_for_jobs(self, method: str, jobs: list[Any]) -> Sequence[str | None]:
+        errors = await self._call_with_retry(method, jobs=jobs)
+        with translate_protocol_errors():
+            return [None if error is None else str(error) for _, error in zip(jobs, errors, strict=True)]
 
     async def fill_from_cache(self, directory: PurePath, files: Sequence[JobFile]) -> Collection[str]:
         missing = await self._call_fenced("fill_from_cache", directory=str(directory), files=list(files))
@@ -239,9 +241,9 @@ class RemoteTarget:
                     with suppress(TaskFailedError, OSError):
                         await self._channel.call("start", **payload)
                 # Resend the stop requests too, or the helper would wait for a job that never started.
-                for ref, reason in list(self._stop_reasons.items()):
+                if self._stop_reasons:
                     with suppress(OSError):
-                        await self._channel.call("kill", ref=ref, reason=reason)
+                        await self._channel.call("kill", jobs=list(self._stop_reasons.items()))
             return self._channel
 
 

@@ -6,9 +6,10 @@ The jobs keep running after that, because runners and batch systems need neither
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,7 @@ from warrener.targets.base import JobHandle, JobPostponed
 from warrener.targets.host_checks import get_base_env
 from warrener.targets.local import LocalTarget
 from warrener.targets.output_reader import LocalOutputReader
+from warrener_plugins.hpc.batch.call_batcher import CallBatcher, run_in_one_thread
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
@@ -60,6 +62,7 @@ class _TargetRpcHandler:
         self, target: LocalTarget | BatchTarget, lease_dir: FailoverLeaseDirectory, files: JobFileCache
     ) -> None:
         self._target, self._lease_dir, self._files = target, lease_dir, files
+        self._removals = CallBatcher(run_in_one_thread, concurrency=2)
 
     async def read_active_record(self, host: str) -> Any:
         return await self._lease_dir.read_active_record(host)
@@ -100,8 +103,10 @@ class _TargetRpcHandler:
         states = await self._target.poll(handles, timeout_s)
         return [codec.encode_state(states[job.ref]) for job in handles]
 
-    async def kill(self, ref: list[Any], reason: Any) -> None:
-        await self._target.kill(JobHandle(codec.decode_ref(ref), ""), reason)
+    async def kill(self, jobs: list[Any]) -> Any:
+        return await _gather_errors(
+            self._target.kill(JobHandle(codec.decode_ref(ref), ""), reason) for ref, reason in jobs
+        )
 
     async def list_jobs(self, after: str) -> Any:
         """Return one page of the jobs on this host: the next ones whose directory names sort after `after`.
@@ -120,11 +125,14 @@ class _TargetRpcHandler:
                 break
         return page
 
-    async def clean_up(self, ref: list[Any]) -> None:
+    async def clean_up(self, jobs: list[Any]) -> Any:
+        return await _gather_errors(map(self._clean_up_job, jobs))
+
+    async def _clean_up_job(self, ref: list[Any]) -> None:
         await self._target.clean_up(JobHandle(codec.decode_ref(ref), ""))
         attempt = self._target.get_attempt_dir(codec.decode_ref(ref))
         if not await self._lease_dir.is_fenced_now():
-            await asyncio.to_thread(self._files.remove, attempt.parent.with_name("work") / attempt.name)
+            await self._removals.run(partial(self._files.remove, attempt.parent.with_name("work") / attempt.name))
 
     async def read(self, ref: list[Any], position: list[Any] | None, max_bytes: int) -> Any:
         reader = self._create_reader(ref, position)
@@ -170,3 +178,8 @@ class _TargetRpcHandler:
         if position is not None:
             reader.position = position
         return reader
+
+
+async def _gather_errors(calls: Iterable[Awaitable[None]]) -> list[str | None]:
+    """Await calls concurrently, and return the error message of each one, or `None` if it has succeeded."""
+    return [None if error is None else str(error) for error in await asyncio.gather(*calls, return_exceptions=True)]
