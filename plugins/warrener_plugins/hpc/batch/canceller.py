@@ -20,7 +20,7 @@ from warrener_plugins.hpc.batch.base import BatchJobStatus
 from warrener_plugins.hpc.batch.call_batcher import CallBatcher, run_in_one_thread
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache, filter_pending
 from warrener_plugins.hpc.batch.poller import BatchJobPoller, TrackedBatchAttempt
-from warrener_plugins.hpc.batch.status_files import try_block_start
+from warrener_plugins.hpc.batch.status_files import try_block_start, try_stop_unclaimed
 from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
 
 _MAX_WINDOWS: Final = 25
@@ -40,7 +40,7 @@ class BatchJobCanceller:
 
     async def stop(self, attempt: TrackedBatchAttempt, reason: str) -> None:
         """Record a stop request. Its job is cancelled in the background, together with those of other requests."""
-        await self._files.run(partial(write_stop_reason, attempt.directory, reason))
+        await self._files.run(partial(_record_stop, attempt, reason))
         if attempt.stop_requested_s is None:
             attempt.stop_requested_s = asyncio.get_running_loop().time()
         self._has_new_requests = True
@@ -93,6 +93,13 @@ class BatchJobCanceller:
     def _is_overdue(self, attempt: TrackedBatchAttempt) -> bool:
         since_s = attempt.stop_requested_s
         return since_s is not None and self._queue.polled_s - since_s > self._timeouts.stop_grace_s
+
+
+def _record_stop(attempt: TrackedBatchAttempt, reason: str) -> None:
+    if try_stop_unclaimed(attempt.directory):
+        attempt.is_blocked = True
+    else:
+        write_stop_reason(attempt.directory, reason)
 
 
 def _is_rejected(attempt: TrackedBatchAttempt) -> bool:

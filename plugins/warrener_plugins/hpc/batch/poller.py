@@ -194,7 +194,8 @@ class BatchJobPoller:
         if attempt is not None:
             self._unread.discard(attempt)
         self._by_name.pop(ref.file_name, None)
-        self._events.remove(ref.file_name)
+        if attempt is None or not attempt.is_blocked:
+            self._events.remove(ref.file_name)
 
     def clear_stale_events(self) -> None:
         self._events.clear_stale()

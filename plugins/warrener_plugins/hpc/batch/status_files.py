@@ -128,6 +128,18 @@ def try_block_start(directory: Path) -> bool:
     return not _read_owner(directory)
 
 
+def try_stop_unclaimed(directory: Path) -> bool:
+    """Block and stop an attempt that no job has claimed, and return whether that succeeded.
+
+    `owner` and `stop` become links to the empty file `unstarted`, which is much cheaper than creating them.
+    """
+    with contextlib.suppress(OSError), open_directory(directory) as dir_fd:
+        for name in ("owner", "stop"):
+            os.link("unstarted", name, src_dir_fd=dir_fd, dst_dir_fd=dir_fd, follow_symlinks=False)
+        return True
+    return False
+
+
 def save_verdict(directory: Path, verdict: JobFinished | JobLost) -> JobFinished | JobLost:
     """Save an attempt's inferred final state unless one is already saved, and return the one that applies.
 
