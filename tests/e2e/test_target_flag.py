@@ -226,7 +226,8 @@ if __name__ == "__main__":
 
 def test_python_tasks_run_on_a_cluster_without_warrener(project: Project) -> None:
     (project.directory / "flow.py").write_text(FLOW)
-    assert "size 2000001" in project.run("python", "flow.py")
+    (project.remote_home / "python3").symlink_to("/bin/false")  # On many clusters, only python3.11 is usable.
+    assert "size 2000001" in project.run("python", "flow.py", WARRENER_TARGET_INIT="PATH=~:$PATH")
 
 
 def test_unusable_target_is_reported_before_a_run_starts(project: Project) -> None:

@@ -6,6 +6,7 @@ The jobs keep running after that, because runners and batch systems need neither
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import replace
@@ -31,6 +32,8 @@ from warrener_plugins.hpc.remote import codec
 from warrener_plugins.hpc.remote.file_cache import DEFAULT_CACHE_BYTES, JobFileCache, read_file_chunk
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
 
+_FUNCTION_VARIABLE = "WARRENER_CALL_0"
+"""Marks a job that calls a Python function. See `warrener.sdk.job`."""
 _PAGE_CHARACTERS = 4 * 1024 * 1024
 
 
@@ -80,7 +83,10 @@ class _TargetRpcHandler:
     async def start(self, ref: list[Any], job: dict[str, Any], metadata: bytes) -> Any:
         parsed_job = codec.decode_job(job)
         if isinstance(self._target, LocalTarget):
-            parsed_job = replace(parsed_job, env={**get_base_env(), **parsed_job.env})
+            parsed_job = replace(parsed_job, env={**get_base_env(inherit_all=True), **parsed_job.env})
+        if _FUNCTION_VARIABLE in parsed_job.env and parsed_job.argv[0] == "python3" and parsed_job.container is None:
+            # This is `python3`, unless that is too old.
+            parsed_job = replace(parsed_job, argv=(sys.executable, *parsed_job.argv[1:]))
         if parsed_job.directory == self._create_tracker(codec.decode_ref(ref)).job_dir:
             await asyncio.to_thread(self._record_inputs, codec.decode_ref(ref))
         result = await self._target.start(codec.decode_ref(ref), parsed_job, metadata=metadata)
