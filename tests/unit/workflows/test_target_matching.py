@@ -335,3 +335,13 @@ def test_target_of_run_applies_only_to_jobs_that_name_none(config, fields, own, 
 )
 def test_mistaken_batch_option_is_explained(options, advice):
     assert advice in get_problems({"argv": ["a"], "options": options})[0]
+
+
+def test_job_overrides_default_options_one_by_one():
+    defaults = {"options": {"account": "lab", "partition": "short", "exclusive": True}}
+    tasks = {"a": {"argv": ["a"]}, "b": {"argv": ["b"], "options": {"partition": "long", "exclusive": False}}}
+    definition = WorkflowDefinition.parse({"workflow": "w", "defaults": defaults, "tasks": tasks})
+    assert [task.spec["options"] for task in definition.plan({}, run=RunAttributes("0" * 16, "me")).tasks] == [
+        {"account": "lab", "partition": "short", "exclusive": ""},
+        {"account": "lab", "partition": "long"},
+    ]

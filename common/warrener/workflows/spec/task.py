@@ -64,6 +64,7 @@ from warrener.workflows.spec.params import ParamDeclarations
 from warrener.workflows.spec.placement import AffinitySpec, PreferenceList, RequirementList, SpreadSpec
 from warrener.workflows.spec.software import SoftwareSpec
 from warrener.workflows.spec.task_kinds import (
+    BatchOptions,
     EnvironmentTaskSpec,
     FunctionCallSpec,
     JobSpec,
@@ -202,6 +203,8 @@ class WorkflowDefaultsSpec(SoftwareSpec, TaskDefaultsSpec):
     """`false` turns caching off. `true`, or options without `key`, cache every job and call that can be cached."""
     resources: Annotated[ResourcesSpec | None, BeforeValidator(drop_auto_memory)] = None
     """The resources of every job. A job's own `resources` override them one by one."""
+    options: BatchOptions = Field(default={})
+    """The batch system options of every job. A job's own `options` override them one by one."""
 
     @field_validator("cache")
     @classmethod
@@ -426,7 +429,7 @@ def apply_inheritance(
 
     defaults = {
         name: outer_defaults[name]
-        for name in (*_WORKER_FIELDS, *_DEFAULTS_ONLY_FIELDS, "cache", "resources")
+        for name in (*_WORKER_FIELDS, *_DEFAULTS_ONLY_FIELDS, "cache", "resources", "options")
         if name in outer_defaults
     }
     defaults |= {name: task[name] for name in _WORKER_FIELDS if name in task}
@@ -498,13 +501,14 @@ def find_unsupported_fields(task: TaskFieldsSpec, raw_fields: Mapping[str, Json]
 
 
 def merge_defaults(defaults: Mapping[str, Json], fields: Mapping[str, Json]) -> dict[str, Json]:
-    """Return `fields` with the defaults applied. Those for `retry` and `resources` are merged field by field."""
+    """Return `fields` with the defaults applied. `retry`, `resources` and `options` are merged field by field."""
     merged = {**defaults, **fields}
     default_retry, task_retry = (_normalize_retry(part.get("retry")) for part in (defaults, fields))
     if default_retry is not None and task_retry is not None:
         merged["retry"] = {**default_retry, **task_retry}
-    if all(isinstance(part.get("resources"), dict) for part in (defaults, fields)):
-        merged["resources"] = defaults["resources"] | fields["resources"]
+    for name in ("resources", "options"):
+        if all(isinstance(part.get(name), dict) for part in (defaults, fields)):
+            merged[name] = defaults[name] | fields[name]
     return merged
 
 

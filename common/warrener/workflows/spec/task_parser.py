@@ -313,6 +313,8 @@ class TaskParser:
         spec_parser = TaskKindSpecParser(self.raw_tasks, self.problems)
         is_short = is_short_form(self.raw_tasks[name])
         spec_path = path if is_short or kind is None else (*path, kind.value)
+        if kind is TaskKind.JOB and self.defaults.get("options") and isinstance(fields[kind], dict):
+            fields = {**fields, kind.value: merge_defaults({"options": self.defaults["options"]}, fields[kind])}
         fields, has_auto_memory = self._apply_resource_defaults(fields) if kind is TaskKind.JOB else (fields, False)
         spec = spec_parser.parse(kind, fields[kind], spec_path) if kind else None
         if task is None or kind is None or spec is None:
@@ -418,7 +420,7 @@ class TaskParser:
         """Validate the fields that all kinds of tasks share, except `needs`. The result is cached."""
         common_fields = {name: value for name, value in fields.items() if name != "needs" and name not in KIND_FIELDS}
         text = repr(common_fields)
-        defaults = {name: value for name, value in self.defaults.items() if name != "resources"}
+        defaults = {name: value for name, value in self.defaults.items() if name not in ("resources", "options")}
         validated = self._fields_cache.get(text) or validate_model(
             TaskFieldsSpec, merge_defaults(defaults, common_fields), path, self.problems, _JOB_ONLY_FIELDS
         )
