@@ -145,7 +145,8 @@ class RunnerPool:
             pid = os.posix_spawn(
                 sys.executable,
                 [sys.executable, "-I", "-S", str(FORK_SERVER_SCRIPT), str(self._attempts)],
-                {},  # Pass no environment variables, because the worker's may contain passwords.
+                # A Python from a module needs this variable. The worker's others may contain passwords.
+                {name: os.environ[name] for name in os.environ.keys() & {"LD_LIBRARY_PATH"}},
                 file_actions=[
                     (os.POSIX_SPAWN_DUP2, child_socket.fileno(), 0),
                     (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
