@@ -87,6 +87,7 @@ def project(slurm: SlurmServer) -> Iterator[Project]:
         project.kill_server()
         sshd.stop()
         print(*project.read_lines(".warrener/server.log"), sep="\n")  # noqa: T201
+    assert not any(line.startswith("Traceback") for line in project.read_lines(".warrener/server.log"))
 
 
 @pytest.mark.samtools

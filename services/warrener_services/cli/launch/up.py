@@ -182,8 +182,8 @@ def run_embedded(claim: ServerClaim, control: ControlServer, state: Path, projec
 def _stop_local_jobs(settings: Settings) -> None:
     """Stop the jobs on this machine. Those in Slurm use the same directory on a login node, and must continue."""
     from warrener.targets.local import stop_all_jobs
-    from warrener.targets.provider import get_served_targets
     from warrener.worker.startup import get_site, get_worker_name
+    from warrener.worker.targets import get_served_targets
     from warrener_services.job_submission.executor import is_owned_by
 
     worker = get_worker_name(settings, TaskKind.JOB, get_served_targets(settings))
