@@ -1,0 +1,192 @@
+"""The `env_setup` executor on this host and behind SSH, with real installers and locally made packages."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import io
+import json
+import os
+import shutil
+import subprocess
+import tarfile
+import zipfile
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.integration.test_env_setup import assignment
+from tests.integration.test_pip_builder import is_gone, package
+from tests.support.ssh import cut_connections, make_ssh_settings
+from tests.support.waiting import wait_until
+from warrener.config.settings import Settings
+from warrener.core.errors import TaskFailedError
+from warrener.fs.cleanup_policy import SiteCleanupPolicy, select_removals
+from warrener.messages.control import RunCompletionStatus
+from warrener.targets.provider import TargetProvider
+from warrener.worker.targets import create_provider
+from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput
+from warrener_services.env_setup.executor import EnvironmentTaskExecutor
+from warrener_services.job_submission.job_builder import activate_environment
+
+pytestmark = pytest.mark.timeout(300)
+
+
+@pytest.fixture
+def local(tmp_path: Path) -> TargetProvider:
+    return create_provider(Settings(site_root=tmp_path / "a site"))
+
+
+@pytest.fixture
+async def remote(tmp_path: Path, sshd: Any) -> AsyncIterator[TargetProvider]:
+    async with create_provider(make_ssh_settings(tmp_path, sshd, venv_installer="pip")) as provider:
+        yield provider
+
+
+async def build(provider: TargetProvider, **spec: Any) -> Any:
+    return await EnvironmentTaskExecutor(provider).execute(assignment(provider.site, spec, []))
+
+
+def run_in(built: Any, script: str) -> str:
+    argv = activate_environment(EnvironmentTaskOutput(**built), ["sh", "-c", script])
+    done = subprocess.run(argv, env={"PATH": "/bin"}, capture_output=True, text=True, check=False)
+    return (done.stdout + done.stderr).strip()
+
+
+def release_wheel(directory: Path, version: int) -> dict[str, Any]:
+    """Add a version of the package `tool` to a directory, and return a request for the newest one."""
+    info = f"tool-{version}.dist-info"
+    with zipfile.ZipFile(directory / f"tool-{version}-py3-none-any.whl", "w") as wheel:
+        wheel.writestr("tool.py", f"print({version})")
+        wheel.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: tool\nVersion: {version}\n")
+        wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        wheel.writestr(f"{info}/RECORD", "")
+    return {"pip": {"text": f"--no-index\n--find-links {directory}\ntool\n"}}
+
+
+def release_conda_package(channel: Path, version: int) -> dict[str, Any]:
+    """Do the same for a conda channel. The package's activation script sets the variable `TOOL`."""
+    record = {"name": "tool", "version": str(version), "build": "0", "build_number": 0, "subdir": "noarch"}
+    script, path = "etc/conda/activate.d/tool.sh", channel / f"noarch/tool-{version}-0.tar.bz2"
+    path.parent.mkdir(exist_ok=True)
+    with tarfile.open(path, "w:bz2") as archive:
+        for name, text in {"info/index.json": json.dumps(record), "info/files": script, script: f"export TOOL={version}"}.items():
+            entry = tarfile.TarInfo(name)
+            entry.size = len(text)
+            archive.addfile(entry, io.BytesIO(text.encode()))
+    index = path.with_name("repodata.json")
+    packages = json.loads(index.read_text())["packages"] if index.exists() else {}
+    packages[path.name] = record | {"sha256": hashlib.sha256(path.read_bytes()).hexdigest()}
+    index.write_text(json.dumps({"packages": packages}))
+    return {"conda": {"channels": [channel.as_uri()], "dependencies": ["tool"]}}
+
+
+async def test_200_requests_on_two_sites_build_twice(local: TargetProvider, remote: TargetProvider, tmp_path: Path) -> None:
+    spec = release_wheel(tmp_path, 1)
+    results = await asyncio.gather(*(build(provider, **spec) for provider in (local, remote) * 100))
+    built = [result for result in results if not result["reused"]]
+    assert [run_in(result, "python -m tool") for result in built] == ["1", "1"]
+    assert len({result["path"] for result in results}) == 2
+    assert len({result["digest"] for result in results}) == 1
+
+
+@pytest.mark.parametrize(("release", "script"), [(release_wheel, "python -m tool"), (release_conda_package, "echo $TOOL")])
+async def test_removed_environment_is_rebuilt_and_a_resumed_run_keeps_its_versions(
+    local: TargetProvider, tmp_path: Path, release: Any, script: str
+) -> None:
+    first = await build(local, **release(tmp_path, 1))
+    spec = release(tmp_path, 2)
+    assert await build(local, **spec, pinned=first["packages"]) == first | {"reused": True}
+    shutil.rmtree(first["path"])
+    assert "`warrener rerun` rebuilds it" in run_in(first, script)
+    new = await build(local, **spec)
+    assert "`warrener rerun` rebuilds it" in run_in(first, script)  # The directory now has other packages.
+    resumed = await build(local, **spec, pinned=first["packages"])
+    assert (run_in(resumed, script), run_in(new, script)) == ("1", "2")
+    assert first["digest"] == resumed["digest"] != new["digest"]
+
+
+async def test_conda_lock_file_is_verified_and_equals_the_solved_environment(local: TargetProvider, tmp_path: Path) -> None:
+    solved = await build(local, **release_conda_package(tmp_path, 1))
+    (path,) = tmp_path.glob("noarch/*.bz2")
+    lock = f"@EXPLICIT\n{path.as_uri()}#"
+    locked = await build(local, conda={"lock": lock + hashlib.sha256(path.read_bytes()).hexdigest()})
+    assert (locked["digest"], run_in(locked, 'echo "$TOOL $CONDA_PREFIX"')) == (solved["digest"], f"1 {locked['path']}")
+    assert set(run_in(locked, 'echo "$PATH"').split(":")) == {f"{locked['path']}/bin", "/bin"}
+    with pytest.raises(TaskFailedError, match="does not have the checksum"):
+        await build(local, conda={"lock": lock + "0" * 32})
+
+
+async def test_pylock_gives_the_same_packages_with_uv_and_pip(local: TargetProvider, remote: TargetProvider, tmp_path: Path) -> None:
+    release_wheel(tmp_path, 1)
+    (wheel,) = tmp_path.glob("*.whl")
+    text = (
+        'lock-version = "1.0"\ncreated-by = "test"\n[[packages]]\nname = "tool"\nversion = "1"\n[[packages.wheels]]\n'
+        f'url = "{wheel.as_uri()}"\nhashes.sha256 = "{hashlib.sha256(wheel.read_bytes()).hexdigest()}"\n'
+    )
+    for provider in (local, remote):
+        assert (await build(provider, pip={"text": text}))["packages"][1:] == ["tool==1"]
+
+
+async def test_unsolvable_environment_quotes_the_solver(local: TargetProvider, tmp_path: Path) -> None:
+    conda = release_conda_package(tmp_path, 1)["conda"] | {"dependencies": ["tool=2"]}
+    with pytest.raises(TaskFailedError, match=r"(?s)No candidates were found for tool 2.*Check the names"):
+        await build(local, conda=conda)
+
+
+async def test_full_disk_quotes_the_installer_and_frees_the_space(small_disk: Path) -> None:
+    with pytest.raises(TaskFailedError, match=r"(?s)uv ended.*No space left on device.*your quota is full"):
+        await build(create_provider(Settings(site_root=small_disk)), pip=["pygments"])
+    assert [*small_disk.glob("envs/[!.]*")] == []
+
+
+async def test_build_runs_after_the_init_lines(local: TargetProvider, tmp_path: Path) -> None:
+    release_wheel(tmp_path, 1)
+    built = await build(local, pip=["tool"], init=["echo Welcome", f"export PIP_NO_INDEX=1 PIP_FIND_LINKS={tmp_path}"])
+    assert run_in(built, "python -m tool") == "1"
+
+
+async def test_interrupted_remote_build_is_stopped_and_never_used(remote: Any, tmp_path: Path) -> None:
+    pids, gate = tmp_path / "pids", tmp_path / "gate"
+    pids.touch()
+    requirement = package(
+        tmp_path / "slow",
+        f"import time\nprint(os.getpid(), file=open({str(pids)!r}, 'a'), flush=True)\n"
+        f"os.path.exists({str(gate)!r}) or time.sleep(300)",
+    )
+
+    async def start(count: int) -> tuple[asyncio.Task[Any], int]:
+        building = asyncio.create_task(build(remote, pip=[requirement]))
+        await wait_until(lambda: len(pids.read_text().split()) == count, timeout_s=120)
+        return building, int(pids.read_text().split()[-1])
+
+    building, pid = await start(1)
+    building.cancel()
+    await asyncio.wait([building])
+    assert is_gone(pid)
+    assert [*tmp_path.glob("there/envs/[!.]*")] == []
+
+    building, pid = await start(2)
+    (directory,) = tmp_path.glob("there/envs/[!.]*")
+    (directory / "partial").touch()
+    await cut_connections(remote._pool)
+    gate.touch()
+    assert run_in(await building, "python -c 'import slow; print(slow.x)'") == "1"
+    assert is_gone(pid)
+    assert not (directory / "partial").exists()
+
+
+async def test_remote_environment_is_removed_only_after_its_runs_have_finished(remote: TargetProvider) -> None:
+    path, loop = Path((await build(remote))["path"]), asyncio.get_running_loop()
+    policy = SiteCleanupPolicy(older_than_s=0)
+    for ago_s in (None, 1000):
+        async with remote.open_cleaner(
+            lambda runs, ago_s=ago_s: {run: RunCompletionStatus(run=run, finished_ago_s=ago_s) for run in runs},
+            lambda query: asyncio.run_coroutine_threadsafe(query, loop).result(),
+        ) as cleaner:
+            removals = select_removals(await asyncio.to_thread(cleaner.scan, policy), policy, 0)
+            await asyncio.to_thread(cleaner.remove, removals)
+        assert path.exists() is (ago_s is None)
+    assert not (await build(remote))["reused"]

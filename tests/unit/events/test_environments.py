@@ -1,0 +1,143 @@
+"""How jobs wait for the generated tasks that build their environments, also when a run fails or is resumed."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.support.events_harness import EventsHarness
+from tests.support.scheduler_harness import FakeWorker, call, finish_call, make_job_worker
+from warrener.core.task_kinds import TaskKind
+from warrener.messages.dispatches import Dispatch
+from warrener.messages.reports import AttemptOutcome
+from warrener.scheduling.joins import JoinMode
+
+BUILT = {"path": "/first", "digest": "d", "packages": ["six==1.16.0"]}
+JOB = {"argv": ["true"], "pip": ["six"]}
+
+
+@pytest.fixture
+def harness(events_harness: EventsHarness) -> EventsHarness:
+    events_harness.add_workers(make_job_worker("jobs", slots=8), FakeWorker("builder", TaskKind.ENV))
+    return events_harness
+
+
+def list_active(harness: EventsHarness, kind: str) -> list[Dispatch]:
+    harness.advance_and_settle(seconds=1)
+    return [dispatch for dispatch in harness.list_in_flight() if dispatch.task_kind == kind]
+
+
+def finish(harness: EventsHarness, kind: str, name: str = "", **report: Any) -> list[Dispatch]:
+    """Finish the active attempts of a kind whose names start with `name`, and return them."""
+    outcome = AttemptOutcome.FAILED if "cause" in report else AttemptOutcome.SUCCEEDED
+    worker = next(worker for worker in harness.workers.values() if worker.kind == kind)
+    active = [dispatch for dispatch in list_active(harness, kind) if dispatch.task_name.startswith(name)]
+    for dispatch in active:
+        harness.deliver(worker.report(dispatch if dispatch.token else harness.grant(worker, dispatch), outcome, **report))
+    harness.settle()
+    return active
+
+
+@pytest.mark.parametrize("join", JoinMode)
+@pytest.mark.parametrize("is_built_first", [True, False])
+def test_environment_never_changes_whether_a_job_runs(harness: EventsHarness, join: str, *, is_built_first: bool) -> None:
+    tasks = {"good": call(), "bad": call(), "off": call(when=False)}
+    cases = [[], ["good"], ["bad"], ["off"], ["good", "off"], ["good", "bad"]]
+    for n, needs in enumerate(cases):
+        tasks[f"with{n}"] = JOB | {"needs": needs, "join": join}
+        tasks[f"without{n}"] = tasks[f"with{n}"] | {"pip": False}
+    run = harness.start_run(tasks)
+    if is_built_first:
+        finish(harness, "env", output=BUILT)
+    finish(harness, "call", "good")
+    finish(harness, "call", "bad", cause="error")
+    finish(harness, "env", output=BUILT)
+    for dispatch in finish(harness, "job") + finish(harness, "job"):
+        assert ("environment" in dispatch.body) != dispatch.task_name.startswith("without")
+    states = harness.get_states(run)
+    assert harness.get_run(run).is_finished
+    assert [states[f"with{n}"] for n in range(len(cases))] == [states[f"without{n}"] for n in range(len(cases))]
+
+
+def test_failed_build_fails_only_the_jobs_that_would_run(harness: EventsHarness) -> None:
+    tasks = {
+        "a": JOB,
+        "off": JOB | {"when": False},
+        "unused": JOB | {"when": "params.gpu", "pip": ["torch"]},
+        "handler": call(needs=[{"task": "a", "on": "failed"}], handles_failure=True),
+    }
+    run = harness.start_run(tasks, top={"params": {"gpu": False}})
+    assert len(finish(harness, "env", cause="env", message="no such package")) == 1
+    finish(harness, "call")
+    assert (harness.get_task(run).cause, harness.get_task(run).message) == ("env", "no such package")
+    assert (harness.get_states(run)["off"], harness.get_run(run).state) == ("skipped", "succeeded")
+
+
+def test_resumed_run_rebuilds_the_same_packages_and_keeps_its_results(harness: EventsHarness) -> None:
+    run = harness.start_run({"done": JOB, "each": JOB | {"for_each": [0, 1]}, "other": JOB | {"pip": []}})
+    finish(harness, "env", output=BUILT)
+    finish(harness, "job", "each[1]", cause="exit", exit_code=1)
+    finish(harness, "job")
+    for report in ({"cause": "env", "message": "no network"}, {"output": BUILT | {"path": "/second"}}):
+        assert list_active(harness, "job") == []
+        assert harness.get_run(run).state == "failed"
+        harness.send_command(run, "retry")
+        assert list_active(harness, "job") == []
+        (build,) = finish(harness, "env", **report)
+        assert build.body["pinned"] == BUILT["packages"]
+    (job,) = finish(harness, "job")
+    assert (job.task_name, job.body["environment"]["path"]) == ("each[1]", "/second")
+    assert harness.get_run(run).state == "succeeded"
+
+
+def test_second_build_in_an_active_run_does_not_release_other_jobs_early(harness: EventsHarness) -> None:
+    run = harness.start_run({"a": JOB, "slow": call(), "later": JOB | {"needs": ["slow"]}})
+    finish(harness, "env", cause="env")
+    harness.send_command(run, "rerun", tasks=["a"])
+    finish(harness, "env", output=BUILT)
+    assert [job.task_name for job in finish(harness, "job")] == ["a"]
+    finish(harness, "call")
+    assert [job.task_name for job in finish(harness, "job")] == ["later"]
+
+
+def test_generated_job_gets_an_environment_that_was_not_needed_before(harness: EventsHarness) -> None:
+    run = harness.start_run({"off": JOB | {"when": False}, "more": call(generates_tasks=True)})
+    finish(harness, "call", output={"tasks": {"same": JOB, "new": JOB | {"pip": []}}})
+    assert len(finish(harness, "env", output=BUILT)) == 2
+    finish(harness, "job")
+    assert harness.get_run(run).state == "succeeded"
+
+
+def test_cleanup_and_finally_jobs_get_their_environment_after_a_cancellation(harness: EventsHarness) -> None:
+    tasks = {"make": call(), "use": JOB | {"needs": ["make"]}, "undo": JOB | {"cleanup": {"of": "make"}}, "last": JOB}
+    run = harness.start_run(tasks, top={"finally": ["last"]})
+    finish(harness, "call")
+    harness.send_command(run, "cancel")
+    for name in ("undo", "last"):
+        finish(harness, "env", output=BUILT)
+        assert [job.task_name for job in finish(harness, "job")] == [name]
+    assert harness.get_run(run).state == "cancelled"
+
+
+def test_cache_key_has_the_packages_but_neither_the_path_nor_the_request(harness: EventsHarness) -> None:
+    def count_jobs(request: str, **built: str) -> int:
+        harness.start_run({"a": JOB | {"pip": [request], "cache": True}})
+        finish(harness, "env", output=BUILT | built)
+        return len(finish(harness, "job"))
+
+    assert [count_jobs("six"), count_jobs("six>1", path="/other"), count_jobs("six", digest="newer")] == [1, 0, 1]
+
+
+def test_sub_workflow_inherits_the_rendered_default(harness: EventsHarness) -> None:
+    inner = {"tasks": {"a": {"argv": ["true"]}}}
+    top = {
+        "params": {"version": "1.16"},
+        "defaults": {"pip": ["six=={{ params.version }}"]},
+        "workflows": {"plain": inner, "own": inner | {"defaults": {"conda": ["jq"]}}, "off": inner | {"defaults": {"pip": False}}},
+    }
+    harness.start_run({name: {"workflow": name} for name in top["workflows"]}, top=top)
+    assert {build.workflow: build.body for build in list_active(harness, "env")} == {
+        "plain": {"pip": {"packages": ["six==1.16"]}},
+        "own": {"conda": {"dependencies": ["jq"]}},
+    }
