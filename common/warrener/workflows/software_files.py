@@ -81,6 +81,8 @@ class SoftwareFileInliner:
         if not isinstance(fields, dict) or not isinstance(name := fields.get("file"), str):
             return value
         text = self._read(name)
+        if name.endswith((".yml", ".yaml")) or "@EXPLICIT" in text:
+            raise UnreadableFileError(f"this file lists conda packages; write conda: {name}")
         content = {"text": text} if name.endswith(".toml") else self._expand_requirements(text, name)
         return {field: value for field, value in fields.items() if field != "file"} | content
 

@@ -59,9 +59,16 @@ async def get_or_build(
         return await get_or_build(builder, exact, host)
     if not is_ready:
         found["packages"] = sorted(await plan.install(EnvironmentBuildContext(host, directory)))
+        await EnvironmentBuildContext(host, directory).write_file(_get_stamp(found["packages"]), "")
         await host.call("publish", path=found["path"], key=key, packages=found["packages"])
     python = directory / plan.python if plan.python else None
-    return BuiltEnvironment(directory, found["packages"], python, plan.details, is_ready)
+    details = {**plan.details, "stamp": _get_stamp(found["packages"])}
+    return BuiltEnvironment(directory, found["packages"], python, details, is_ready)
+
+
+def _get_stamp(packages: Sequence[str]) -> str:
+    """Return the name of a file by which a job notices that another run has rebuilt the directory differently."""
+    return f".stamp-{_hash(packages)[:16]}"
 
 
 async def _acquire(host: EnvironmentHost, key: str, plan: EnvironmentBuildPlan) -> dict[str, Any]:

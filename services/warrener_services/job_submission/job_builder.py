@@ -56,6 +56,7 @@ def activate_environment(environment: EnvironmentTaskOutput | None, argv: Sequen
     )
     lines = [
         f'warrener_command=("$@") warrener_markers=({path}/{COMPLETE_MARKER}*); set --',
+        f"[ -e {path}/{shlex.quote(environment.details.get('stamp', ''))} ] &&",
         f'[ -e "$warrener_markers" ] && [ -x {shlex.quote(environment.python or environment.path)} ] ||',
         f"  {{ echo {shlex.quote(message)} >&2; exit {SETUP_FAILED_EXIT_CODE}; }}",
         f'export PATH={path}/bin:"$PATH" PYTHONNOUSERSITE=1; unset PYTHONHOME VIRTUAL_ENV',

@@ -12,7 +12,7 @@ from datetime import timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
-from warrener.core.json_utils import dump_json
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import GENERATED_TASK_PREFIX, TaskKind, is_environment_task
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
 from warrener.db.rows.runs import RunRow
@@ -75,8 +75,14 @@ def prepare_environments_for_rerun(
         jobs += [row for row in rows.values() if row.policy.has_temporary_outputs]  # They may have to run again.
     stale.intersection_update(map(_get_environment_number, jobs))
     for row in map(rows.__getitem__, stale):
-        if isinstance(output := json.loads(row.output or "null"), dict) and "packages" in output:
-            spec = row.parse_spec()
-            (spec["template"] if row.templated else spec)["pinned"] = output["packages"]
-            tick.tasks.replace_spec(row, dump_json(spec), templated=row.templated)
+        tick.tasks.replace_spec(row, dump_json(_build_pinned_spec(row)), templated=row.templated)
     return stale
+
+
+def _build_pinned_spec(builder: TaskRow) -> dict[str, Json]:
+    """Return the spec with which an env task provides the packages of its last result again."""
+    spec = builder.parse_spec()
+    spec.pop("when", None)  # It does not cover the jobs that have been added since.
+    if isinstance(output := json.loads(builder.output or "null"), dict) and "packages" in output:
+        (spec["template"] if builder.templated else spec)["pinned"] = output["packages"]
+    return spec

@@ -398,7 +398,8 @@ def reopen_tasks(
     _restore_unresolved_specs(tick, run, [rows[n] for n in sorted(downstream) if not rows[n].templated], numbers)
     mark_reopened_tasks(run, (rows[n] for n in rerun - overrides.keys()))
     _reset_resume_points(tick, graph, rerun, discarded)
-    rerun |= prepare_environments_for_rerun(tick, run, rows, rerun - overrides.keys() - dropped_items)
+    builders = prepare_environments_for_rerun(tick, run, rows, rerun - overrides.keys() - dropped_items)
+    rerun |= builders | {n for need, n, _ in needs if need in builders and is_joining(rows[n])}
     _remove_from_run_counts(run, rows, rerun)
     _reactivate_run(tick, run)
     if not keeps_outcome:

@@ -14,7 +14,7 @@ from warrener.environments.base import EnvironmentRequest
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.plan import RunAttributes, RunPlan
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
-from warrener.workflows.targets_config import TargetsConfig, apply_targets
+from warrener.workflows.targets_config import parse_targets_config, apply_targets
 
 FILES = {
     "envs/requirements.txt": "# comment\n-r base.txt\nb  # why\n-c limits.txt\n",
@@ -54,7 +54,7 @@ def test_conda_environment_of_a_function_gets_python(tmp_path: Path) -> None:
 def test_there_is_one_task_for_each_place_with_the_account_and_setup_of_its_jobs(tmp_path: Path) -> None:
     planned = plan(tmp_path, *[{}, {"site": "west"}, {"target": "hpc"}] * 3, defaults={"pip": ["a"]})
     hpc = {"init": ["setup"], "account": "per owner", "trust_owners": True, "accounts": {"ada": "ada42"}}
-    tasks = apply_targets(planned, TargetsConfig.parse({"targets": {"hpc": hpc}})).tasks
+    tasks = apply_targets(planned, parse_targets_config({"targets": {"hpc": hpc}})).tasks
     assert [task.needs for task in tasks[:9]] == [(9,), (10,), (11,)] * 3
     assert [(task.scheduling_key.task_queue, task.scheduling_key.site, task.spec.get("init")) for task in tasks[9:]] == [
         ("env", "", None), ("env", "west", None), ("env.hpc--ada42", "", ["setup"]),
