@@ -6,7 +6,6 @@ import asyncio
 import hashlib
 import io
 import json
-import os
 import shutil
 import subprocess
 import tarfile
@@ -72,7 +71,11 @@ def release_conda_package(channel: Path, version: int) -> dict[str, Any]:
     script, path = "etc/conda/activate.d/tool.sh", channel / f"noarch/tool-{version}-0.tar.bz2"
     path.parent.mkdir(exist_ok=True)
     with tarfile.open(path, "w:bz2") as archive:
-        for name, text in {"info/index.json": json.dumps(record), "info/files": script, script: f"export TOOL={version}"}.items():
+        for name, text in {
+            "info/index.json": json.dumps(record),
+            "info/files": script,
+            script: f"export TOOL={version}",
+        }.items():
             entry = tarfile.TarInfo(name)
             entry.size = len(text)
             archive.addfile(entry, io.BytesIO(text.encode()))
@@ -83,7 +86,9 @@ def release_conda_package(channel: Path, version: int) -> dict[str, Any]:
     return {"conda": {"channels": [channel.as_uri()], "dependencies": ["tool"]}}
 
 
-async def test_200_requests_on_two_sites_build_twice(local: TargetProvider, remote: TargetProvider, tmp_path: Path) -> None:
+async def test_200_requests_on_two_sites_build_twice(
+    local: TargetProvider, remote: TargetProvider, tmp_path: Path
+) -> None:
     spec = release_wheel(tmp_path, 1)
     results = await asyncio.gather(*(build(provider, **spec) for provider in (local, remote) * 100))
     built = [result for result in results if not result["reused"]]
@@ -92,7 +97,9 @@ async def test_200_requests_on_two_sites_build_twice(local: TargetProvider, remo
     assert len({result["digest"] for result in results}) == 1
 
 
-@pytest.mark.parametrize(("release", "script"), [(release_wheel, "python -m tool"), (release_conda_package, "echo $TOOL")])
+@pytest.mark.parametrize(
+    ("release", "script"), [(release_wheel, "python -m tool"), (release_conda_package, "echo $TOOL")]
+)
 async def test_removed_environment_is_rebuilt_and_a_resumed_run_keeps_its_versions(
     local: TargetProvider, tmp_path: Path, release: Any, script: str
 ) -> None:
@@ -100,15 +107,17 @@ async def test_removed_environment_is_rebuilt_and_a_resumed_run_keeps_its_versio
     spec = release(tmp_path, 2)
     assert await build(local, **spec, pinned=first["packages"]) == first | {"reused": True}
     shutil.rmtree(first["path"])
-    assert "`warrener rerun` rebuilds it" in run_in(first, script)
+    assert "is not on this host" in run_in(first, script)
     new = await build(local, **spec)
-    assert "`warrener rerun` rebuilds it" in run_in(first, script)  # The directory now has other packages.
+    assert "is not on this host" in run_in(first, script)  # The directory now has other packages.
     resumed = await build(local, **spec, pinned=first["packages"])
     assert (run_in(resumed, script), run_in(new, script)) == ("1", "2")
     assert first["digest"] == resumed["digest"] != new["digest"]
 
 
-async def test_conda_lock_file_is_verified_and_equals_the_solved_environment(local: TargetProvider, tmp_path: Path) -> None:
+async def test_conda_lock_file_is_verified_and_equals_the_solved_environment(
+    local: TargetProvider, tmp_path: Path
+) -> None:
     solved = await build(local, **release_conda_package(tmp_path, 1))
     (path,) = tmp_path.glob("noarch/*.bz2")
     lock = f"@EXPLICIT\n{path.as_uri()}#"
@@ -119,7 +128,9 @@ async def test_conda_lock_file_is_verified_and_equals_the_solved_environment(loc
         await build(local, conda={"lock": lock + "0" * 32})
 
 
-async def test_pylock_gives_the_same_packages_with_uv_and_pip(local: TargetProvider, remote: TargetProvider, tmp_path: Path) -> None:
+async def test_pylock_gives_the_same_packages_with_uv_and_pip(
+    local: TargetProvider, remote: TargetProvider, tmp_path: Path
+) -> None:
     release_wheel(tmp_path, 1)
     (wheel,) = tmp_path.glob("*.whl")
     text = (

@@ -28,6 +28,7 @@ from warrener.targets.base import (
 from warrener.targets.shell_setup import SETUP_ERROR_PREFIX, SETUP_FAILED_EXIT_CODE, wrap_with_setup
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput, JobSpec, TargetSetupSpec
 
+MISSING_ENVIRONMENT_MESSAGE = "the job's environment is not on this host"
 CHECKPOINTS_DIR = ".checkpoints"
 """The subdirectory of the run directory in which jobs save their state, under `<task number>/<first attempt>`."""
 
@@ -51,8 +52,8 @@ def activate_environment(environment: EnvironmentTaskOutput | None, argv: Sequen
         return argv
     path = shlex.quote(environment.path)
     message = (
-        f"{SETUP_ERROR_PREFIX}the job's environment {environment.path} or its Python is not on this host; if it was "
-        "removed, `warrener rerun` rebuilds it; otherwise check that this host shares them with the one that built it"
+        f"{SETUP_ERROR_PREFIX}{MISSING_ENVIRONMENT_MESSAGE}: {environment.path}; unless it was removed, check that the "
+        "env_setup worker has the job's target, and that this host shares that directory and its Python"
     )
     lines = [
         f'warrener_command=("$@") warrener_markers=({path}/{COMPLETE_MARKER}*); set --',

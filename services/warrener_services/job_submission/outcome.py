@@ -26,6 +26,7 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.scheduling.retries import to_shell_exit_code
 from warrener.targets.base import DEFAULT_RESOURCES, JobFinished, JobLost, JobOutputReader, JobResources, JobStepResult
 from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MESSAGE
 from warrener_services.job_submission.redaction import SecretRedactor
 
 _LOST_MESSAGES: Final = {
@@ -66,7 +67,10 @@ def get_job_output(
     if status.stop_reason is not None:
         _raise_failure(FailureCause.CANCELLED, f"the job was stopped: {status.stop_reason}", status, stderr_tail)
     if status.error is not None:
-        _raise_failure(part or FailureCause.ERROR, status.error, status, stderr_tail)
+        # The scheduler repeats such a job, which is safe only if none of its commands has run.
+        is_unstarted = all(step.exit_code == status.exit_code for step in status.parts)
+        cause = FailureCause.ENV if is_unstarted and status.error.startswith(MISSING_ENVIRONMENT_MESSAGE) else part
+        _raise_failure(cause or FailureCause.ERROR, status.error, status, stderr_tail)
     if status.exit_code != 0 and status.out_of_memory:
         _raise_failure(FailureCause.OOM, _describe_oom(resources, has_auto_memory=has_auto_memory), status, stderr_tail)
     if status.exit_code != 0:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support.events_harness import EventsHarness
-from tests.support.scheduler_harness import FakeWorker, call, finish_call, make_job_worker
+from tests.support.scheduler_harness import FakeWorker, call, make_job_worker
 from warrener.core.task_kinds import TaskKind
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
@@ -34,14 +34,18 @@ def finish(harness: EventsHarness, kind: str, name: str = "", **report: Any) -> 
     worker = next(worker for worker in harness.workers.values() if worker.kind == kind)
     active = [dispatch for dispatch in list_active(harness, kind) if dispatch.task_name.startswith(name)]
     for dispatch in active:
-        harness.deliver(worker.report(dispatch if dispatch.token else harness.grant(worker, dispatch), outcome, **report))
+        harness.deliver(
+            worker.report(dispatch if dispatch.token else harness.grant(worker, dispatch), outcome, **report)
+        )
     harness.settle()
     return active
 
 
 @pytest.mark.parametrize("join", JoinMode)
 @pytest.mark.parametrize("is_built_first", [True, False])
-def test_environment_never_changes_whether_a_job_runs(harness: EventsHarness, join: str, *, is_built_first: bool) -> None:
+def test_environment_never_changes_whether_a_job_runs(
+    harness: EventsHarness, join: str, *, is_built_first: bool
+) -> None:
     tasks = {"good": call(), "bad": call(), "off": call(when=False)}
     cases = [[], ["good"], ["bad"], ["off"], ["good", "off"], ["good", "bad"]]
     for n, needs in enumerate(cases):
@@ -82,7 +86,7 @@ def test_resumed_run_rebuilds_the_same_packages_and_keeps_its_results(harness: E
     for report in ({"cause": "env", "message": "no network"}, {"output": BUILT | {"path": "/second"}}):
         assert list_active(harness, "job") == []
         assert harness.get_run(run).state == "failed"
-        harness.send_command(run, "retry")
+        harness.send_command(run, "rerun")
         assert list_active(harness, "job") == []
         (build,) = finish(harness, "env", **report)
         assert build.body["pinned"] == BUILT["packages"]
@@ -134,10 +138,51 @@ def test_sub_workflow_inherits_the_rendered_default(harness: EventsHarness) -> N
     top = {
         "params": {"version": "1.16"},
         "defaults": {"pip": ["six=={{ params.version }}"]},
-        "workflows": {"plain": inner, "own": inner | {"defaults": {"conda": ["jq"]}}, "off": inner | {"defaults": {"pip": False}}},
+        "workflows": {
+            "plain": inner,
+            "own": inner | {"defaults": {"conda": ["jq"]}},
+            "off": inner | {"defaults": {"pip": False}},
+        },
     }
     harness.start_run({name: {"workflow": name} for name in top["workflows"]}, top=top)
     assert {build.workflow: build.body for build in list_active(harness, "env")} == {
         "plain": {"pip": {"packages": ["six==1.16"]}},
         "own": {"conda": {"dependencies": ["jq"]}},
     }
+
+
+@pytest.mark.parametrize("fields", [{}, {"cache": True}, {"argv": ["true", "finally"]}])
+def test_environment_that_disappears_during_a_run_is_rebuilt_once(
+    harness: EventsHarness, fields: dict[str, Any]
+) -> None:
+    tasks = {"first": call(), "each": JOB | {"for_each": [0, 1], "env": {"N": "{{ item }}"}, **fields}}
+    run = harness.start_run(tasks, top={"finally": ["each"] * ("argv" in fields)})
+    finish(harness, "call")
+    finish(harness, "env", output=BUILT)
+    finish(harness, "job", cause="env")
+    assert list_active(harness, "job") == []
+    (build,) = finish(harness, "env", output=BUILT | {"path": "/second"})
+    assert build.body["pinned"] == BUILT["packages"]
+    harness.advance_and_settle(seconds=1)
+    jobs = finish(harness, "job", "each[0]") + finish(harness, "job", cause="env")
+    assert [job.body["environment"]["path"] for job in jobs] == ["/second"] * 2
+    assert harness.get_run(run).state == "failed"
+    harness.send_command(run, "rerun")
+    finish(harness, "env", output=BUILT)
+    assert {job.body["environment"]["path"] for job in finish(harness, "job")} == {"/first"}
+    assert harness.get_run(run).state == "succeeded"
+
+
+@pytest.mark.parametrize(
+    ("report", "message"),
+    [({"output": BUILT | {"digest": "other"}}, "no longer available"), ({"cause": "env", "message": "quota"}, "quota")],
+)
+def test_job_fails_if_its_packages_cannot_be_restored(
+    harness: EventsHarness, report: dict[str, Any], message: str
+) -> None:
+    run = harness.start_run({"a": JOB})
+    finish(harness, "env", output=BUILT)
+    finish(harness, "job", cause="env")
+    finish(harness, "env", **report)
+    assert list_active(harness, "job") == []
+    assert message in harness.get_task(run).message

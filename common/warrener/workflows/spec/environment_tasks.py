@@ -28,6 +28,8 @@ from warrener.workflows.templates.compiler import compile_expression, compile_te
 from warrener.workflows.templates.filters import TemplateError
 
 _MAX_CONDITIONS = 5
+_OLD_PYTHON_PATTERN = re.compile(r'(?:"python": "|[":]python[ =]+|/python-)(?:2|3\.[0-8])(?!\d)')
+"""Finds a Python that cannot run `warrener.sdk` in the JSON of a request: as a version, a package or a locked URL."""
 
 
 def add_environment_tasks(
@@ -65,7 +67,9 @@ def add_environment_tasks(
         if name:
             requests[name][2].append(task)
     for request, path, _ in requests.values():
-        problems.extend(_validate_templates(request, path))
+        if invalid := [*_validate_templates(request, path)]:
+            problems.extend(invalid)
+            request.clear()  # Otherwise its templates would be reported again, for using unknown names.
     end = len(result) - bool(result and result[-1].name == PUBLISH_TASK_NAME)  # That task must remain the last one.
     result[end:end] = [_build_task(name, *entry) for name, entry in requests.items()]
     return tuple(result)
@@ -76,6 +80,9 @@ def _build_request(job: TaskSpec, software: dict[str, Json], problems: list[Vali
     request = software | ({"target": job.spec["target"]} if job.spec.get("target") else {})
     if "container" in software:
         problems.extend(_validate_container_job(job))
+    if "function" in job.spec and _OLD_PYTHON_PATTERN.search(json.dumps([software.get("pip"), software.get("conda")])):
+        message = "a function needs Python 3.9 or newer; choose such a version, or run the code as a command"
+        problems.append(ValidationProblem(job.spec_path, message))
     if "function" not in job.spec or not isinstance(conda := request.get("conda"), (list, dict)):
         return request
     conda = conda if isinstance(conda, dict) else {"dependencies": conda}

@@ -57,7 +57,9 @@ class CondaBuilder(EnvironmentBuilder):
         exact = tuple(package for package in packages if not package.startswith((_PIP_PREFIX, _VARIABLE_PREFIX)))
         return replace(
             request,
-            requirements=() if request.text else (*request.requirements, *(one.split()[0] for one in exact)),
+            requirements=()
+            if request.text
+            else (*request.requirements, *("{} =={} {}".format(*one.split()[0].split("=")) for one in exact)),
             pip=request.pip and self._pip.pin(request.pip, wheels),
         )
 

@@ -287,7 +287,7 @@ def _evaluate_and_start(tick: Tick, row: TaskRow) -> None:
         assign_defer_token(tick, row)
         try:
             # Conditions and templates are evaluated before the first try only.
-            if not row.tries and not _resolve_spec(tick, row):
+            if not (check_environment(tick, row) if row.tries else _resolve_spec(tick, row)):
                 return
         except TaskFailedError as error:
             tick.transition(row, TaskTransition.FAIL, cause=FailureCause.TEMPLATE, message=str(error))
@@ -317,9 +317,7 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
         )
         return False
     has_waited = tick.state.maps.get(row.ref) is not None  # The map is already open if an operator is retrying it.
-    if not has_waited and not (
-        check_environment(tick, row, results) and check_awaits(tick, row, unresolved_spec, results)
-    ):
+    if not has_waited and not (check_environment(tick, row) and check_awaits(tick, row, unresolved_spec, results)):
         return False
     if "for_each" in unresolved_spec or row.kind == TaskKind.SWITCH:
         if has_waited or check_delay_and_approval(tick, row):

@@ -19,7 +19,7 @@ old ones. The producer and everything downstream of it are then rerun with an or
 from __future__ import annotations
 
 import json
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -40,6 +40,7 @@ from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec, resolve_spec
 from warrener_services.scheduler.lifecycle.environments import load_environment_task
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
+from warrener_services.scheduler.lifecycle.helper_tasks import add_helper
 from warrener_services.scheduler.lifecycle.maps import get_map_row
 from warrener_services.scheduler.state.runs import TemporaryFileGraph
 from warrener_services.scheduler.tick.tick import Tick
@@ -59,7 +60,7 @@ _RECREATE_POLICY = {
 
 
 def is_helper(row: TaskRow) -> bool:
-    """Return whether a task only deletes, checks or recreates the temporary outputs of its parent."""
+    """Return whether a task only deletes, checks or recreates the temporary outputs or environment of its parent."""
     return TaskFlag.TEMPORARY_HELPER in row.flags and row.parent is not None  # A corrupt row may have any flags.
 
 
@@ -221,7 +222,7 @@ def _start_file_helper(tick: Tick, producer: TaskRow, suffix: str) -> TaskRow:
         expected_duration_s=0.1,  # This also keeps it out of the producer's history of run times.
     )
     key = SchedulingKey(TaskQueue(TaskKind.STAGE.value))
-    helper = _add_helper(tick, producer, suffix, {TEMPORARY_FIELD: request.model_dump()}, policy, key=key)
+    helper = add_helper(tick, producer, suffix, {TEMPORARY_FIELD: request.model_dump()}, policy, key=key)
     tick.make_ready(helper, TaskTransition.NEEDS_MET)
     return helper
 
@@ -230,47 +231,10 @@ def _start_recreating(tick: Tick, producer: TaskRow, reader: TaskRow) -> TaskRow
     key = producer.scheduling_key.planned
     key = key._replace(limits=tuple(use for use in key.limits if use.keep == KEEP_FOR_ATTEMPT))
     policy = producer.policy.model_copy(update=_RECREATE_POLICY)
-    helper = _add_helper(tick, producer, RECREATE_SUFFIX, _render(tick, producer), policy, key=key)
+    helper = add_helper(tick, producer, RECREATE_SUFFIX, _render(tick, producer), policy, key=key)
     helper.kind, helper.slots, helper.due_at = TaskKind.JOB, producer.slots, tick.now
     helper.cache_miss = f"{reader.name.removesuffix(RECREATE_SUFFIX)} needs its temporary output"
     tick.state.schedule_poll(tick.now)
-    return helper
-
-
-def _add_helper(
-    tick: Tick, producer: TaskRow, suffix: str, spec: Mapping[str, Json], policy: TaskPolicy, *, key: SchedulingKey
-) -> TaskRow:
-    run = tick.runs.get_for_update(producer.run)
-    assert run is not None
-    helper = TaskRow(
-        run=run.id,
-        n=tick.get_last_task_number(run.id) + 1,
-        shard=producer.shard,
-        name=producer.name + suffix,
-        kind=TaskKind.STAGE,
-        scheduling_key=key,
-        workflow=producer.workflow,
-        spec=dump_json(dict(spec)),
-        templated=False,
-        policy=policy,
-        priority=producer.priority,
-        slots=1,
-        deadline_at=producer.deadline_at,
-        fanout=0,
-        state=TaskState.WAITING,
-        unmet_needs=0,
-        level=producer.level,
-        minus_path_s=producer.minus_path_s,
-        project=producer.project,
-        parent=producer.n,
-        owner=producer.owner,
-        flags=TaskFlag.TEMPORARY_HELPER,
-    )
-    tick.tasks.insert(helper)
-    tick.tasks.new_helpers.setdefault(run.id, []).append(helper)
-    tick.update_wait_state(producer, helper=helper.n)
-    run.tasks += 1
-    run.unfinished += 1
     return helper
 
 

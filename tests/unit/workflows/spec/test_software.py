@@ -14,7 +14,7 @@ from warrener.environments.base import EnvironmentRequest
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.plan import RunAttributes, RunPlan
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
-from warrener.workflows.targets_config import parse_targets_config, apply_targets
+from warrener.workflows.targets_config import apply_targets, parse_targets_config
 
 FILES = {
     "envs/requirements.txt": "# comment\n-r base.txt\nb  # why\n-c limits.txt\n",
