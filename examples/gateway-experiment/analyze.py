@@ -1,17 +1,15 @@
-"""Plot the weather of a range of years, and write a short report. Usage: analyze.py ARCHIVE.zip FIRST LAST."""
+"""Plot the weather of a range of years, and write a short report. Usage: analyze.py TABLE.csv FIRST LAST."""
 
 import json
 import os
 import sys
 from pathlib import Path
-from zipfile import ZipFile
 
 import pandas as pd
 from matplotlib.figure import Figure
 
 first, last = int(sys.argv[2]), int(sys.argv[3])
-with ZipFile(sys.argv[1]) as archive:
-    table = pd.read_csv(archive.open("vega_datasets/_data/seattle-weather.csv"), parse_dates=["date"])
+table = pd.read_csv(sys.argv[1], parse_dates=["date"])
 table = table[table.date.dt.year.between(first, last)]
 if table.empty:
     sys.exit(f"The table has no day between {first} and {last}.")

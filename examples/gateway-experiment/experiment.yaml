@@ -4,7 +4,6 @@ description: Plot the monthly temperatures and rain in Seattle, and write a shor
 params:
   first_year: 2012
   last_year: 2015
-  source: https://files.pythonhosted.org/packages/e6/9f/ca52771fe972e0dcc5167fedb609940e01516066938ff2ee28b273ae4f29/vega_datasets-0.9.0-py3-none-any.whl
   destination: {type: string, default: "file:results", description: "The file: or sftp: URL that receives the results."}
 
 defaults:
@@ -12,17 +11,20 @@ defaults:
   retry: {count: 2, delay: 5s}
 
 tasks:
-  # The table is in a zip file. A file: or sftp: URL works in the same way.
+  # The table comes with a Python package. A gateway would stage it from an upload, or from an https: or sftp: URL.
+  dataset:
+    env: {pip: [vega-datasets==0.9.0], target: local}
+
   stage-in:
     stage:
-      - from: "{{ params.source }}"
-        to: datasets.zip
-        sha256: 3d7c63917be6ca9b154b565f4779a31fedce57b01b5b9d99d8a34a7608062a1d
+      - from: "file:{{ tasks.dataset.output.path }}/{{ tasks.dataset.output.details.site_packages }}/vega_datasets/_data/seattle-weather.csv"
+        to: weather.csv
+        sha256: 62f0609f787158128aa2bd102967173a4953122dd4f872bf1d502cae1037df0b
 
   analyze:
     pip: [matplotlib==3.11.2, pandas==3.1.1]
     resources: {cpus: 1, memory: 500MiB}
-    inputs: datasets.zip
+    inputs: weather.csv
     outputs: [out/seattle-weather.png, out/report.md]
     shell: python analyze.py {{ inputs }} {{ params.first_year }} {{ params.last_year }}
 

@@ -158,7 +158,7 @@ def test_gateway_experiment_delivers_a_plot_and_a_report(tmp_path: Path) -> None
         example.run("warrener run experiment.yaml -p first_year=2015")
     for years in ("2012-2015", "2015-2015"):
         assert (example.directory / "results" / years / "seattle-weather.png").read_bytes().startswith(PNG_SIGNATURE)
-    assert len(list(example.directory.glob(".warrener/site/envs/*/bin/python"))) == 1
+    assert len(list(example.directory.glob(".warrener/site/envs/*/lib/*/site-packages/matplotlib"))) == 1
 
 
 # ── the READMEs ─────────────────────────────────────────────────────────────────────────────────────────────────

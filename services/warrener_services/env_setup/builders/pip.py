@@ -133,7 +133,8 @@ class PipBuilder(EnvironmentBuilder):
         python = await _find_python(request.python, host)
         # Packages that are built from source link against the libraries of the loaded modules.
         platform = json.dumps([python, host.platform, host.environ.get("LOADEDMODULES", "")])
-        return EnvironmentBuildPlan(platform, partial(self._install, request, python), python="bin/python")
+        details = {"site_packages": f"lib/python{python.version.rpartition('.')[0]}/site-packages"}
+        return EnvironmentBuildPlan(platform, partial(self._install, request, python), "bin/python", details)
 
     def pin(self, request: EnvironmentRequest, packages: Sequence[str]) -> EnvironmentRequest:
         if "--hash" in request.text or is_pylock(request.text):
