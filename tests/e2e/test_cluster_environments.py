@@ -48,11 +48,11 @@ def test_gateway_experiment_runs_on_the_cluster(user: Project, slurm: SlurmServe
     assert "analyze | 1461 days" in output
     assert "- warmest: 2014-08-11, 35.6 °C" in user.read_lines("results/2012-2015/report.md")
     assert (user.directory / "results/2012-2015/seattle-weather.png").read_bytes().startswith(b"\x89PNG")
-    assert len([*user.remote_home.glob("warrener-jobs/*/envs/*/lib/*/site-packages/pandas")]) == 1
-    assert not [*user.directory.glob(".warrener/site/envs/*")]
+    assert len([*user.remote_home.glob("warrener-jobs/*/envs/*/lib/*/site-packages/matplotlib")]) == 1
+    assert not [*user.directory.glob(".warrener/site/envs/*/lib/*/site-packages/matplotlib")]
     assert "seattle-weather.analyze" in slurm.run("squeue", "-h", "-t", "all", "-o", "%j")
     again = user.run(*command)
-    assert "| reused " in again
+    assert again.count("| reused ") == 2
     assert "1 cached" in again
 
 
@@ -66,5 +66,17 @@ def test_functions_run_in_their_environments_also_after_a_purge(user: Project) -
     (envs,) = user.remote_home.glob("warrener-jobs/*/envs")
     shutil.rmtree(envs)
     (user.remote_home / "fixed").touch()
-    assert "Python 3.12 and six 1.16.0" in user.run("warrener", "rerun", output.partition("Started run ")[2].split()[0])
+    run = output.partition("Started run ")[2].split()[0]
+    user.run("warrener", "rerun", run)
+    user.run("warrener", "status", run, "--watch")
+    assert "Python 3.12 and six 1.16.0" in user.run("warrener", "logs", run, "in_default")
     assert len([*envs.glob("[!.]*")]) == 1
+
+
+def test_environment_that_is_purged_during_a_run_is_rebuilt(user: Project) -> None:
+    tasks = {
+        "purge": {"shell": 'rm -r "$VIRTUAL_ENV"'},
+        "each": {"needs": ["purge"], "for_each": [0, 1, 2], "shell": 'test -x "$VIRTUAL_ENV/bin/python"'},
+    }
+    user.write("w.yaml", defaults={"pip": []}, tasks=tasks)
+    assert "4 ran" in user.run("warrener", "run", "w.yaml", "--target", "slurm")

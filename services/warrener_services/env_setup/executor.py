@@ -47,6 +47,8 @@ class EnvironmentTaskExecutor:
                 await asyncio.to_thread(register_environment, assignment.site, key, built.path)
             summary = "reused" if built.reused else f"built in {time.monotonic() - started_s:.1f} s:"
             assignment.log("stdout", f"{summary} {built.path}\n")
+        if spec.pinned and (changed := sorted({*built.packages} - {*spec.pinned})):
+            assignment.log("stderr", f"warning: the run's earlier results were not made with {', '.join(changed)}\n")
         output = {
             "manager": spec.to_request().manager,
             "path": str(built.path),

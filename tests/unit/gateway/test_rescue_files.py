@@ -210,7 +210,7 @@ DELIVERS = {"stage": [{"from": "t", "to": "file:t"}]}
         ({"a": FETCHES, "b": job("a"), "z": job("b")}, ""),
         ({"a": {"for_each": ["t"], "stage": [{"from": "file:t", "to": "{{ item }}"}]}, "z": job("a")}, ""),
         ({"a": job(), "z": {**DELIVERS, "needs": ["a"]}}, ""),
-        ({"a": {"env": {}}, "b": job("a"), "z": job("a", "b")}, "b"),
+        ({"b": job(pip=[]), "z": job("b", pip=[])}, "b"),
         ({"a": CALL, "b": job("a", outputs=["t"]), "c": {**CALL, "cleanup": {"of": "a"}}, "z": job("b")}, ""),
         ({"a": {**WRITES, "generates_tasks": True}, "b": {**CALL, "needs": ["a"]}, "z": job("a")}, ""),
         ({"a": WRITES, "z": {**CALL, "needs": ["a"]}}, "a"),

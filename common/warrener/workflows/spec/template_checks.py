@@ -20,6 +20,7 @@ from warrener.core.validation_messages import JsonPath, ValidationProblem, forma
 from warrener.workflows.spec.control_flow import FIRST_ITERATION_CONTEXT
 from warrener.workflows.spec.data_fields import CONDITION_TEMPLATE_FIELDS
 from warrener.workflows.spec.job_forms import is_short_form
+from warrener.workflows.spec.software import SOFTWARE_FIELDS
 from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression, compile_template, find_template, iter_strings
@@ -58,7 +59,7 @@ _WORKFLOW_FIELDS: FieldTree = {
     "publish": _RENDERED,
     "returns": _RENDERED,
     "awaits": _AWAITS_FIELDS,
-    "defaults": _mark_rendered("limits"),
+    "defaults": _mark_rendered("limits", *SOFTWARE_FIELDS),
     "concurrency": _mark_rendered("key"),
     "schedule": _mark_rendered("params"),
     "on": {

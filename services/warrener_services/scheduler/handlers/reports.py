@@ -33,6 +33,7 @@ from warrener_services.scheduler.lifecycle.attempt_specs import (
 )
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
 from warrener_services.scheduler.lifecycle.deferral import defer_if_requested, handle_cache_attempt_end
+from warrener_services.scheduler.lifecycle.environments import rebuild_missing_environment
 from warrener_services.scheduler.lifecycle.loops import continue_if_requested, repeat_if_needed
 from warrener_services.scheduler.lifecycle.requeue import requeue
 from warrener_services.scheduler.lifecycle.revision import insert_generated_tasks
@@ -245,6 +246,8 @@ def fail_attempt(
     delay: timedelta | None
     if cause is FailureCause.OOM and row.policy.auto_memory is not None and cause not in retry.not_on:
         delay, growth_problem = timedelta(0), grow_auto_memory(tick, row)
+    elif cause is FailureCause.ENV and not no_retry and rebuild_missing_environment(tick, row):
+        delay, growth_problem = timedelta(0), None
     else:
         tries = row.tries + 1 - count_memory_retries(tick, row)
         delay = compute_retry_delay(retry, tries, cause, tick.config.rng, exit_code=exit_code)

@@ -3,8 +3,8 @@
 An edge makes most jobs wait for their env task. It cannot hold back a job with `join: any`, or a map item that is
 retried, so every job also checks that task just before it starts.
 
-An environment can disappear during a run, for example in a scratch purge. The job that notices gets another attempt, and
-a helper task installs the same packages again. The env task stays succeeded, because queued jobs read its output.
+An environment can disappear during a run, for example in a scratch purge. The job that notices gets another attempt,
+and a helper task installs the same packages again. The env task stays succeeded, because queued jobs read its output.
 """
 
 from __future__ import annotations
@@ -52,13 +52,13 @@ def check_environment(tick: Tick, row: TaskRow) -> bool:
     latest = _load_task(tick, builder, builder.wait_state.helper) or builder
     waiting, message = f"{builder.name} is building its environment", None
     if latest.state is TaskState.SUCCEEDED:
-        if latest.output == builder.output:
+        if latest is builder or (latest.output == builder.output and tick.tasks.get_changed(builder.ref) is None):
             row.message = None if row.message == waiting else row.message
             return True
         if len({parse_json_object(task.output).get("digest") for task in (latest, builder)}) > 1:
             advice = f"use `warrener rerun {row.run} --from {builder.name}`"
             message = f"its environment was removed, and the same packages are no longer available; {advice}"
-        else:  # The path may have changed. Templates see that once this tick is committed.
+        elif latest.output != builder.output:  # Templates see the new path only after this tick is committed.
             tick.tasks.mark_dirty(builder)
             builder.output = latest.output
     elif latest.state in FINAL_TASK_STATES:

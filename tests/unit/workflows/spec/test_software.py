@@ -56,7 +56,8 @@ def test_there_is_one_task_for_each_place_with_the_account_and_setup_of_its_jobs
     hpc = {"init": ["setup"], "account": "per owner", "trust_owners": True, "accounts": {"ada": "ada42"}}
     tasks = apply_targets(planned, parse_targets_config({"targets": {"hpc": hpc}})).tasks
     assert [task.needs for task in tasks[:9]] == [(9,), (10,), (11,)] * 3
-    assert [(task.scheduling_key.task_queue, task.scheduling_key.site, task.spec.get("init")) for task in tasks[9:]] == [
+    places = [(task.scheduling_key.task_queue, task.scheduling_key.site, task.spec.get("init")) for task in tasks[9:]]
+    assert places == [
         ("env", "", None), ("env", "west", None), ("env.hpc--ada42", "", ["setup"]),
     ]  # fmt: skip
 
