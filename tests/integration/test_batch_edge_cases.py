@@ -23,7 +23,6 @@ from tests.support.waiting import wait_until
 from warrener.core.ids import AttemptRef
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import (
-    DISK_FULL,
     Job,
     JobActive,
     JobFinished,
@@ -691,7 +690,7 @@ async def test_job_is_postponed_while_disk_is_full(slurm, small_disk, by_slurm, 
     target = make_batch_target(small_disk, slurm.env) if by_slurm else plain
     work = Job(argv=["true"], directory=small_disk / "run", env=ENV, files=files)
     fill(small_disk)
-    assert await target.start(REF, work, metadata="") == DISK_FULL
+    assert "No space left on device; delete files" in (await target.start(REF, work, metadata="")).reason
     (small_disk / "fill").unlink()
     assert (await wait_for_end(target, await start_job(target, work))).exit_code == 0
 

@@ -59,6 +59,13 @@ def read_data():
     import helper
     return [open("data.csv").read(), (Path(__file__).parent / "data.csv").read_text(), helper.VERSION]
 
+def blobs():
+    Path("blob").write_bytes(os.urandom(2_000_000))
+    return [Path("blob"), os.urandom(2_000_000)]
+
+def measure(blobs):
+    return len(blobs[0].read_bytes() + blobs[1])
+
 def square(x):
     return x * x
 

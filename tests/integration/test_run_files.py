@@ -31,7 +31,8 @@ def test_listing_omits_no_file(tmp_path: Path) -> None:
     ordinary = ["a\N{NARROW NO-BREAK SPACE}PM.png", "b\N{IDEOGRAPHIC SPACE}c", "c\N{ZERO WIDTH NON-JOINER}d"]
     for name in (*ordinary, "d\ne", os.fsdecode(b"e\xff")):
         (tmp_path / name).touch()
-    assert [(entry.name, entry.type) for entry in read_run_file(tmp_path, "", 0).entries] == [
+    page = read_run_file(SiteLayout("here", tmp_path), tmp_path, "", 0)
+    assert [(entry.name, entry.type) for entry in page.entries] == [
         *((name, "file") for name in ordinary), ("d\ufffde", "other"), ("e\ufffd", "other"),
     ]  # fmt: skip
 

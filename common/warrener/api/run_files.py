@@ -30,6 +30,11 @@ class RunFilePageView(ResponseModel):
     size_bytes: int = Field(default=0, description="The size of the whole file.")
     version: str = Field(default="", description="Changes when the file is modified or replaced.")
     next: int | None = Field(default=None, description="The `start` of the next page, or null on the last page.")
+    is_pending: bool = Field(
+        default=False,
+        description="Whether the file is still being downloaded from a remote target. If so, the page is empty, and "
+        "the request must be repeated.",
+    )
     local_path: str | None = Field(
         default=None, description="The absolute path, if the file is on the gateway's own host."
     )

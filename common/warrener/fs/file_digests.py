@@ -48,9 +48,7 @@ class FileDigestStore:
         if stats.st_size >= _MIN_REMEMBERED_BYTES:
             if (known := self._load(stats)) is not None:
                 return known
-            tick_s = _TICK_S if stats.st_mtime_ns % 10**9 else _COARSE_TICK_S
-            if abs(age_s := time.time() - stats.st_mtime) < tick_s:
-                time.sleep(tick_s - age_s)
+            wait_for_next_timestamp(stats)
         digest = hashlib.file_digest(file, "sha256").hexdigest()
         if _format_signature(os.fstat(file.fileno())) == _format_signature(stats):
             self.remember(stats, digest)
@@ -79,6 +77,13 @@ class FileDigestStore:
                     os.utime(path)  # Site cleanup deletes the records that have not been used for a long time.
                 return digest
         return self._unsaved.get(signature)
+
+
+def wait_for_next_timestamp(stats: os.stat_result) -> None:
+    """Block until a write to a file with this status would change its modification time."""
+    tick_s = _TICK_S if stats.st_mtime_ns % 10**9 else _COARSE_TICK_S
+    if abs(age_s := time.time() - stats.st_mtime) < tick_s:
+        time.sleep(tick_s - age_s)
 
 
 def _get_record_name(stats: os.stat_result) -> str:

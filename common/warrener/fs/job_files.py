@@ -23,6 +23,7 @@ from typing import Literal, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.sizes import format_binary_size
+from warrener.fs.remote_links import get_file_identity, parse_remote_link
 from warrener.fs.safe_io import get_filesystem_time_s, open_directory, open_directory_fd, open_regular_file
 
 MAX_JOB_FILES = 10_000
@@ -63,7 +64,8 @@ def collect_files(
     """List the files, directories and symlinks that match a job's declared paths, with the directories' contents.
 
     `names` are paths or patterns relative to `directory`. Those that match nothing are ignored. The entries have no
-    digests, and each one comes after its parent directory. Entries for which `exclude` is true are left out. Symlinks
+    digests, and each one comes after its parent directory. A remote link is listed as the file for which it stands, and
+    is the only kind of entry with a digest. Entries for which `exclude` is true are left out. Symlinks
     may point to the listed entries, and to those that `link_targets` match.
 
     Raises:
@@ -101,6 +103,8 @@ def validate_remote_files(files: Sequence[JobFile], names: Sequence[str]) -> Seq
     """
     if len(files) > MAX_JOB_FILES:
         raise OSError(f"the remote host listed more than {MAX_JOB_FILES:,} files")
+    if any(parse_remote_link(file.link) for file in files):
+        raise OSError("the remote host listed a link to a file on another host")
     return [file._replace(mode=file.mode & 0o777) for file in filter_by_names(files, names)]
 
 
@@ -193,8 +197,8 @@ def compute_fingerprint(directory: Path, name: str) -> str:
         for file in sorted(islice(_walk_entries(directory, name), MAX_JOB_FILES + 1)):
             stats = os.lstat(directory / file.name)
             # Moving a directory may change its modification time.
-            modified_ns = stats.st_mtime_ns if file.kind == "file" else 0
-            digest.update(ascii((file.name, stats.st_ino, file.size_bytes, modified_ns)).encode())
+            identity = get_file_identity(directory, stats) if file.kind == "file" else stats.st_ino
+            digest.update(ascii((file.name, identity)).encode())
     except (OSError, TaskFailedError):
         return ""
     return digest.hexdigest()
@@ -434,7 +438,15 @@ def _stat_entry(parent_fd: int, name: str) -> JobFile:
     if stat.S_ISDIR(stats.st_mode):
         return JobFile(name, "directory", normalize_mode(stats))
     if stat.S_ISLNK(stats.st_mode):
-        return JobFile(name, "link", link=os.readlink(_get_basename(name), dir_fd=parent_fd))
+        try:
+            target = os.readlink(_get_basename(name), dir_fd=parent_fd)
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+            return _stat_entry(parent_fd, name)  # A download has just replaced the link.
+        if (remote := parse_remote_link(target)) is not None:
+            return JobFile(name, "file", remote.mode, remote.size_bytes, remote.sha256)
+        return JobFile(name, "link", link=target)
     if not stat.S_ISREG(stats.st_mode):
         raise _build_file_error(f"{name} is a pipe, a socket or a device", "make the job remove it")
     return JobFile(name, "file", normalize_mode(stats), stats.st_size)

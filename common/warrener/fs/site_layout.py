@@ -18,6 +18,7 @@
 <root>/packages/<sha256>              the cache of code packages, shared between runs
 <root>/removed/<run>                  marks a retryable run whose directory was removed by site cleanup
 <root>/cross-site/<worker>/           a worker's attempts that also have a directory at another site
+<root>/remote/<store>/                the records of the files that are kept on a remote target
 <root>/site-id                        a unique ID of this directory, independent of the site's name
 <root>/spool/<worker>/                reports that have not been acknowledged yet
 """
@@ -115,6 +116,10 @@ class SiteLayout:
     @property
     def cross_site_dir(self) -> Path:
         return self.root / "cross-site"
+
+    @property
+    def remote_dir(self) -> Path:
+        return self.root / "remote"
 
     def get_spool_dir(self, worker: WorkerName) -> Path:
         return self.root / "spool" / worker

@@ -18,6 +18,7 @@ from pathlib import Path, PurePosixPath
 
 from warrener.core.ids import RunId
 from warrener.fs.job_files import JobFile, compute_fingerprint, create_entry, filter_by_names, open_file, open_parent
+from warrener.fs.remote_links import DOWNLOADS_DIR, get_download_record, lock_remote_link
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.site_layout import REPLACED_DIR_NAME
 from warrener.fs.tree_removal import empty_trash, generate_trash_name
@@ -96,8 +97,13 @@ class DeletedOutputs:
             write_atomically(dir_fd, self._record.name, json.dumps(record).encode(), sync=True)
         self.delete_files(names)
 
-    def delete_files(self, names: Iterable[str]) -> None:
+    def delete_files(self, names: Sequence[str]) -> None:
         """Delete files and directories from the run directory, and free their space."""
+        if (self._run_dir / DOWNLOADS_DIR).exists():  # These records keep the copies on remote targets.
+            for top in (self._run_dir / name for name in names):
+                for path in (top, *top.rglob("*")):
+                    with suppress(OSError):
+                        get_download_record(self._run_dir, path.lstat()).unlink()
         self._move_to_trash(self._run_dir, names)
         empty_trash(self._work_dir, lambda: None)
 
@@ -129,6 +135,7 @@ class DeletedOutputs:
         self._work_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         for name in names:
             with suppress(FileNotFoundError, NotADirectoryError), open_parent(directory, name) as parent_fd:
+                lock_remote_link(parent_fd, PurePosixPath(name).name)
                 os.rename(PurePosixPath(name).name, self._work_dir / generate_trash_name(), src_dir_fd=parent_fd)
 
 

@@ -51,6 +51,7 @@ from warrener.fs.job_files import (
     sync_directory,
     sync_file,
 )
+from warrener.fs.remote_links import lock_remote_link
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.site_layout import REPLACED_DIR_NAME
 from warrener.fs.temporary_files import DeletedOutputs
@@ -279,9 +280,10 @@ class AttemptWorkDirectory:
                     FailureCause.ERROR, f"the command succeeded, but its output {name} does not exist"
                 )
         files = collect_files(self.files_dir, names)
-        for file in files.values():
+        present = [file for file in files.values() if not file.sha256]  # The others are remote links.
+        for file in present:
             set_mode(self.files_dir, file)
-        for file in files.values():
+        for file in present:
             if file.kind == "file":
                 sync_file(self.files_dir, file.name)
             elif file.kind == "directory":
@@ -394,6 +396,7 @@ def _remove_outputs(record: _OutputManifest, run_dir: Path, work_dir: Path, keep
     for name, expected in zip(record.names, record.fingerprints, strict=True):
         if name not in keep and expected and compute_fingerprint(run_dir, name) == expected:
             with suppress(FileNotFoundError), open_parent(run_dir, name) as parent_fd:
+                lock_remote_link(parent_fd, Path(name).name)
                 os.rename(Path(name).name, work_dir / generate_trash_name(), src_dir_fd=parent_fd)
     _remove_created_dirs(record, run_dir)
 
@@ -425,6 +428,7 @@ def _move_output(directory: Path, number: int, name: str, run_dir: Path) -> None
         return
     # A later attempt may have renamed this attempt's directory.
     with open_parent(run_dir, name, create=True) as parent_fd, suppress(FileNotFoundError):
+        lock_remote_link(parent_fd, output.name)
         if os.path.lexists(backup):  # Something has been written to the output's path since the first backup.
             backup = backup.with_name(secrets.token_hex(8))
         with suppress(FileNotFoundError):
@@ -443,6 +447,7 @@ def _roll_back_outputs(directory: Path, run_dir: Path, *, include_complete: bool
     for number, name in enumerate(manifest.names):
         output, backup = directory / "files" / name, directory / "before" / str(number)
         with suppress(OSError), open_parent(run_dir, name) as parent_fd:
+            lock_remote_link(parent_fd, output.name)
             if not os.path.lexists(output) and os.path.lexists(run_dir / name):
                 if compute_fingerprint(run_dir, name) != manifest.fingerprints[number]:
                     continue  # Another task has written to this path since.

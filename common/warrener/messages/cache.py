@@ -69,6 +69,8 @@ class CacheProbeRequest(MessageBody):
     project: NameText
     holders: list[AttemptScopedModel] = Field(max_length=MAX_DRY_RUN_TASKS)
     """The attempts whose outputs are used."""
+    task_queue: LongString = ""
+    """The queue of the task, which decides on which host its absolute inputs are."""
     job: dict[str, Json] | None = None
     glob: dict[str, Json] | None = None
     """A `GlobListingSpec`."""

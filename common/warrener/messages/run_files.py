@@ -13,7 +13,9 @@ from typing import Annotated, Literal
 from pydantic import Field, StringConstraints
 
 from warrener.fs.job_files import open_parent
+from warrener.fs.remote_links import DOWNLOADS_DIR, RemoteLink, read_remote_link
 from warrener.fs.safe_io import open_directory, open_regular_file
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import MessageBody, MessageModel, ProjectText, RunIdText, WorkerNameText
 
 RUN_FILE_TOPIC = "run-file"
@@ -58,6 +60,10 @@ class RunFilePage(MessageBody):
     kind: Literal["run-file/1"] = "run-file/1"
     error: str = Field(default="", max_length=1_000)
     """Why the path cannot be read. The other fields are then empty."""
+    waiting: str = Field(default="", max_length=1_000)
+    """Set while the file is being downloaded from a remote target. The request must then be repeated."""
+    is_unattended: bool = False
+    """Whether no worker has started that download yet. `waiting` is then the error to report if none does."""
     content: str = Field(default="", max_length=2 * PAGE_BYTES)
     """The bytes of a file, in Base64."""
     entries: list[DirectoryEntry] | None = Field(default=None, max_length=_PAGE_ENTRIES)
@@ -73,7 +79,7 @@ def get_file_version(stats: os.stat_result) -> str:
     return f"{stats.st_ino}-{stats.st_size}-{stats.st_mtime_ns}"
 
 
-def read_run_file(run_dir: Path, path: str, start: int) -> RunFilePage:
+def read_run_file(site: SiteLayout, run_dir: Path, path: str, start: int) -> RunFilePage:
     """Read one page of a file or directory. An empty path is the run directory itself.
 
     Symlinks are never followed, so the path cannot leave the run directory.
@@ -84,10 +90,12 @@ def read_run_file(run_dir: Path, path: str, start: int) -> RunFilePage:
             with open_directory(run_dir) as dir_fd:
                 return _list_directory(dir_fd, start)
         with open_parent(run_dir, path) as parent_fd:
-            if stat.S_ISDIR((stats := os.stat(name, dir_fd=parent_fd, follow_symlinks=False)).st_mode):
+            if stat.S_ISDIR(os.lstat(name, dir_fd=parent_fd).st_mode):
                 with open_directory(name, parent_fd=parent_fd) as dir_fd:
                     return _list_directory(dir_fd, start)
-            if stat.S_ISLNK(stats.st_mode):
+            if (link := read_remote_link(name, parent_fd)) is not None:
+                return _request_download(site, run_dir, path, link)
+            if stat.S_ISLNK(os.lstat(name, dir_fd=parent_fd).st_mode):
                 return RunFilePage(error="it is a symbolic link")
             with open_regular_file(name, dir_fd=parent_fd) as file:
                 data, stats = os.pread(file.fileno(), PAGE_BYTES, start), os.fstat(file.fileno())
@@ -101,14 +109,25 @@ def read_run_file(run_dir: Path, path: str, start: int) -> RunFilePage:
     )
 
 
+def _request_download(site: SiteLayout, run_dir: Path, path: str, link: RemoteLink) -> RunFilePage:
+    from warrener.fs.remote_files import RemoteStore
+
+    store, params = RemoteStore(site, link.store), {"directory": str(run_dir.relative_to(site.root)), "names": [path]}
+    if (reply := store.poll({"method": "download", "params": params, "nonce": link.token})) is None:
+        return RunFilePage(waiting=store.describe_absence(), is_unattended=store.get_server() is None)
+    return RunFilePage(error=reply.error[:1_000]) if reply.error else RunFilePage(waiting=reply.waiting or "downloaded")
+
+
 def _list_directory(dir_fd: int, start: int) -> RunFilePage:
-    names = sorted(os.listdir(dir_fd))
+    names = sorted(name for name in os.listdir(dir_fd) if name != DOWNLOADS_DIR)
     entries, end = [], start + _PAGE_ENTRIES
     for name in names[start:end]:
         with suppress(FileNotFoundError):  # A running task may have removed it.
             stats = os.stat(name, dir_fd=dir_fd, follow_symlinks=False)
             if _UNSUPPORTED_CHARACTERS.search(name):
                 entries.append(DirectoryEntry(name=_UNSUPPORTED_CHARACTERS.sub("\ufffd", name), type="other"))
+            elif (link := read_remote_link(name, dir_fd)) is not None:
+                entries.append(DirectoryEntry(name=name, type="file", size_bytes=link.size_bytes))
             elif stat.S_ISREG(stats.st_mode):
                 entries.append(DirectoryEntry(name=name, type="file", size_bytes=stats.st_size))
             else:

@@ -126,6 +126,8 @@ class ValueStore:
             return digest
         for parent, _, names in os.walk(staging):
             for path in (os.path.join(parent, name) for name in names):
+                if os.path.islink(path):  # It stands for a file that is kept on a remote target.
+                    continue
                 if (status := os.stat(path)).st_nlink == 1:
                     os.chmod(path, status.st_mode & 0o555)
                 self._sync(path)

@@ -25,6 +25,7 @@ from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import JobFile
+from warrener.fs.remote_links import RemoteLink
 
 DEFAULT_AFTER_TIMEOUT_S = 300.0
 """The default timeout of a job's `after` command."""
@@ -210,10 +211,21 @@ class TargetUnreachable(JobPostponed):
     __slots__ = ()
 
 
-DISK_FULL = JobPostponed(
-    "waiting for disk space: the target's disk or quota is full; see `warrener admin targets clean`", 30.0
+DISK_FULL_ADVICE = (
+    "delete files there or ask for a larger quota; `warrener admin clean` and then `warrener admin targets clean` "
+    "remove the files of old runs"
 )
-"""Returned by batch and SSH targets. The job waits, because any other worker would use the same disk."""
+
+
+def postpone_for_disk_space(error: Exception) -> JobPostponed:
+    """Return the answer to a start that has failed with an error for which `is_disk_full` is true.
+
+    A job on a batch or SSH target waits, because any other worker would use the same disk.
+    """
+    cause = error if isinstance(error, OSError) else error.__cause__
+    return JobPostponed(
+        f"waiting for disk space at the target: {getattr(cause, 'strerror', cause)}; {DISK_FULL_ADVICE}", 30.0
+    )
 
 
 class JobActive(NamedTuple):
@@ -425,8 +437,12 @@ class TargetFileStore(Protocol):
     After a `DiskFullError`, that directory has been removed.
     """
 
-    async def fill_from_cache(self, directory: PurePath, files: Sequence[JobFile]) -> Collection[str]:
+    async def fill_from_cache(
+        self, directory: PurePath, files: Sequence[JobFile], shared: Collection[str] = ()
+    ) -> Collection[str]:
         """Copy files from the cache into a directory, verifying each one.
+
+        A `FileKeepingTarget` also uses the files that it keeps, and may link those that `shared` names.
 
         Returns:
             The digests that are missing from the cache. The directory is complete only after a call that returns none.
@@ -463,8 +479,62 @@ class TargetFileStore(Protocol):
         """
         ...
 
-    def download(self, directory: PurePath, file: JobFile) -> AsyncIterator[bytes]:
-        """Yield the content of a file in a directory on the target."""
+    def download(self, directory: PurePath, file: JobFile, start: int = 0) -> AsyncIterator[bytes]:
+        """Yield the content of a file in a directory on the target, from the byte offset `start`."""
+        ...
+
+
+@runtime_checkable
+class FileKeepingTarget(TargetFileStore, Protocol):
+    """A remote target on which files can stay until they are needed elsewhere. All methods may raise `OSError`."""
+
+    async def connect(self) -> None:
+        """Raise `UnavailableError` if the target cannot be reached. The other methods wait in that case."""
+        ...
+
+    async def list_outputs(self, directory: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
+        """Return the same entries as `cache_outputs`, without adding the files to the cache."""
+        ...
+
+    async def keep_files(self, files: Sequence[tuple[RemoteLink, str]], *, copy: bool) -> Collection[str]:
+        """Keep files until they are released, and return the digests of those whose content is not available.
+
+        Args:
+            files: Each link, with the path of its content on the target. The path is empty if the target should
+                already be keeping the same content for another link.
+            copy: Whether the paths belong to a user, and so must be copied and verified.
+        """
+        ...
+
+    async def locate_file(self, link: RemoteLink) -> str | None:
+        """Return the path of a kept file, or None if it was deleted or modified."""
+        ...
+
+    async def release_files(self, links: Sequence[RemoteLink]) -> None:
+        """Delete the files that are kept for these links."""
+        ...
+
+    async def inspect_inputs(
+        self, query: Mapping[str, Any], digest: str, watch: PurePath | None
+    ) -> list[tuple[JobFile, str]]:
+        """List a job's absolute inputs, each with a text that changes whenever the file is written.
+
+        Args:
+            query: The fields of `AbsoluteInputs`, `roots` as in `match_paths`, and the `host` to name in errors.
+            digest: `sha256` to hash the files, or `fast` to use their size and modification time instead.
+            watch: The directory of an attempt whose `list_changed_inputs` should cover these files.
+
+        Raises:
+            TaskFailedError: If a declared input is missing or not allowed.
+        """
+        ...
+
+    async def list_changed_inputs(self, directory: PurePath) -> Sequence[str]:
+        """Return the names of an attempt's shared or watched inputs that have changed since they were staged."""
+        ...
+
+    async def match_paths(self, pattern: str, roots: Sequence[str] | None) -> list[str]:
+        """Return the paths that match an absolute pattern. Raise `TaskFailedError` for any outside given `roots`."""
         ...
 
 

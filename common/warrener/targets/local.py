@@ -40,7 +40,6 @@ from warrener.fs.job_files import is_disk_full
 from warrener.targets import attempt_dir as disk
 from warrener.targets.active_worker_lease import FENCED_RETRY_S, FailoverLeaseDirectory
 from warrener.targets.base import (
-    DISK_FULL,
     Job,
     JobActive,
     JobFinished,
@@ -50,6 +49,7 @@ from warrener.targets.base import (
     JobPostponed,
     JobStatus,
     JobStatusUnknown,
+    postpone_for_disk_space,
     reject_target_config,
 )
 from warrener.targets.cgroups import CgroupManager
@@ -240,7 +240,7 @@ class LocalTarget:
                 or await asyncio.to_thread(self.get_attempt_dir(ref).exists)
             ):
                 raise
-            return DISK_FULL
+            return postpone_for_disk_space(error)
 
     async def _start(self, ref: AttemptRef, job: Job, metadata: str) -> JobHandle | JobPostponed:
         directory = self.get_attempt_dir(ref)

@@ -34,12 +34,14 @@ class LocalAccess:
         writable: The roots that may also be written.
         forbidden: Warrener's own directories, with symlinks resolved.
         trusts_workflows: Whether workflows may use paths outside the roots.
+        setting: The setting that lists the roots, for error messages.
     """
 
     readable: tuple[Path, ...] = ()
     writable: tuple[Path, ...] = ()
     forbidden: tuple[Path, ...] = ()
     trusts_workflows: bool = False
+    setting: str = "WARRENER_STAGE_ROOTS"
 
     @classmethod
     def from_settings(cls, settings: SiteSettings) -> Self:
@@ -81,7 +83,7 @@ class LocalAccess:
                 FailureCause.REJECTED,
                 f"{shown} is outside the directories that this worker may {'write' if writing else 'read'} "
                 f"({', '.join(map(str, roots)) or 'none'}): move it there, or add it to the worker's "
-                "WARRENER_STAGE_ROOTS",
+                f"{self.setting}",
             )
         return real_path
 

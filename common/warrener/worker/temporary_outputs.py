@@ -88,14 +88,15 @@ class TemporaryOutputs:
         if {*map(_get_content, found)} != {*map(_get_content, expected)}:
             return False
         for file in collect_files(files_dir, self._patterns).values():
-            set_mode(files_dir, file)
+            if not file.sha256:  # A remote link has no permissions.
+                set_mode(files_dir, file)
         self._deleted.put_back(files_dir, names)
         return True
 
     def _hash(self, directory: Path, names: Sequence[str]) -> list[JobFile]:
         files = [*collect_files(directory, names).values()]
         for index, file in enumerate(files):
-            if file.kind == "file":
+            if file.kind == "file" and not file.sha256:
                 with open_file(directory, file.name) as opened:
                     files[index] = file._replace(sha256=self._digests.get_digest(opened))
         return files

@@ -7,7 +7,8 @@ from pathlib import Path
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, normalize_path
-from warrener.fs.job_files import expand_glob
+from warrener.fs.job_files import WaitReporter, expand_glob
+from warrener.fs.site_layout import SiteLayout
 from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.job_inputs import match_source_paths, suggest_path
 from warrener.workflows.planning.map_items import GlobListingSpec
@@ -52,9 +53,31 @@ def list_glob_items(
         paths += sources
         places.append(fixed or "/" if pattern.startswith("/") else str(spec.directory))
         hint = suggest_path(base, fixed) if fixed and not sources else ""
+    return _build_items(spec, paths, f"in {' or in '.join(places)}{hint}")
+
+
+async def list_remote_glob_items(
+    spec: GlobListingSpec, site: SiteLayout, report_wait: WaitReporter = lambda _: None, *, is_patient: bool = True
+) -> dict[str, Json] | None:
+    """Return the items of an absolute glob whose jobs run on a remote target, or None for any other glob.
+
+    The errors are those of `list_glob_items` and `RemoteStore.ask`.
+    """
+    from warrener.fs.remote_files import find_store
+    from warrener.fs.threads import run_in_thread
+
+    if not spec.pattern.startswith("/") or (store := await run_in_thread(find_store, site, spec.task_queue)) is None:
+        return None
+    pattern = normalize_path(to_star_pattern(spec.pattern))
+    paths = await store.ask("match", report_wait, is_patient=is_patient, pattern=pattern)
+    return _build_items(spec, paths, f"on {store.host}")
+
+
+def _build_items(spec: GlobListingSpec, paths: list[str], where: str) -> dict[str, Json]:
+    """Return the items for those paths that match a glob. `where` ends the error message if there are none."""
     items = match_glob(spec.pattern, paths)
     if not items:
-        raise TaskFailedError(FailureCause.ERROR, f"no file matches {spec.pattern} in {' or in '.join(places)}{hint}")
+        raise TaskFailedError(FailureCause.ERROR, f"no file matches {spec.pattern} {where}")
     for path in items:
         _validate_name(path)
     return items

@@ -84,9 +84,16 @@ class JobInput(NamedTuple):
         return self.path.parent, self.path.name
 
 
+class AbsoluteInputs(NamedTuple):
+    """The absolute paths and patterns in a job's `inputs`, and the absolute paths that a cached job's command names."""
+
+    declared: list[str]
+    named: list[str]
+
+
 def resolve_inputs(
     spec: JobSpec, run_dir: Path | None, access: LocalAccess, code_files: Collection[str] = (), *,
-    missing_ok: bool = False, placeholder_dir: Path | None = None,
+    missing_ok: bool = False, placeholder_dir: Path | None = None, absolute: AbsoluteInputs | None = None,
 ) -> list[JobInput]:  # fmt: skip
     """List everything that a job reads, sorted by name and with the contents of directories. This blocks on disk I/O.
 
@@ -98,6 +105,7 @@ def resolve_inputs(
             with declared files gets only those that it declares, names or imports. Other jobs get all of them.
         missing_ok: Whether to ignore declared inputs that do not exist.
         placeholder_dir: The placeholders of the run's deleted temporary outputs, which are then listed too.
+        absolute: For a job on another host, this receives the absolute paths, which are then not looked up here.
 
     Raises:
         TaskFailedError: If a declared input is missing or not allowed, or if the job needs the workflow's directory and
@@ -105,9 +113,11 @@ def resolve_inputs(
         OSError: If a file cannot be examined.
     """
     resolver = _InputResolver(spec, run_dir, access, code_files)
-    resolver.placeholder_dir = placeholder_dir
+    resolver.placeholder_dir, resolver.absolute = placeholder_dir, absolute
     for name in spec.inputs:
-        if not resolver.add_declared(name) and not missing_ok:
+        if absolute is not None and name.startswith("/"):
+            absolute.declared.append(name)
+        elif not resolver.add_declared(name) and not missing_ok:
             raise resolver.build_missing_error(name)
     resolver.add_named(list_job_words(spec))
     if code_files and not (spec.declares_files and spec.function is None and CACHED_ENV_VAR in spec.env):
@@ -116,6 +126,28 @@ def resolve_inputs(
     for file in filter_by_names((i.file for i in found.values() if i.origin == "workflow"), resolver.written):
         found[file.name] = found[file.name]._replace(is_written=True)
     return [found[name] for name in sorted(found)]
+
+
+def resolve_absolute_inputs(names: AbsoluteInputs, access: LocalAccess, host: str) -> list[JobInput]:
+    """List the files that `resolve_inputs` has left to the job's host, which this is. The errors are the same."""
+    inputs: list[JobInput] = []
+    for name in (*names.declared, *(name for name in names.named if _is_readable_file(name, access))):
+        access.resolve(name.partition("*")[0])  # Do not reveal whether a forbidden file exists.
+        if not (matches := match_source_paths(Path("/"), name)):
+            hint = (
+                suggest_path(Path("/"), name)
+                or "; to have a file sent there, give its path in the workflow's directory"
+            )
+            raise TaskFailedError(FailureCause.ERROR, f"the job's input {name} does not exist on {host}{hint}")
+        for match in matches:
+            _walk_source(match, access.resolve(match), (), inputs, access)
+    return inputs
+
+
+def _is_readable_file(name: str, access: LocalAccess) -> bool:
+    with suppress(TaskFailedError, OSError, ValueError):
+        return "*" not in name and access.resolve(name).is_file() and os.access(name, os.R_OK)
+    return False
 
 
 def build_source_query(spec: JobSpec, access: LocalAccess) -> dict[str, Any]:
@@ -219,6 +251,7 @@ class _InputResolver:
         self._directory: Path | None = None
         self.directory_error = ""
         self.placeholder_dir: Path | None = None
+        self.absolute: AbsoluteInputs | None = None
         try:
             self._directory = access.resolve_workflow_directory(spec.directory, spec.directory_inode)
         except TaskFailedError as error:
@@ -316,9 +349,9 @@ class _InputResolver:
             return False
         if name.startswith((f"{spec.directory}/", *_VIRTUAL_DIRECTORIES)) or name != os.path.normpath(name):
             return False
-        with suppress(TaskFailedError, OSError, ValueError):
-            return "*" not in name and self._access.resolve(name).is_file() and os.access(name, os.R_OK)
-        return False
+        if self.absolute is not None:
+            self.absolute.named.append(name)
+        return self.absolute is None and _is_readable_file(name, self._access)
 
     def _add_virtual_env(self, name: str) -> bool:
         """If a path such as `.venv/bin/python` is in a virtual environment, which cannot be copied, link to that."""
@@ -420,24 +453,27 @@ class _InputResolver:
         inputs: list[JobInput] = []
         for match in match_source_paths(base, name) if base else ():
             assert base is not None
-            self._walk_source(match, self._access.resolve(base / match), (), inputs)
+            _walk_source(match, self._access.resolve(base / match), (), inputs, self._access)
         return inputs
 
-    def _walk_source(self, name: str, path: Path, ancestors: tuple[Path, ...], inputs: list[JobInput]) -> None:
-        """Append the file or directory at `path`, which has no symlinks, and everything in it to `inputs`."""
-        stats = path.stat()
-        origin: Literal["external", "workflow"] = "external" if is_external_path(name) else "workflow"
-        if len(inputs) >= MAX_JOB_FILES:
-            raise _build_too_many_error(name.rsplit("/", len(ancestors))[0])
-        if stat.S_ISREG(stats.st_mode):
-            inputs.append(JobInput(JobFile(name, "file", normalize_mode(stats), stats.st_size), path, origin))
-        elif stat.S_ISDIR(stats.st_mode) and path not in ancestors:
-            inputs.append(JobInput(JobFile(name, "directory", normalize_mode(stats)), path, origin))
-            for child in sorted(path.iterdir()):
-                real_path = Path(os.path.realpath(child)) if child.is_symlink() else child
-                if child.name not in _IGNORED_NAMES and real_path.exists() and not self._access.is_forbidden(real_path):
-                    allowed = child if real_path == child else self._access.resolve(child)
-                    self._walk_source(f"{name}/{child.name}", allowed, (*ancestors, path), inputs)
+
+def _walk_source(
+    name: str, path: Path, ancestors: tuple[Path, ...], inputs: list[JobInput], access: LocalAccess
+) -> None:
+    """Append the file or directory at `path`, which has no symlinks, and everything in it to `inputs`."""
+    stats = path.stat()
+    origin: Literal["external", "workflow"] = "external" if is_external_path(name) else "workflow"
+    if len(inputs) >= MAX_JOB_FILES:
+        raise _build_too_many_error(name.rsplit("/", len(ancestors))[0])
+    if stat.S_ISREG(stats.st_mode):
+        inputs.append(JobInput(JobFile(name, "file", normalize_mode(stats), stats.st_size), path, origin))
+    elif stat.S_ISDIR(stats.st_mode) and path not in ancestors:
+        inputs.append(JobInput(JobFile(name, "directory", normalize_mode(stats)), path, origin))
+        for child in sorted(path.iterdir()):
+            real_path = Path(os.path.realpath(child)) if child.is_symlink() else child
+            if child.name not in _IGNORED_NAMES and real_path.exists() and not access.is_forbidden(real_path):
+                allowed = child if real_path == child else access.resolve(child)
+                _walk_source(f"{name}/{child.name}", allowed, (*ancestors, path), inputs, access)
 
 
 def _build_too_many_error(subject: str) -> TaskFailedError:

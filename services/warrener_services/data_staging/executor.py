@@ -13,23 +13,27 @@ import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 from typing import Final, NamedTuple
+from urllib.parse import unquote
 
+from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
 from warrener.core.sizes import format_size
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.validation_messages import format_name, has_scheme
+from warrener.fs.remote_files import download_remote_files, has_stores
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.temporary_files import get_placeholder_dir
 from warrener.fs.threads import run_in_steps, run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.cache import TEMPORARY_FIELD
 from warrener.messages.sensors import SensorCheck, SensorResult
-from warrener.scheduling.attempt_progress import update_progress
+from warrener.scheduling.attempt_progress import AttemptProgressSample, update_progress
 from warrener.transfers.base import (
     DirectoryCapableTransfer,
     Transfer,
@@ -38,12 +42,12 @@ from warrener.transfers.base import (
     WritableTransfer,
 )
 from warrener.transfers.confined_paths import open_source
-from warrener.transfers.directory_listing import get_base_dir, join_location
+from warrener.transfers.directory_listing import PLACEHOLDER_NAME, get_base_dir, join_location
 from warrener.transfers.http import RestrictedHttpClient
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.temporary_outputs import run_temporary_request
-from warrener.workflows.glob_items import list_glob_items
+from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items
 from warrener.workflows.planning.map_items import ReadItemFileSpec, get_glob_page, read_item_page
 from warrener.workflows.planning.stored_items import read_stored_page
 from warrener.workflows.spec.task_kinds import StageItemSpec, StageTaskSpec
@@ -51,6 +55,7 @@ from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.input_cache import InputCache
 from warrener_services.data_staging.publishing import Publisher
 from warrener_services.data_staging.transfers.file import FileUrlTransfer, RunDirectoryTransfer
+from warrener_services.data_staging.transfers.job_host import JobHostTransfer, find_job_host_transfer
 from warrener_services.data_staging.transfers.registry import TransferRegistry
 
 _PROGRESS_INTERVAL_S: Final = 1.0
@@ -160,18 +165,25 @@ class StageExecutor:
         if "glob" in dispatch.body:
             access = LocalAccess.from_settings(self._settings)
             listing, deleted = assignment.parse_spec(ReadItemFileSpec), get_placeholder_dir(site.work_dir, dispatch.run)
+            assert listing.glob is not None
+            if found := await list_remote_glob_items(listing.glob, site, partial(_report_wait, assignment)):
+                return get_glob_page(found, listing.cursor).model_dump()
             return await asyncio.to_thread(_list_items_page, listing, directory, access, deleted)
         if TEMPORARY_FIELD in dispatch.body:
             return await run_in_thread(run_temporary_request, site, dispatch)
         if "read" in dispatch.body:
+            await download_remote_files(site, directory, [dispatch.body["read"]], partial(_report_wait, assignment))
             return await asyncio.to_thread(_read_items_page, assignment.parse_spec(ReadItemFileSpec), run)
         spec = assignment.parse_spec(StageTaskSpec)
         if spec.publish is not None:
+            await download_remote_files(site, directory, spec.publish.files, partial(_report_wait, assignment))
             return await self._publish(spec, directory, assignment)
         items = spec.items
         copies = [self._plan_copy(item, run, spec) for item in items]
         destinations = await asyncio.to_thread(lambda: [copy.normalize_destination() for copy in copies])
         _check_distinct(items, destinations)
+        if has_stores(site):
+            copies = [await _prepare_remote_files(copy, run, assignment) for copy in copies]
         transferred = await self._copy_all(copies, run, assignment)
         _check_nothing_overwritten(items, destinations, transferred)
         work_dir = AttemptWorkDirectory(site.work_dir, dispatch.ref)
@@ -242,13 +254,49 @@ class StageExecutor:
         self, copy: _StageItemTransfer, run: RunDirectoryTransfer, site: SiteLayout, progress: StagingProgressTracker
     ) -> TransferredFile:
         (item, reader, writer), cache_bytes = copy, self._settings.input_cache_size
-        if cache_bytes is not None and item.sha256 is not None and item.is_incoming and reader.is_remote:
+        is_on_host = isinstance(writer, JobHostTransfer) and writer.destination is not None
+        if (
+            not is_on_host
+            and cache_bytes is not None
+            and item.sha256 is not None
+            and item.is_incoming
+            and reader.is_remote
+        ):
             return await InputCache(site, cache_bytes).fetch(
                 reader, item.source, run.resolve(item.to), sha256=item.sha256, observer=progress.observe_single_file
             )
         async with reader.open(item.source) as source:
             expected = replace(source, sha256=item.sha256 or source.sha256)
+            if is_on_host and isinstance(reader, DirectoryCapableTransfer):
+                base = get_base_dir(item.source)
+                (found,) = await reader.compute_checksums(base, [unquote(item.source.removeprefix(base))])
+                # A digest from the workflow does not prove that the staging account can read this content.
+                is_proven = found is not None and expected.sha256 in (None, found)
+                expected = replace(expected, sha256=found) if is_proven else replace(expected, remote_location=None)
             return await writer.store(progress.observe_single_file(expected), item.to)
+
+
+def _report_wait(assignment: AssignedAttempt, reason: str) -> None:
+    message = shorten_reason(reason)
+    assignment.progress = AttemptProgressSample(None, message, time.monotonic(), is_waiting=bool(reason))
+
+
+async def _prepare_remote_files(
+    copy: _StageItemTransfer, run: RunDirectoryTransfer, assignment: AssignedAttempt
+) -> _StageItemTransfer:
+    """Make a copy take place on the job host if possible, and otherwise download the run's files that it reads."""
+    (item, reader, writer), run_dir, report_wait = copy, run.directory.path, partial(_report_wait, assignment)
+    if run in (reader, writer):
+        url = item.to if reader is run else item.source
+        if on_host := await run_in_thread(find_job_host_transfer, assignment.site, run_dir, url, report_wait):
+            return copy._replace(reader=on_host) if reader is run else copy._replace(writer=on_host)
+    if isinstance(reader, RunDirectoryTransfer | FileUrlTransfer):
+        is_whole = item.source.endswith("/")
+        path = (await run_in_thread(reader.resolve, item.source + PLACEHOLDER_NAME if is_whole else item.source)).path
+        if path.is_relative_to(run_dir):
+            name = str((path.parent if is_whole else path).relative_to(run_dir))
+            await download_remote_files(assignment.site, run_dir, [name], report_wait)
+    return copy
 
 
 def _get_transfer(transfers: TransferRegistry, url: str, request: StageTaskSpec | SensorCheck) -> Transfer:

@@ -18,6 +18,7 @@ from typing import NamedTuple
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import copy_file, open_file
+from warrener.fs.remote_links import DOWNLOADS_DIR
 from warrener.fs.safe_io import open_directory, open_regular_file, sync_filesystem
 from warrener.fs.source_copies import MARKERS_DIR, is_source_copy
 from warrener.sdk.file_access import list_file_versions
@@ -118,7 +119,7 @@ class Publisher:
         return dict(sorted(files.items()))
 
     def _walk(self, name: str, ancestors: tuple[Path, ...]) -> Iterator[tuple[str, str]]:
-        if name == MARKERS_DIR or is_source_copy(self._run_dir, name):
+        if name in (MARKERS_DIR, DOWNLOADS_DIR) or is_source_copy(self._run_dir, name):
             return
         path = Path(os.path.realpath(self._run_dir / name))
         if not path.is_relative_to(self._run_dir):

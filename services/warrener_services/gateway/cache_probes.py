@@ -54,6 +54,7 @@ class CacheProbeClient:
             token=new_token(gateway.rng),
             probe=new_token(gateway.rng),
             project=self._project,
+            task_queue=task_queue,
             holders=[AttemptScopedModel(**holder._asdict()) for holder in holders],
             code_address=await gateway.read(lambda tx: self._sign_package(tx, code)) if code else None,
             **fields,

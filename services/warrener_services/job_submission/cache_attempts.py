@@ -5,6 +5,9 @@ then becomes read-only, so that no run can change it for the others. All other o
 
 A hit takes temporary outputs along if they still exist, and otherwise gets placeholders for them.
 
+An output that is kept on a remote target is restored there, as a new remote link. It is a miss if the
+file is gone, or if the job would run elsewhere and that target cannot be reached.
+
 A job that runs at a different site than its run's directory cannot see these files, so it is never cached.
 """
 
@@ -22,7 +25,10 @@ from pydantic import ValidationError
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
+from warrener.core.task_queues import get_job_queue
 from warrener.fs.job_files import JobFile, filter_by_names, open_parent, set_mode
+from warrener.fs.remote_files import RemoteStore, find_store, has_stores
+from warrener.fs.remote_links import read_remote_link
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.temporary_files import DeletedOutputs, get_placeholder_dir
 from warrener.fs.threads import run_in_thread
@@ -35,10 +41,11 @@ from warrener.messages.cache import (
     CacheProbeResponse,
 )
 from warrener.messages.dispatches import CachedJobOptions, CodePackageDownloadLink, Dispatch
-from warrener.sdk.encoding import iter_references
+from warrener.sdk.encoding import VALUES_DIR, iter_references
+from warrener.sdk.storage import ValueStore
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.temporary_outputs import TemporaryOutputs
-from warrener.workflows.glob_items import list_glob_items
+from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items
 from warrener.workflows.planning.map_items import GlobListingSpec
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.spec.task_kinds import JobSpec
@@ -51,7 +58,7 @@ from warrener_services.job_submission.cached_files import (
 )
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher
 from warrener_services.job_submission.file_stager import JobFileStager, copy_in_thread
-from warrener_services.job_submission.functions import get_staging_spec, list_value_paths, restore_values
+from warrener_services.job_submission.functions import get_staging_spec, list_value_paths, move_values, restore_values
 
 _MIN_LINKED_BYTES = 1024 * 1024
 """Smaller outputs are always copied, so that they stay writable."""
@@ -136,7 +143,14 @@ class ResultCacheFileHandler:
         is_fast = _get_options(dispatch).is_fast
         deleted_dir = get_placeholder_dir(self._site.work_dir, dispatch.run)
         hashing = partial(self._files.hash_inputs, spec, run_dir, code_files, is_fast=is_fast, deleted_dir=deleted_dir)
-        return (await run_in_thread(hashing)).model_dump()
+        remote = None
+        if self._stager.keeper is not None:
+            try:
+                names = await run_in_thread(self._files.list_absolute_inputs, spec, run_dir, code_files)
+                remote = await self._stager.keeper.inspect(names, "fast" if is_fast else "sha256")
+            except OSError as error:
+                raise TaskFailedError(FailureCause.ERROR, f"cannot read the job's inputs: {error}") from error
+        return (await run_in_thread(hashing, remote=remote)).model_dump()
 
     async def _restore(
         self, dispatch: Dispatch, source_dir: Path, record: OutputRecord, complete: OutputRecord
@@ -145,8 +159,10 @@ class ResultCacheFileHandler:
         files_dir, run_dir = self._get_work_dir(dispatch).files_dir, self._get_run_dir(dispatch)
         may_link = _get_options(dispatch).may_link
         originals = await run_in_thread(self._files.verify_outputs, source_dir, record.all_files)
-        linked = []
-        for file in record.files:
+        linked, kept = [], {file: "" for file in record.all_files if file.kind == "file" and file.name not in originals}
+        if kept:
+            await self._restore_kept(dispatch, source_dir, record, kept)
+        for file in (file for file in record.files if file not in kept):
             with explain_damage(file):
                 is_shared = may_link and record.may_link and file.size_bytes >= _MIN_LINKED_BYTES
                 if is_shared and await run_in_thread(_try_link, source_dir, file.name, files_dir, run_dir):
@@ -162,6 +178,32 @@ class ResultCacheFileHandler:
         if complete.names:
             await self._stager.commit_outputs(dispatch, record.names)
         await run_in_thread(self._adopt, dispatch, complete._replace(may_link=may_link), originals, linked)
+
+    async def _restore_kept(
+        self, dispatch: Dispatch, source_dir: Path, record: OutputRecord, kept: Mapping[JobFile, str]
+    ) -> None:
+        """Create this attempt's own links to the files of a record that are kept on a remote target."""
+        files_dir = self._get_work_dir(dispatch).files_dir
+        keeper, links = (
+            self._stager.keeper,
+            await run_in_thread(lambda: [read_remote_link(source_dir / f.name) for f in kept]),
+        )
+        store_name = next((link.store for link in links if link), None)  # One job has written all of these files.
+        with explain_damage(next(iter(kept))):
+            if keeper is not None and store_name in (keeper.store.name, None):
+                await keeper.keep(dispatch.run, files_dir, kept)
+            elif store_name is None:
+                raise build_modified_error(next(iter(kept)))
+            else:
+                directory = str(files_dir.relative_to(self._site.root))
+                await RemoteStore(self._site, store_name).ask(
+                    "keep", is_patient=False, run=dispatch.run, directory=directory, sources=[*kept.items()]
+                )
+            if values := {"/".join(file.name.split("/")[:2]) for file in record.value_files if file in kept}:
+                rest = [file for file in filter_by_names(record.value_files, values) if file not in kept]
+                await copy_in_thread(source_dir, rest, files_dir)
+                store = ValueStore(self._get_run_dir(dispatch) / VALUES_DIR)
+                await run_in_thread(move_values, files_dir / VALUES_DIR, store)
 
     def _adopt(
         self, dispatch: Dispatch, record: OutputRecord, originals: dict[str, os.stat_result], linked: Collection[str]
@@ -188,7 +230,11 @@ class CacheProber:
     """Answers the questions of dry runs about files, with the same code as cache attempts."""
 
     def __init__(
-        self, site: SiteLayout, access: LocalAccess, code_fetcher: CodePackageFetcher, inherited_env: Mapping[str, str]
+        self,
+        site: SiteLayout,
+        access: LocalAccess,
+        code_fetcher: CodePackageFetcher,
+        inherited_env: Mapping[str, str],
     ) -> None:
         self._site, self._access, self._code_fetcher = site, access, code_fetcher
         self._files = CachedFileStore(site, access, inherited_env, is_read_only=True)
@@ -200,7 +246,11 @@ class CacheProber:
             if request.job is not None:
                 return await self._hash_inputs(request, _parse_job(request.job), records)
             if request.glob is not None:
-                return await run_in_thread(self._list_items, GlobListingSpec.model_validate(request.glob), records)
+                glob = GlobListingSpec.model_validate({**request.glob, "task_queue": request.task_queue})
+                if items := await list_remote_glob_items(glob, self._site, is_patient=False):
+                    return CacheProbeResponse(items=[*items.values()][: MAX_DRY_RUN_TASKS + 1])
+                response = await run_in_thread(self._list_items, glob, records)
+                return _allow_for_other_host(response, request, [glob.pattern])
             is_complete = True
             for holder, record in zip(request.holders, records, strict=True):
                 directory = self._site.get_run_dir(holder.run, request.project)
@@ -220,15 +270,34 @@ class CacheProber:
             placeholders = _create_placeholders(run_dir, records, spec.inputs)
             try:
                 inputs = self._files.hash_inputs(
-                    spec, run_dir, code_files, is_fast=request.is_fast, placeholders=placeholders
+                    spec, run_dir, code_files, is_fast=request.is_fast, placeholders=placeholders, remote=remote
                 )
             except TaskFailedError as error:
-                return _build_error_response(error)
+                return _allow_for_other_host(
+                    _build_error_response(error), request, spec.inputs if remote is None else ()
+                )
             return CacheProbeResponse(inputs=inputs)
 
         with tempfile.TemporaryDirectory(prefix="warrener-dry-run-") as directory:
             installed = await _install_code(self._code_fetcher, spec, request.code_address, Path(directory))
+            try:
+                remote = await self._inspect_remote_inputs(request, spec, Path(directory), installed)
+            except TaskFailedError as error:
+                return _build_error_response(error)
             return await run_in_thread(hash_inputs, Path(directory), installed)
+
+    async def _inspect_remote_inputs(
+        self, request: CacheProbeRequest, spec: JobSpec, run_dir: Path, code_files: Sequence[str]
+    ) -> list[tuple[JobFile, str]] | None:
+        """Return the absolute inputs of a remote job as its host describes them, or None for any other job."""
+        if not has_stores(self._site):
+            return None
+        if (store := await run_in_thread(find_store, self._site, request.task_queue)) is None:
+            return None
+        names = await run_in_thread(self._files.list_absolute_inputs, spec, run_dir, code_files)
+        digest = "fast" if request.is_fast else "sha256"
+        found = await store.ask("inspect", is_patient=False, inputs=names, digest=digest) if any(names) else []
+        return [(JobFile(*file), status) for file, status in found]
 
     def _list_items(self, spec: GlobListingSpec, records: Sequence[OutputRecord]) -> CacheProbeResponse:
         with tempfile.TemporaryDirectory(prefix="warrener-dry-run-") as directory:
@@ -241,7 +310,19 @@ class CacheProber:
 
 
 def _build_error_response(error: TaskFailedError) -> CacheProbeResponse:
-    return CacheProbeResponse(problem=str(error)[:_MAX_PROBLEM_LENGTH], is_task_error=True)
+    is_unreachable = error.cause is FailureCause.STAGE
+    return CacheProbeResponse(problem=str(error)[:_MAX_PROBLEM_LENGTH], is_task_error=not is_unreachable)
+
+
+def _allow_for_other_host(
+    response: CacheProbeResponse, request: CacheProbeRequest, paths: Sequence[str]
+) -> CacheProbeResponse:
+    """Do not predict a failure from an absolute path that may exist on a target that has not been contacted yet."""
+    if request.task_queue in ("", get_job_queue(None)) or not any(
+        path.startswith("/") and path in response.problem for path in paths
+    ):
+        return response
+    return CacheProbeResponse(problem="its absolute paths are examined on its target when the run starts")
 
 
 def _are_intact(store: CachedFileStore, directory: Path, files: Sequence[JobFile]) -> bool:

@@ -25,13 +25,14 @@ from warrener.core.json_utils import Json
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.fs.file_digests import FileDigestStore
 from warrener.fs.job_files import JobFile, collect_files, create_entry, filter_by_names, open_file, open_parent
+from warrener.fs.remote_links import get_file_identity, read_remote_link
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.temporary_files import select_temporary
 from warrener.messages.cache import MAX_KEY_FILE_NAME_CHARS, MAX_KEY_FILES, InputDigests
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.transfers.local_access import LocalAccess
-from warrener.workflows.job_inputs import JobInput, resolve_inputs
+from warrener.workflows.job_inputs import AbsoluteInputs, JobInput, resolve_inputs
 from warrener.workflows.spec.task_kinds import JobSpec
 
 _VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
@@ -88,6 +89,7 @@ class CachedFileStore:
     def hash_inputs(
         self, spec: JobSpec, run_dir: Path, code_files: Collection[str], *,
         is_fast: bool = False, placeholders: Mapping[str, JobFile] | None = None, deleted_dir: Path | None = None,
+        remote: Sequence[tuple[JobFile, str]] | None = None,
     ) -> InputDigests:  # fmt: skip
         """Return the digests of the files that a job reads, and of the inherited variables that it uses.
 
@@ -98,27 +100,39 @@ class CachedFileStore:
             is_fast: Whether the size and modification time of a source file stand for its content.
             placeholders: The files in `run_dir` that only stand in for these recorded outputs, by name.
             deleted_dir: The directory with the placeholders of the run's deleted temporary outputs.
+            remote: For a job on another host, its absolute inputs as that host describes them.
 
         Raises:
             TaskFailedError: If an input is missing or cannot be read.
         """
-        digests, stamp = {}, hashlib.sha256()
+        digests, stamp, found = {}, hashlib.sha256(), [*(remote or ())]
+        absolute = None if remote is None else AbsoluteInputs([], [])
         try:
-            for job_input in resolve_inputs(spec, run_dir, self._access, code_files, placeholder_dir=deleted_dir):
+            for job_input in resolve_inputs(
+                spec, run_dir, self._access, code_files, placeholder_dir=deleted_dir, absolute=absolute
+            ):
                 file, status = (placeholders or {}).get(job_input.file.name), ""
                 if file is None or job_input.origin != "run":
                     file, status = self._hash_input(job_input, is_fast=is_fast)
                 if job_input.origin == "run" and deleted_dir and os.path.lexists(deleted_dir / file.name):
                     status = ""  # The stamp must be the same before and after the file is created again.
-                is_executable = file.kind == "file" and bool(file.mode & 0o100)
-                digests[file.name] = _compute_short_digest([file.kind, file.link, file.sha256, is_executable])
-                stamp.update(ascii((file.name, digests[file.name], status)).encode())
+                found.append((file, status))
         except OSError as error:
             raise TaskFailedError(FailureCause.ERROR, f"cannot read the job's inputs: {error}") from error
+        for file, status in sorted({*found}):
+            is_executable = file.kind == "file" and bool(file.mode & 0o100)
+            digests[file.name] = _compute_short_digest([file.kind, file.link, file.sha256, is_executable])
+            stamp.update(ascii((file.name, digests[file.name], status)).encode())
         for name in self._list_used_variables(spec):
             digests[f"${name}"] = _compute_short_digest(self._inherited_env[name])
             stamp.update(ascii((name, digests[f"${name}"])).encode())
         return InputDigests(files=_combine_digests(digests), stamp=stamp.hexdigest())
+
+    def list_absolute_inputs(self, spec: JobSpec, run_dir: Path, code_files: Collection[str]) -> AbsoluteInputs:
+        """Return the paths that a remote job's host must examine for `hash_inputs`. Raises `OSError`."""
+        absolute = AbsoluteInputs([], [])
+        resolve_inputs(spec, run_dir, self._access, code_files, missing_ok=True, absolute=absolute)
+        return absolute
 
     def _list_used_variables(self, spec: JobSpec) -> list[str]:
         """Return the inherited variables that a job's commands expand, except those of the host or the trace."""
@@ -130,19 +144,22 @@ class CachedFileStore:
         """Return an input with its digest, and a text that changes whenever the file is written."""
         if job_input.file.kind != "file" or job_input.origin == "deleted":
             return job_input.file, ""
+        if job_input.file.sha256:  # It is a remote link.
+            return job_input.file, get_file_identity(job_input.location[0], job_input.path.lstat())
         with open_file(*job_input.location) as opened:
             stats, is_source = os.fstat(opened.fileno()), job_input.origin != "run"
             digest = (
                 f"{stats.st_size} {stats.st_mtime_ns}" if is_fast and is_source else self.digests.get_digest(opened)
             )
         # The change time of an output also moves when another run links to it.
-        status = f"{stats.st_ino} {stats.st_size} {stats.st_mtime_ns} {stats.st_ctime_ns if is_source else ''}"
+        status = f"{stats.st_ino} {stats.st_size} {stats.st_mtime_ns} {stats.st_ctime_ns}"
+        status = status if is_source else get_file_identity(job_input.location[0], stats)
         return job_input.file._replace(sha256=digest), status
 
     def hash_outputs(self, run_dir: Path, names: Sequence[str]) -> list[JobFile]:
         """Return the files and directories at and below some paths of a run directory, with their digests."""
         return [
-            file._replace(sha256=self._hash(run_dir, file.name)) if file.kind == "file" else file
+            file._replace(sha256=file.sha256 or self._hash(run_dir, file.name)) if file.kind == "file" else file
             for file in collect_files(run_dir, names).values()
         ]
 
@@ -174,11 +191,17 @@ class CachedFileStore:
     def verify_outputs(self, directory: Path, files: Sequence[JobFile]) -> dict[str, os.stat_result]:
         """Check that a directory has these recorded files, and return the status of each regular one by name.
 
+        A remote link with the right digest is accepted without asking its host, and has no status.
+
         Raises:
             TaskFailedError: If a file was deleted or modified. The message is the reason for the cache miss.
         """
         found = {}
         for file in (file for file in files if file.kind == "file"):
+            if (link := read_remote_link(directory / file.name)) is not None:
+                if link.sha256 != file.sha256:
+                    raise build_modified_error(file)
+                continue
             with explain_damage(file), open_file(directory, file.name) as opened:
                 stats = found[file.name] = os.fstat(opened.fileno())
                 if stats.st_size != file.size_bytes or self.digests.get_digest(opened) != file.sha256:

@@ -303,7 +303,7 @@ class JobExecutor:
         )
         if dispatch.recreates is not None:
             await _shield_from_stop(assignment, self._stager.detach_outputs(dispatch, spec))
-            await self._stager.download_outputs(dispatch, spec.temporary)
+            await self._stager.download_outputs(dispatch, spec.temporary, may_keep=True)
             return await _await_uninterrupted(self._stager.put_back_outputs(dispatch, spec))
         is_cacheable = (
             dispatch.cache is not None
@@ -321,7 +321,7 @@ class JobExecutor:
 
     async def _publish_outputs(self, assignment: AssignedAttempt, outputs: Sequence[str]) -> None:
         dispatch, last_progress = assignment.dispatch, assignment.progress
-        await self._stager.download_outputs(dispatch, outputs)
+        await self._stager.download_outputs(dispatch, outputs, may_keep=True)
         if dispatch.run_site is None:
             await _await_uninterrupted(self._stager.commit_outputs(dispatch, outputs))
         elif outputs:
@@ -383,7 +383,7 @@ class JobExecutor:
 
     async def read_run_file(self, request: RunFileRequest) -> RunFilePage:
         run_dir = self._site.get_run_dir(request.run, request.project)
-        return await asyncio.to_thread(read_run_file, run_dir, request.path, request.start)
+        return await asyncio.to_thread(read_run_file, self._site, run_dir, request.path, request.start)
 
     async def clean_up(self, ref: AttemptRef) -> None:
         self._redactors.pop(ref, None)

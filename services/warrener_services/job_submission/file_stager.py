@@ -3,15 +3,16 @@
 A job that declares files runs in a private directory with its inputs, as described in `input_links.py`. Its
 outputs are moved into the run directory together, as described in `warrener.fs.work_directory`.
 
-A remote target receives only the files that it does not have yet, and only new outputs are downloaded from it. Every
-file is verified by its SHA-256 digest. If the run directory is at another site, a `CrossSiteStager` handles the
-transfers to and from that site.
+A remote target receives only the files that it does not have yet, and its outputs stay there if it can keep them
+(see `remote_files.py`). Every file is verified by its SHA-256 digest. If the run directory is at another site, a
+`CrossSiteStager` handles the transfers to and from that site.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import re
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -19,6 +20,8 @@ from dataclasses import replace
 from functools import partial
 from io import BufferedReader
 from pathlib import Path
+
+import structlog
 
 from warrener.core.backoff import Backoff
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -37,34 +40,49 @@ from warrener.fs.job_files import (
     set_mode,
     validate_remote_files,
 )
+from warrener.fs.remote_files import download_remote_files, has_stores
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.temporary_files import get_placeholder_dir
 from warrener.fs.threads import acquire_in_thread, run_in_steps, run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
 from warrener.runtime.crash_points import crash_point
-from warrener.targets.base import ContainerMount, DiskFullError, Job, Target, TargetFileStore
+from warrener.targets.base import DISK_FULL_ADVICE, ContainerMount, DiskFullError, Job, Target, TargetFileStore
 from warrener.targets.provider import CrossSiteStager
 from warrener.transfers.base import TransferSourceFile
 from warrener.transfers.confined_paths import confine_to_run_dir
 from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.receiver import receive_file
 from warrener.worker.temporary_outputs import TemporaryOutputs
-from warrener.workflows.job_inputs import JobInput, build_source_query, explain_missing_files, resolve_inputs
+from warrener.workflows.job_inputs import (
+    AbsoluteInputs,
+    JobInput,
+    build_source_query,
+    explain_missing_files,
+    resolve_inputs,
+)
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher, list_installed_code
 from warrener_services.job_submission.input_links import (
+    build_changed_input_error,
     check_originals,
     detach_outputs,
     get_job_dir,
     list_input_mounts,
+    list_shareable,
     place_inputs,
     place_shared_inputs,
     record_originals,
     remove_unsafe_copies,
 )
+from warrener_services.job_submission.remote_files import RemoteFileKeeper, select_kept
 from warrener_services.job_submission.undeclared_files import WrittenFiles
 
+log = structlog.get_logger(__name__)
+
+_WATCH_MARKER = "watched-remotely"
+"""Marks an attempt whose job uses inputs in place on a remote target."""
+_DISK_FULL_PATTERN = re.compile("Disk quota exceeded|No space left on device")
 _MAX_UPLOAD_ROUNDS = 4
 """The maximum number of upload rounds, in case files vanish from the remote cache before the job has its copies."""
 _MAX_CHECKED_ATTEMPTS = 10
@@ -76,7 +94,7 @@ class JobFileStager:
     """Copies the input files of jobs to where they run, and moves their output files into the run directory.
 
     `remote_site` is the directory layout on the target, if the target has its own file system. `access` says which
-    files outside the site the jobs may use as inputs.
+    files outside the site the jobs may use as inputs. Without a `keeper`, all outputs of remote jobs are downloaded.
     """
 
     def __init__(
@@ -88,7 +106,9 @@ class JobFileStager:
         gateway: str = "",
         *,
         access: LocalAccess = LocalAccess(),  # noqa: B008 - it is immutable
+        keeper: RemoteFileKeeper | None = None,
     ) -> None:
+        self.keeper = keeper
         self._site, self.remote_site = site, remote_site
         self.code_fetcher = CodePackageFetcher(site.packages_dir, gateway)
         self._cross_site, self.access = cross_site, access
@@ -132,8 +152,17 @@ class JobFileStager:
             if spec.has_private_dir:
                 await self._stage_private_inputs(dispatch, spec, report_wait)
                 await run_in_thread(WrittenFiles(self._site, dispatch.ref, spec).start)
-            elif spec.code is not None or spec.directory is not None:
+                return
+            if self._remote_store is None and spec.function is None and has_stores(self._site):
+                await self.download_kept(dispatch, ["."], report_wait)  # The job may read any file of its run.
+            if spec.code is not None or spec.directory is not None:
                 await self._stage_shared_inputs(dispatch, spec, report_wait)
+
+    async def download_kept(
+        self, dispatch: Dispatch, names: Sequence[str], report_wait: WaitReporter = lambda _: None
+    ) -> None:
+        """Download the files at and below some paths of the run directory, if they are still on a remote target."""
+        await download_remote_files(self._site, self.get_run_dir(dispatch), names, report_wait)
 
     async def _stage_private_inputs(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> None:
         work_dir, run = self._get_local_work_dir(dispatch.ref), self.get_run_dir(dispatch)
@@ -157,17 +186,23 @@ class JobFileStager:
                 code_files |= {*await stager.stage_sources(dispatch, query, run, report_wait, code_files)}
                 spec = spec.model_copy(update={"needs_directory": False})
         deleted = get_placeholder_dir(self._site.work_dir, dispatch.run)
+        absolute = None if self.keeper is None else AbsoluteInputs([], [])
         inputs = await run_in_thread(
-            partial(resolve_inputs, spec, run, self.access, code_files, placeholder_dir=deleted)
+            partial(resolve_inputs, spec, run, self.access, code_files, placeholder_dir=deleted, absolute=absolute)
         )
         inputs = _reject_deleted(inputs)
         if self._remote_store is None:
+            if kept := [job_input.file.name for job_input in inputs if job_input.file.sha256]:
+                await self.download_kept(dispatch, kept, report_wait)
             await run_in_steps(
                 place_inputs(inputs, spec, work_dir.directory, job_dir, may_move=dispatch.run_site is not None)
             )
         else:
             await run_in_thread(record_originals, inputs, spec, work_dir.directory)
-            await self._upload_when_space(self._remote_store, dispatch, inputs, report_wait)
+            await self.upload_inputs(dispatch, inputs, report_wait, spec.outputs)
+            if self.keeper is not None and absolute is not None and absolute.declared:
+                await run_in_thread((work_dir.directory / _WATCH_MARKER).touch)
+                await self.keeper.inspect(absolute._replace(named=[]), "fast", self.get_work_dir(dispatch.ref))
 
     def _is_directory_elsewhere(self, spec: JobSpec) -> bool:
         """Return whether this worker may use the workflow's directory, but does not find it on its own host."""
@@ -209,12 +244,29 @@ class JobFileStager:
 
     async def check_inputs(self, ref: AttemptRef) -> None:
         """Raise `TaskFailedError` if the original of an input has changed since `stage_inputs`."""
+        await self._check_local_inputs(ref)
+        work_dir = self._get_local_work_dir(ref)
+        if self.keeper is None or not await run_in_thread(
+            lambda: (work_dir.directory / _WATCH_MARKER).exists() and not work_dir.is_committing
+        ):
+            return
+        with _translate_os_errors("cannot check the job's inputs"):
+            changed = await self.keeper.target.list_changed_inputs(self.get_work_dir(ref))
+        if changed:
+            advice = (
+                "check it and run the task again" if changed[0].startswith("/") else "rerun the task that produced it"
+            )
+            raise build_changed_input_error(changed, advice)
+
+    async def _check_local_inputs(self, ref: AttemptRef) -> None:
         work_dir = self._get_local_work_dir(ref)
         with _translate_os_errors("cannot check the job's inputs"):
             await run_in_thread(lambda: None if work_dir.is_committing else check_originals(work_dir.directory))
 
     async def explain_failure(self, dispatch: Dispatch, spec: JobSpec, error_text: str) -> str:
-        """Return a hint if a job's error output names a file that exists but is not its input, or an empty string."""
+        """Return a hint if a job's error output reports a full disk or names an undeclared file, or else nothing."""
+        if self.remote_site is not None and (full := _DISK_FULL_PATTERN.search(error_text)):
+            return f"the job reported '{full[0]}'; its files are in {self.remote_site.root}: {DISK_FULL_ADVICE}"
         if not error_text or (spec.directory is None and spec.code is None):
             return ""
         run = self.get_run_dir(dispatch)
@@ -230,15 +282,26 @@ class JobFileStager:
             with _translate_os_errors("cannot copy an output that is a link to an input"):
                 await run_in_thread(detach_outputs, work_dir.directory, job_dir, work_dir.files_dir, spec.outputs)
 
-    async def download_outputs(self, dispatch: Dispatch, names: Sequence[str]) -> None:
-        """Download a remote job's outputs into the attempt's private directory at this site."""
+    async def download_outputs(self, dispatch: Dispatch, names: Sequence[str], *, may_keep: bool = False) -> None:
+        """Download a remote job's outputs into the attempt's private directory at this site.
+
+        With `may_keep`, all but the smallest stay on the target if possible, and the directory gets remote links.
+        """
         work_dir, run = self._get_local_work_dir(dispatch.ref), self.get_run_dir(dispatch)
         if self._remote_store is None or await run_in_thread(lambda: work_dir.is_committing):
             return
         directory = self.get_work_dir(dispatch.ref)
         with _translate_os_errors("cannot download the job's outputs"):
-            files = await self._remote_store.cache_outputs(directory, names)
-            for file in await run_in_thread(validate_remote_files, files, names):
+            keeper = self.keeper if may_keep and dispatch.run_site is None else None
+            list_outputs = self._remote_store.cache_outputs if keeper is None else keeper.target.list_outputs
+            files = await run_in_thread(validate_remote_files, await list_outputs(directory, names), names)
+            if keeper is not None and (kept := {file: str(directory / file.name) for file in select_kept(files)}):
+                try:
+                    await keeper.keep(dispatch.run, work_dir.files_dir, kept)
+                    files = [file for file in files if file not in kept]
+                except OSError as error:
+                    log.warning("cannot keep outputs on the target, downloading them", reason=str(error))
+            for file in files:
                 if file.kind != "file":
                     await run_in_thread(create_entry, work_dir.files_dir, file)
                 elif not await run_in_thread(_reuse_local_copy, run, work_dir.files_dir, file):
@@ -299,7 +362,7 @@ class JobFileStager:
         work_dir = self._get_local_work_dir(ref)
         if await asyncio.to_thread(os.path.lexists, work_dir.directory):
             with suppress(TaskFailedError):  # A job that was stopped or lost may also have damaged an input.
-                await self.check_inputs(ref)
+                await self._check_local_inputs(ref)
             with suppress(OSError):  # The periodic site cleanup removes anything that is left.
                 await asyncio.get_running_loop().run_in_executor(self._removal_pool, work_dir.remove)
         if self._cross_site is not None:
@@ -323,14 +386,22 @@ class JobFileStager:
             )
         return self._cross_site
 
-    async def upload_inputs(self, dispatch: Dispatch, inputs: Sequence[JobInput], report_wait: WaitReporter) -> None:
-        """Send further files to the attempt's directory on the remote target. Raises `OSError` on failure."""
+    async def upload_inputs(
+        self, dispatch: Dispatch, inputs: Sequence[JobInput], report_wait: WaitReporter, outputs: Sequence[str] = ()
+    ) -> None:
+        """Put files into the attempt's directory on the remote target. Raises `OSError` on failure.
+
+        The job may modify those that match its `outputs`.
+        """
         assert self._remote_store is not None
-        await self._upload_when_space(self._remote_store, dispatch, inputs, report_wait)
+        if shared := list_shareable(inputs, outputs) if self.keeper else set():
+            await run_in_thread((self._get_local_work_dir(dispatch.ref).directory / _WATCH_MARKER).touch)
+        await self._upload_when_space(self._remote_store, dispatch, inputs, report_wait, shared)
 
     async def _upload_when_space(
-        self, remote_store: TargetFileStore, dispatch: Dispatch, inputs: Sequence[JobInput], report_wait: WaitReporter
-    ) -> None:
+        self, remote_store: TargetFileStore, dispatch: Dispatch, inputs: Sequence[JobInput], report_wait: WaitReporter,
+        shared: Collection[str] = (),
+    ) -> None:  # fmt: skip
         # An absolute path is used in place, so the target must have it too. A local virtual environment is of no use.
         files = {
             await run_in_thread(self._hash_input, job_input): job_input
@@ -340,13 +411,13 @@ class JobFileStager:
         backoff = Backoff(initial_s=1.0, max_s=_MAX_DISK_FULL_BACKOFF_S)
         while True:
             try:
-                return await self._upload_inputs(remote_store, dispatch, files, report_wait)
+                return await self._upload_inputs(remote_store, dispatch, files, report_wait, shared)
             except DiskFullError as error:
-                report_wait(f"waiting for disk space: {error}; see `warrener admin targets clean`")
+                report_wait(f"waiting for disk space: {error}; {DISK_FULL_ADVICE}")
                 await backoff.wait()
 
     def _hash_input(self, job_input: JobInput) -> JobFile:
-        if job_input.file.kind != "file":
+        if job_input.file.kind != "file" or job_input.file.sha256:
             return job_input.file
         with open_file(*job_input.location) as opened:
             size_bytes = os.fstat(opened.fileno()).st_size
@@ -358,11 +429,12 @@ class JobFileStager:
         dispatch: Dispatch,
         files: Mapping[JobFile, JobInput],
         report_wait: WaitReporter,
+        shared: Collection[str],
     ) -> None:
         # Each round requests all files, because the remote directory may have been removed unnoticed during a
         # disconnect.
         for _ in range(_MAX_UPLOAD_ROUNDS):
-            digests = await remote_store.fill_from_cache(self.get_work_dir(dispatch.ref), list(files))
+            digests = await remote_store.fill_from_cache(self.get_work_dir(dispatch.ref), list(files), shared)
             missing = {file.sha256: file for file in files if file.kind == "file" and file.sha256 in digests}
             if not missing:
                 return
@@ -379,6 +451,10 @@ class JobFileStager:
         report_wait: WaitReporter,
     ) -> None:
         directory = self.get_work_dir(dispatch.ref)
+        # These files are kept on another target, or have been lost on this one, which the download reports.
+        run = self.get_run_dir(dispatch)
+        if kept := [str(job_input.path.relative_to(run)) for job_input in files.values() if job_input.file.sha256]:
+            await self.download_kept(dispatch, kept, report_wait)
         progress = TransferProgress("uploading inputs", files, report_wait)
         for file, job_input in files.items():
             async with acquire_in_thread(partial(open_file, *job_input.location), BufferedReader.close) as opened:

@@ -19,7 +19,7 @@ import re
 import socket
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from importlib.resources import files
 from pathlib import Path
@@ -28,6 +28,8 @@ from typing import IO, Any
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.fs.job_files import WaitReporter, collect_files, open_parent
+from warrener.fs.remote_files import has_stores, iter_remote_links
+from warrener.fs.remote_links import lock_remote_link
 from warrener.fs.safe_io import open_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
@@ -155,6 +157,11 @@ class FunctionJobs:
                 )
                 names += [f"{CODE_DIR}/{spec.code}/{name}" for name in installed]
             digests = await self._fetch_values(dispatch, spec, code_dir, report_wait)
+            if not self._is_remote(dispatch) and has_stores(self._site):
+                # A function that works in the run directory may read any file there.
+                is_in_run = not spec.has_private_dir and (await run_in_thread(self._choose_directory, spec))[0] is None
+                paths = [f"{VALUES_DIR}/{digest}" for digest in digests]
+                await self._stager.download_kept(dispatch, [*paths, "*"] if is_in_run else paths, report_wait)
             if self._stager.remote_site is not None:
                 inputs = await run_in_thread(_list_copies, run_dir, [*names, *(f"{VALUES_DIR}/{d}" for d in digests)])
                 await self._stager.upload_inputs(dispatch, inputs, report_wait)
@@ -165,7 +172,7 @@ class FunctionJobs:
         """Make the stored values in a job's arguments available at this site.
 
         Returns:
-            For a job that cannot see the run directory, the digests of all values that it needs from there.
+            The digests of all values that the job needs from the run directory, if any may have to be transferred.
         """
         run_dir, needed = self._stager.get_run_dir(dispatch), set[str]()
         store = ValueStore(run_dir / VALUES_DIR)
@@ -174,7 +181,7 @@ class FunctionJobs:
             if reference.keys() & {"task", "parameter"} and not await run_in_thread(store.contains, digest):
                 await self._download_value(dispatch, store, reference, report_wait)
         constants = ValueStore(code_dir / VALUES_DIR)
-        while pending and self._is_remote(dispatch):
+        while pending and (self._is_remote(dispatch) or has_stores(self._site)):
             new = await run_in_thread(lambda: {d: r for d, r in pending.items() if not constants.contains(d)})  # noqa: B023
             needed.update(new)
             if dispatch.run_site is not None:
@@ -209,13 +216,20 @@ class FunctionJobs:
         """
         if not self._is_remote(dispatch) or not any(iter_references(output)):
             return ()
-        await self._stager.download_outputs(dispatch, [_NEW_VALUES])
+        await self._stager.download_outputs(dispatch, [_NEW_VALUES], may_keep=True)
         if dispatch.run_site is not None:
             return (_NEW_VALUES,)
         source = AttemptWorkDirectory(self._site.work_dir, dispatch.ref).files_dir / VALUES_DIR
         store = ValueStore(self._stager.get_run_dir(dispatch) / VALUES_DIR)
         with _translate_errors("cannot store the function's result"):
-            await run_in_thread(_move_values, source, store)
+            await run_in_thread(move_values, source, store)
+            # Workers read the values that refer to other values, so those cannot stay on the target.
+            run_dir, references, seen = self._stager.get_run_dir(dispatch), [*iter_references(output)], set[str]()
+            while nested := {get_digest(r): r for r in references if r.get("nested") and get_digest(r) not in seen}:
+                seen.update(nested)
+                await self._stager.download_kept(dispatch, [f"{VALUES_DIR}/{digest}" for digest in nested])
+                stored = await run_in_thread(lambda: [r for d, r in nested.items() if store.contains(d)])
+                references = await run_in_thread(_list_nested, run_dir, stored)
         return ()
 
 
@@ -293,10 +307,16 @@ def _list_copies(run_dir: Path, names: Sequence[str]) -> list[JobInput]:
     ]
 
 
-def _move_values(source: Path, store: ValueStore) -> None:
+def move_values(source: Path, store: ValueStore) -> None:
+    """Move the stored values of an attempt, which may contain remote links, into the store of its run."""
     Path(store.directory).mkdir(parents=True, exist_ok=True)
     for path in source.glob("[!.]*"):
         if not path.is_symlink():
+            # The run may have the same value already, with links to files that have been purged since.
+            for name, _ in iter_remote_links(Path(store.directory), [path.name]):
+                with suppress(FileNotFoundError), open_parent(Path(store.directory), name) as parent_fd:
+                    lock_remote_link(parent_fd, Path(name).name)
+                    os.rename(source / name, Path(name).name, dst_dir_fd=parent_fd)
             store.commit(str(path), get_digest({"value": path.name}))
 
 

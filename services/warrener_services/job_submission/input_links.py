@@ -67,6 +67,14 @@ def get_job_dir(files_dir: Path, spec: JobSpec) -> Path:
     return files_dir.with_name("up").joinpath(*[".job"] * depth) if depth else files_dir
 
 
+def list_shareable(inputs: Sequence[JobInput], outputs: Sequence[str]) -> set[str]:
+    """Return the names of the inputs of which a job with these declared outputs does not get its own copy."""
+    large = [
+        i.file for i in inputs if i.origin != "external" and not i.is_written and i.file.size_bytes >= MIN_LINKED_BYTES
+    ]
+    return {file.name for file in large} - {file.name for file in filter_by_names(large, outputs)}
+
+
 def place_inputs(
     inputs: Sequence[JobInput], spec: JobSpec, attempt_dir: Path, job_dir: Path, *, may_move: bool
 ) -> Iterator[None]:
@@ -79,7 +87,7 @@ def place_inputs(
         OSError: If reading or writing fails.
     """
     job_dir.mkdir(parents=True, exist_ok=True)
-    outputs = {file.name for file in filter_by_names((i.file for i in inputs if i.origin != "external"), spec.outputs)}
+    shareable = list_shareable(inputs, spec.outputs)
     originals = _list_originals(inputs, spec)
     for n, job_input in enumerate(inputs):
         file = job_input.file
@@ -90,7 +98,7 @@ def place_inputs(
         elif may_move and job_input.origin == "run":
             with open_parent(job_dir, file.name, create=True) as parent_fd:
                 os.rename(job_input.path, job_input.path.name, dst_dir_fd=parent_fd)
-        elif file.name not in outputs and not job_input.is_written and file.size_bytes >= MIN_LINKED_BYTES:
+        elif file.name in shareable:
             version = _get_version(job_input.path)
             if _clone_or_link(job_input, job_dir, file.name):
                 originals[n] = originals[n]._replace(version=version)
@@ -199,13 +207,18 @@ def check_originals(attempt_dir: Path) -> None:
             mark_damaged(Path(original.path).parents[original.name.count("/")], original.name)
     if changed:
         first = changed[0]
-        others = f" and {len(changed) - 1} more" if changed[1:] else ""
         advice = "rerun the task that produced it" if first.is_in_run else f"check {first.path} and run the task again"
-        raise TaskFailedError(
-            FailureCause.REJECTED,
-            f"the input {first.name}{others} changed while the job ran; {advice}. "
-            "If the job has to modify an input, list it in outputs as well, which gives the job its own copy",
-        )
+        raise build_changed_input_error([original.name for original in changed], advice)
+
+
+def build_changed_input_error(names: Sequence[str], advice: str) -> TaskFailedError:
+    """Return the error for a job whose inputs have changed while it ran."""
+    others = f" and {len(names) - 1} more" if names[1:] else ""
+    return TaskFailedError(
+        FailureCause.REJECTED,
+        f"the input {names[0]}{others} changed while the job ran; {advice}. "
+        "If the job has to modify an input, list it in outputs as well, which gives the job its own copy",
+    )
 
 
 def detach_outputs(attempt_dir: Path, job_dir: Path, files_dir: Path, outputs: Sequence[str]) -> None:

@@ -23,6 +23,7 @@ class FaultyProxy:
     def __init__(self, target_port: int) -> None:
         self.port = find_free_port()
         self.delay_s = 0.0
+        self.forwarded_bytes = 0
         self._target_port = target_port
         self._gates = {"out": asyncio.Event(), "back": asyncio.Event()}
         self.heal()
@@ -93,6 +94,7 @@ class FaultyProxy:
                 await asyncio.sleep(self.delay_s)
             await gate.wait()
             drain.write(data)
+            self.forwarded_bytes += len(data)
             await drain.drain()
         await gate.wait()  # While the connection is cut, one end must not notice that the other has closed.
         raise ConnectionResetError  # Close both ends, because AMQP cannot use a half-closed connection.

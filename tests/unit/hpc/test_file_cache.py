@@ -63,7 +63,7 @@ def test_cache_is_emptied_if_disk_fills_during_upload(small_disk: Path) -> None:
     cache = JobFileCache(small_disk / "inputs", "hpc", 10**9)
     provide_file(cache, small_disk / "earlier", b"x" * 1000)
     cache.remove(small_disk / "earlier")
-    with pytest.raises(DiskFullError, match="the disk or quota is full"):
+    with pytest.raises(DiskFullError, match="No space left on device"):
         cache.write(small_disk / "job/files", "0" * 64, 0, bytes(2 * 1024 * 1024))
     assert not [path for path in small_disk.rglob("*") if path.is_file()]
 

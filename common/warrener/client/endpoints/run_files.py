@@ -106,7 +106,10 @@ class RunFileApi(ClientApiBase):
                 await blocking(partial(file.write, b64decode(page.content)))
 
     async def _get_page(self, run: str, path: str, start: int) -> RunFilePageView:
-        return await self._get(RunFilePageView, build_path("runs", run, "file-pages"), path=path, start=start)
+        while True:  # The gateway waits for several seconds before it returns a pending page.
+            page = await self._get(RunFilePageView, build_path("runs", run, "file-pages"), path=path, start=start)
+            if not page.is_pending:
+                return page
 
 
 def _get_local_path(page: RunFilePageView) -> Path | None:

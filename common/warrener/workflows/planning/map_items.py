@@ -298,6 +298,8 @@ class GlobListingSpec(WorkflowDirectorySpec):
     """Whether to search the run directory too. That is not done for a map that does not depend on any task."""
     ignored: tuple[str, ...] = ()
     """Patterns for the outputs of later tasks, which are in the run directory if the map is being rerun."""
+    task_queue: str = ""
+    """The queue of the map's items. An absolute pattern is matched on the host where they run."""
 
 
 class ReadItemFileSpec(TaskKindSpec):

@@ -28,12 +28,12 @@ from warrener.fs.job_files import is_disk_full
 from warrener.targets import attempt_dir as disk
 from warrener.targets.active_worker_lease import FENCED_RETRY_S, FailoverLeaseDirectory
 from warrener.targets.base import (
-    DISK_FULL,
     Job,
     JobHandle,
     JobOutputReader,
     JobPostponed,
     JobStatus,
+    postpone_for_disk_space,
     reject_target_config,
 )
 from warrener.targets.output_reader import LocalOutputReader
@@ -115,7 +115,7 @@ class BatchTarget:
         except TaskFailedError as error:
             if not is_disk_full(error) or self._starter.get_members(ref):
                 raise
-            result = DISK_FULL
+            result = postpone_for_disk_space(error)
         finally:
             attempt.is_starting = False
             if isinstance(result, JobHandle):

@@ -7,6 +7,7 @@ disks.
 
 from __future__ import annotations
 
+import gzip
 import io
 import tarfile
 from collections.abc import Mapping
@@ -53,6 +54,7 @@ _SHIPPED_MODULES = {
         "hpc/remote/codec.py",
         "hpc/remote/diagnostics.py",
         "hpc/remote/file_cache.py",
+        "hpc/remote/kept_files.py",
     ),
 }
 """The files of each package that are sent to the host. The helpers may import only these and the standard library."""
@@ -101,7 +103,7 @@ error message.
 
 
 class RemoteHelperArchive(NamedTuple):
-    """The code to upload to an SSH host, as a tar archive, with its digest and the digest of each module by path."""
+    """The code to upload to an SSH host, as a tar.gz archive, with its digest and the digest of each module by path."""
 
     tar: bytes
     digest: str
@@ -121,7 +123,7 @@ def build_helper_archive() -> RemoteHelperArchive:
                 entry.size, entry.mode = len(data), 0o600
                 tar.addfile(entry, io.BytesIO(data))
                 modules[entry.name] = sha256(data).hexdigest()
-    return RemoteHelperArchive(buffer.getvalue(), sha256(buffer.getvalue()).hexdigest()[:32], modules)
+    return RemoteHelperArchive(gzip.compress(buffer.getvalue(), 4), sha256(buffer.getvalue()).hexdigest()[:32], modules)
 
 
 def _find_package_dir(package: str) -> Path:

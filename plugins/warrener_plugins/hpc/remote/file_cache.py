@@ -6,8 +6,9 @@
     work/<attempt>/lock           held while files are being copied
     work/<attempt>/files/         the job's working directory, with private copies of its inputs
 
-Every copy is verified, because jobs on the host may have modified the cache. The worker has the original of every file,
-so losing a cached file only costs time.
+Every copy is verified, because jobs on the host may have modified the cache. The worker has the original of every
+cached file, so losing one only costs time. Files without such an original are in `kept_files.py`. A job gets a large
+one of those as a clone or else as a hard link, and fails if that has been modified when it ends.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import hashlib
 import os
 import shutil
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path, PurePosixPath
 from typing import Final
@@ -26,16 +27,19 @@ from warrener.core.sizes import format_binary_size
 from warrener.fs.cache_eviction import evict_files, get_accounted_bytes, get_reclaimable_bytes
 from warrener.fs.job_files import (
     JobFile,
+    clone_file,
     collect_files,
     copy_if_identical,
     create_entry,
     hash_file,
     is_disk_full,
     open_parent,
+    set_mode,
 )
 from warrener.fs.safe_io import open_directory, open_for_append, open_regular_file
 from warrener.fs.tree_removal import empty_trash, move_to_trash
 from warrener.targets.base import DiskFullError
+from warrener_plugins.hpc.remote.kept_files import KeptFiles, try_link, watch_input
 
 DEFAULT_CACHE_BYTES: Final = 10 * 10**9
 """The maximum cache size, unless `WARRENER_INPUT_CACHE_SIZE` overrides it."""
@@ -50,18 +54,23 @@ class JobFileCache:
 
     def __init__(self, cache: Path, worker: str, max_bytes: int) -> None:
         self._cache, self._worker, self._max_bytes = cache, worker, max_bytes
+        self.kept = KeptFiles(cache.parent)
         self._used_bytes = max_bytes
         """An estimate of the cache size, so that the directory is scanned only when it may be full."""
         self._reserved: dict[Path, int] = {}
         """The disk space reserved for each attempt whose files have not all arrived."""
         self._reserve_lock = threading.Lock()
 
-    def fill_from_cache(self, directory: Path, files: Sequence[JobFile]) -> list[str]:
-        """Copy files from the cache into a directory, and return the digests of those that are missing or damaged."""
+    def fill_from_cache(self, directory: Path, files: Sequence[JobFile], shared: Container[str] = ()) -> list[str]:
+        """Put cached and kept files into a directory, and return the digests of those that are missing or damaged.
+
+        Kept files whose names are in `shared` are not copied.
+        """
         with self._release_on_disk_full(directory), _lock_attempt_dir(directory.parent):
             if self._cache.with_name("attempts").joinpath(directory.parent.name).exists():
                 # This is a stale request from before a disconnect. The job has already started in this directory.
                 return []
+            files = [file for file in files if not self._place_kept(directory, file, is_shared=file.name in shared)]
             regular_files = [file for file in files if file.kind == "file"]
             sizes = {file.sha256: file.size_bytes for file in regular_files}
             received = {digest: self.get_received_bytes(directory, digest) for digest in sizes}
@@ -82,6 +91,12 @@ class JobFileCache:
         if not missing:
             self._reserved.pop(directory.parent, None)
         return sorted(missing)
+
+    def _place_kept(self, directory: Path, file: JobFile, *, is_shared: bool) -> bool:
+        return file.kind == "file" and any(
+            (is_shared and _share(path, directory, file)) or copy_if_identical(path.parent, path.name, directory, file)
+            for path in self.kept.iter_copies(file.sha256, file.size_bytes)
+        )
 
     def get_received_bytes(self, directory: Path, sha256: str) -> int | None:
         """Return how many bytes of a file have arrived, or `None` if it is fully cached.
@@ -125,7 +140,7 @@ class JobFileCache:
 
     def cache_outputs(self, directory: Path, names: Sequence[str]) -> list[JobFile]:
         """Return the entries in a directory that match the names, and add the files to the cache for other jobs."""
-        files = [hash_file(directory, file) for file in collect_files(directory, names).values()]
+        files = hash_outputs(directory, names)
         regular_files = [file for file in files if file.kind == "file"]
         # A file that cannot be cached is just uploaded again when it is needed.
         with suppress(OSError), self._open_cache_dir() as cache:
@@ -211,7 +226,30 @@ class JobFileCache:
             with suppress(OSError):
                 evict_files(self._cache, 0, 0)
             self.remove(directory.parent)
-            raise DiskFullError("the disk or quota is full on the remote host") from error
+            raise DiskFullError(f"cannot write to {self._cache.parent}: {error.strerror or error}") from error
+
+
+def hash_outputs(directory: Path, names: Sequence[str]) -> list[JobFile]:
+    """Return the entries in a job's directory that match its declared outputs, with their digests."""
+    return [hash_file(directory, file) for file in collect_files(directory, names).values()]
+
+
+def _share(source: Path, directory: Path, file: JobFile) -> bool:
+    """Give a job a clone of a kept file or a hard link to it, and return whether that was possible."""
+    with suppress(FileNotFoundError), open_regular_file(source) as opened:
+        stats = os.fstat(opened.fileno())
+        with open_parent(directory, file.name, create=True) as parent_fd, suppress(FileNotFoundError):
+            os.unlink(PurePosixPath(file.name).name, dir_fd=parent_fd)
+        if clone_file(opened.fileno(), directory, file.name):
+            set_mode(directory, file)
+            return True
+        # The job may rename or delete its own link, so a second one is watched.
+        pin = directory.with_name("pins") / str(stats.st_ino)
+        pin.parent.mkdir(exist_ok=True)
+        if stats.st_mode & 0o777 == file.mode and (try_link(source, pin) or pin.exists()):
+            watch_input(directory.parent, file.name, pin, stats)
+            return try_link(pin, directory / file.name)
+    return False
 
 
 def read_file_chunk(directory: Path, name: str, offset: int, max_bytes: int) -> bytes:

@@ -37,6 +37,7 @@ from warrener.fs.job_files import (
     open_parent,
     set_mode,
 )
+from warrener.fs.remote_files import download_remote_files
 from warrener.fs.safe_io import open_directory, open_regular_file, read_regular_file
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.fs.source_copies import is_source_copy
@@ -82,7 +83,9 @@ class RunDirectoryRpcHandler:
             return await asyncio.to_thread(getattr(steps, name), *args)
         except OSError as error:
             if is_disk_full(error):
-                raise DiskFullError(f"the disk or the quota of site {self._site.name} is full") from error
+                raise DiskFullError(
+                    f"the disk or the quota of site {self._site.name} is full: {error.strerror or error}"
+                ) from error
             raise
 
     def _read_site_dir_id(self) -> str:
@@ -116,6 +119,7 @@ class _CrossSiteAttemptFiles:
         if not os.path.lexists(self._work_dir.directory / "lock"):
             self._work_dir.prepare(self._run_dir, iteration)
             (self._work_dir.directory / "lock").touch(0o600)
+        asyncio.run(download_remote_files(self._site, self._run_dir, names))
         files = collect_files(self._run_dir, names, exclude=lambda file: is_source_copy(self._run_dir, file.name))
         return [hash_file(self._run_dir, file, self._digests) for file in files.values()]
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -23,6 +24,7 @@ from warrener.core.backoff import Backoff
 from warrener.core.errors import FencedError, TaskFailedError, UnavailableError
 from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import JobFile
+from warrener.fs.remote_links import RemoteLink
 from warrener.targets.base import (
     FailoverHeartbeatRecord,
     Job,
@@ -53,6 +55,9 @@ _STATE_ADAPTERS = {
     kind.__name__: TypeAdapter[JobStatus](kind) for kind in (JobActive, JobFinished, JobLost, JobStatusUnknown)
 }
 _FILES_ADAPTER = TypeAdapter(list[JobFile])
+_NAMES_ADAPTER = TypeAdapter(list[str])
+_INPUTS_ADAPTER = TypeAdapter(list[tuple[JobFile, str]])
+_SHA256 = re.compile(r"[0-9a-f]{64}")
 _CHUNK_BYTES = 1024 * 1024
 _MAX_CONCURRENT_CHUNKS = 2
 """On a slow link, more concurrent chunks would delay all other requests, and the worker would appear to be dead."""
@@ -70,7 +75,7 @@ _MAX_PROGRESS_CHARS = 4_000
 class RemoteTarget:
     """Runs jobs on another host, by forwarding every call to a helper process there.
 
-    It implements `Target`, `TargetFileStore` and `FailoverStore`.
+    It implements `Target`, `FileKeepingTarget` and `FailoverStore`.
     """
 
     def __init__(self, connect: ChannelFactory, rng: Random) -> None:
@@ -155,8 +160,12 @@ class RemoteTarget:
         with translate_protocol_errors():
             return [None if error is None else str(error) for _, error in zip(jobs, errors, strict=True)]
 
-    async def fill_from_cache(self, directory: PurePath, files: Sequence[JobFile]) -> Collection[str]:
-        missing = await self._call_fenced("fill_from_cache", directory=str(directory), files=list(files))
+    async def fill_from_cache(
+        self, directory: PurePath, files: Sequence[JobFile], shared: Collection[str] = ()
+    ) -> Collection[str]:
+        missing = await self._call_fenced(
+            "fill_from_cache", directory=str(directory), files=list(files), shared=list(shared)
+        )
         with translate_protocol_errors():
             return {digest for digest in missing if isinstance(digest, str)}
 
@@ -185,8 +194,8 @@ class RemoteTarget:
                     return
         raise OSError(f"{file.name} was corrupted or modified during the transfer")
 
-    async def download(self, directory: PurePath, file: JobFile) -> AsyncIterator[bytes]:
-        at = 0
+    async def download(self, directory: PurePath, file: JobFile, start: int = 0) -> AsyncIterator[bytes]:
+        at = start
         while at < file.size_bytes:
             async with self._chunk_semaphore:
                 payload = await self._call_with_retry(
@@ -198,6 +207,43 @@ class RemoteTarget:
                 return  # The file has shrunk. The caller's verification detects that.
             at += len(chunk)
             yield chunk
+
+    async def connect(self) -> None:
+        await self._get_channel()
+
+    async def list_outputs(self, directory: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
+        files = await self._query(_FILES_ADAPTER, "list_outputs", directory=str(directory), names=list(names))
+        if any(file.kind == "file" and (file.size_bytes < 0 or not _SHA256.fullmatch(file.sha256)) for file in files):
+            raise ProtocolError("the remote host sent a malformed response")
+        return files
+
+    async def keep_files(self, files: Sequence[tuple[RemoteLink, str]], *, copy: bool) -> Collection[str]:
+        return {*await self._query(_NAMES_ADAPTER, "keep_files", files=list(files), copy=copy)}
+
+    async def locate_file(self, link: RemoteLink) -> str | None:
+        path = await self._call_with_retry("locate_file", link=link)
+        return None if path is None else str(path)
+
+    async def release_files(self, links: Sequence[RemoteLink]) -> None:
+        await self._call_with_retry("release_files", links=list(links))
+
+    async def inspect_inputs(
+        self, query: Mapping[str, Any], digest: str, watch: PurePath | None
+    ) -> list[tuple[JobFile, str]]:
+        return await self._query(
+            _INPUTS_ADAPTER, "inspect_inputs", query=query, digest=digest, watch=watch and str(watch)
+        )
+
+    async def list_changed_inputs(self, directory: PurePath) -> Sequence[str]:
+        return await self._query(_NAMES_ADAPTER, "list_changed_inputs", directory=str(directory))
+
+    async def match_paths(self, pattern: str, roots: Sequence[str] | None) -> list[str]:
+        return await self._query(_NAMES_ADAPTER, "match_paths", pattern=pattern, roots=roots)
+
+    async def _query(self, adapter: TypeAdapter[T], method: str, **payload: Any) -> T:
+        response = await self._call_with_retry(method, **payload)
+        with translate_protocol_errors():
+            return adapter.validate_python(response)
 
     def close(self) -> None:
         """Close the channel. The remote jobs keep running."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Collection, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -16,6 +17,7 @@ from typing import Any
 
 from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import JobFile
+from warrener.fs.remote_links import RemoteLink
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.written_files import WrittenFileTracker
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
@@ -29,7 +31,8 @@ from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
 from warrener_plugins.hpc.batch.target import BatchTarget
 from warrener_plugins.hpc.remote import codec
-from warrener_plugins.hpc.remote.file_cache import DEFAULT_CACHE_BYTES, JobFileCache, read_file_chunk
+from warrener_plugins.hpc.remote.file_cache import DEFAULT_CACHE_BYTES, JobFileCache, hash_outputs, read_file_chunk
+from warrener_plugins.hpc.remote.kept_files import list_changed_inputs
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
 
 _FUNCTION_VARIABLE = "WARRENER_CALL_0"
@@ -66,6 +69,8 @@ class _TargetRpcHandler:
     ) -> None:
         self._target, self._lease_dir, self._files = target, lease_dir, files
         self._removals = CallBatcher(run_in_one_thread, concurrency=2)
+        self._slow_pool = ThreadPoolExecutor(8)
+        """The threads that may read whole files. They must not hold up polls and the worker's heartbeat."""
 
     async def read_active_record(self, host: str) -> Any:
         return await self._lease_dir.read_active_record(host)
@@ -80,7 +85,7 @@ class _TargetRpcHandler:
     async def write_active_record(self, payload: str) -> Any:
         return await self._lease_dir.write_active_record(payload)
 
-    async def start(self, ref: list[Any], job: dict[str, Any], metadata: bytes) -> Any:
+    async def start(self, ref: list[Any], job: dict[str, Any], metadata: str) -> Any:
         parsed_job = codec.decode_job(job)
         if isinstance(self._target, LocalTarget):
             parsed_job = replace(parsed_job, env={**get_base_env(inherit_all=True), **parsed_job.env})
@@ -156,8 +161,10 @@ class _TargetRpcHandler:
     async def read_progress(self, ref: list[Any]) -> str:
         return await asyncio.to_thread(self._create_reader(ref, None).read_progress)
 
-    async def fill_from_cache(self, directory: str, files: list[Any]) -> Any:
-        return await self._apply_fenced(self._files.fill_from_cache, directory, [JobFile(*file) for file in files])
+    async def fill_from_cache(self, directory: str, files: list[Any], shared: list[str]) -> Any:
+        return await self._apply_fenced(
+            self._files.fill_from_cache, directory, [JobFile(*file) for file in files], {*shared}
+        )
 
     async def cache_outputs(self, directory: str, names: list[str]) -> Any:
         return await self._apply_fenced(self._files.cache_outputs, directory, names)
@@ -165,7 +172,7 @@ class _TargetRpcHandler:
     async def get_received_bytes(self, directory: str, sha256: str) -> Any:
         return await self._apply_fenced(self._files.get_received_bytes, directory, sha256)
 
-    async def write(self, directory: str, sha256: str, at: int, data: str) -> None:
+    async def write(self, directory: str, sha256: str, at: int, data: bytes) -> None:
         await self._apply_fenced(self._files.write, directory, sha256, at, data)
 
     async def finish(self, directory: str, sha256: str) -> Any:
@@ -173,6 +180,33 @@ class _TargetRpcHandler:
 
     async def fetch(self, directory: str, name: str, at: int, max_bytes: int) -> bytes:
         return await asyncio.to_thread(read_file_chunk, Path(directory), name, at, max_bytes)
+
+    async def list_outputs(self, directory: str, names: list[str]) -> Any:
+        return await self._run_slow(hash_outputs, Path(directory), names)
+
+    async def keep_files(self, files: list[Any], *, copy: bool) -> Any:
+        sources, keep = {RemoteLink(*link): source for link, source in files}, self._files.kept.keep
+        return await self._run_slow(
+            lambda: [link.sha256 for link in sources if not keep(link, sources[link], copy=copy)]
+        )
+
+    async def locate_file(self, link: list[Any]) -> Any:
+        return await self._run_slow(self._files.kept.locate, RemoteLink(*link))
+
+    async def release_files(self, links: list[Any]) -> None:
+        await self._run_slow(self._files.kept.release, [RemoteLink(*link) for link in links])
+
+    async def inspect_inputs(self, query: dict[str, Any], digest: str, watch: str | None) -> Any:
+        return await self._run_slow(self._files.kept.inspect_inputs, query, digest, watch)
+
+    async def list_changed_inputs(self, directory: str) -> Any:
+        return await asyncio.to_thread(list_changed_inputs, Path(directory).parent)
+
+    async def match_paths(self, pattern: str, roots: list[str] | None) -> Any:
+        return await asyncio.to_thread(self._files.kept.match_paths, pattern, roots)
+
+    async def _run_slow(self, function: Callable[..., Any], *args: Any) -> Any:
+        return await asyncio.get_running_loop().run_in_executor(self._slow_pool, function, *args)
 
     async def _apply_fenced(self, change: Callable[..., Any], directory: str, *args: Any) -> Any:
         """Run a file operation in a thread. Raise `FencedError` instead if a standby worker has replaced the caller."""

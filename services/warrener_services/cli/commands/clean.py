@@ -90,7 +90,7 @@ def clean_site(
     provider = create_provider(settings) if on_target else None
     remote = provider if provider is not None and provider.is_remote else None
     where = settings.target if remote else str(settings.site_dir)
-    with _open_cleaner(settings, remote) as cleaner:
+    with _open_cleaner(settings, remote, dry_run=dry_run) as cleaner:
         try:
             free_bytes = cleaner.get_free_bytes()
             found = cleaner.scan(retention)
@@ -121,7 +121,7 @@ def clean_site(
 
 
 @contextmanager
-def _open_cleaner(settings: Settings, remote: TargetProvider | None) -> Iterator[Cleaner]:
+def _open_cleaner(settings: Settings, remote: TargetProvider | None, *, dry_run: bool) -> Iterator[Cleaner]:
     """Yield the object that deletes old run directories: on the `remote` target if given, or else on this host."""
     import asyncio
 
@@ -144,9 +144,23 @@ def _open_cleaner(settings: Settings, remote: TargetProvider | None) -> Iterator
                 cleaner = wait(stack.enter_async_context(remote.open_cleaner(get_statuses, wait)))
                 if cleaner is None:
                     raise InvalidRequestError(f"{settings.target} keeps no files, so there is nothing to clean")
+                if not dry_run:
+                    wait(_release_unused_files(remote))
                 yield cleaner
             finally:
                 wait(stack.aclose())
+
+
+async def _release_unused_files(provider: TargetProvider) -> None:
+    """Delete the kept files of runs whose directories are gone, as the target's worker does whenever it runs."""
+    from warrener.targets.base import FileKeepingTarget
+    from warrener_services.job_submission.remote_files import RemoteFileKeeper, get_store
+
+    if isinstance(target := await provider.create_target(), FileKeepingTarget):
+        try:
+            await RemoteFileKeeper(target, get_store(provider), ()).release_unused()
+        except OSError as error:
+            raise InvalidRequestError(f"{provider.settings.target} cannot be cleaned: {error}") from error
 
 
 def parse_retention(older_than: str | None, keep_free: str | None, max_size: str | None) -> SiteCleanupPolicy:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -23,6 +24,7 @@ from warrener_services.cli.formatting.terminal import (
 )
 from warrener_services.cli.options import (
     JsonOption,
+    RunArgument,
     RunOrTaskArgument,
     RunReasonOption,
     RunsArgument,
@@ -278,6 +280,36 @@ def update(
             name, params=params, priority=priority, task=task, fields=fields, reason=reason
         ), "Updated {}. The change applies to tasks and map items that start from now on.", as_json=as_json,
     )  # fmt: skip
+
+
+@runs_group.command()
+def download(
+    run: RunArgument,
+    path: Annotated[str, typer.Argument(help="A file or a directory in the run directory.")],
+    *,
+    output: Annotated[
+        Path | None, typer.Option("--output", "-o", metavar="PATH", help="Where to put the copy. Default: its name.")
+    ] = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Copy a file or a directory of a run to this machine, even if it is still on a cluster.
+
+    Example: warrener runs download last mapped/A.bam
+    """
+    if output is None and (output := Path(Path(path).name)).exists():
+        raise InvalidRequestError(f"{output} exists; to replace it or to choose another path, use --output")
+    with open_client() as client:
+        run_id = client.get_status(run, max_tasks=0).id
+        try:
+            client.download_file(run_id, "/".join(Path(path).parts), output)
+        except OSError as error:
+            raise InvalidRequestError(
+                f"cannot write {output}: {error.strerror}; choose another path with -o"
+            ) from error
+    if as_json:
+        print_json({"run": run_id, "path": path, "output": str(output)})
+    else:
+        print_line(f"Copied {path} of run {run_id} to {output}")
 
 
 def send_run_command(send: Callable[[Client], RunCommandResponse], message: str, *, as_json: bool) -> None:

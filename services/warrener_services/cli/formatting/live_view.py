@@ -37,7 +37,7 @@ from warrener.client.sync_client import Client
 from warrener.config.settings import Settings
 from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.errors import ConflictError
-from warrener.core.ids import RunId
+from warrener.core.ids import DEFAULT_PROJECT, RunId
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
@@ -271,6 +271,7 @@ def print_summary(
         print_line(f"Not from this run: {_format_paths(summary.leftovers, summary.leftover_count)}")
     if directory is not None:
         print_line(f"Run directory: {_shorten_path(directory)}")
+        _print_remote_files(run, directory)
     if ui_hint:
         print_line(ui_hint)
     if summary.has_succeeded:
@@ -278,6 +279,19 @@ def print_summary(
     print_line(f"To see all tasks: warrener status {run.id}")
     print_line(retry_hint or f"To retry: warrener rerun {run.id} (add --with FILE if you have edited the workflow)")
     return EXIT_RUN_FAILED
+
+
+def _print_remote_files(run: RunDetailView, directory: Path) -> None:
+    """Say which files of a run directory are only links to files on a remote target."""
+    if not SiteLayout("", directory.parents[1 if run.project == DEFAULT_PROJECT else 2]).remote_dir.exists():
+        return
+    from warrener.core.sizes import format_size
+    from warrener.fs.remote_files import iter_remote_links
+
+    if links := dict(sorted(iter_remote_links(directory, ["*"]))):
+        size = format_size(sum(link.size_bytes for link in links.values()))
+        print_line(f"Left on the target ({size}): {_format_paths([*links], len(links))}")
+        print_line(f"To get a file: warrener runs download {run.id} PATH, or add it to `publish`")
 
 
 def _format_paths(paths: Sequence[str], count: int) -> str:

@@ -31,8 +31,11 @@ from warrener.core.concurrency import raise_if_cancelled
 from warrener.core.doctor_findings import DoctorCheckStatus
 from warrener.core.errors import InvalidSettingsError, StoreUnavailableError, UnavailableError, describe_error
 from warrener.core.ids import RunId
+from warrener.core.task_queues import get_queue_targets
 from warrener.db.base import Store, Transaction
+from warrener.fs.remote_files import has_stores, list_stores
 from warrener.fs.safe_io import open_directory, write_atomically
+from warrener.fs.site_layout import SiteLayout
 from warrener.plugins import PluginError
 from warrener.runtime.readiness import READY_CALLBACK
 
@@ -192,6 +195,37 @@ class TargetWorkers:
                     async with asyncio.timeout(_POLL_S if idle else None):
                         await self._changed.wait()
 
+    async def serve_files(self) -> None:
+        """Answer the requests for files that are kept on targets whose workers are not running, until cancelled.
+
+        This needs no scheduler, so that a read-only server can provide downloads too.
+        """
+        site, servers = SiteLayout(self._settings.site, self._settings.site_dir), dict[str, asyncio.Task[None]]()
+        async with asyncio.TaskGroup() as tasks:
+            while has_stores(site):  # The workers of a target that is added later keep running.
+                for name in [name for name, task in servers.items() if task.done() or name in self._running]:
+                    servers.pop(name).cancel()
+                for names in await asyncio.to_thread(_list_requested_targets, site):
+                    known = [name for name in names if name in self.names]
+                    if known and {*servers, *self._running}.isdisjoint(known):
+                        servers[known[0]] = tasks.create_task(self._serve_files_of(known[0]))
+                await asyncio.sleep(_POLL_S)
+            await asyncio.Event().wait()
+
+    async def _serve_files_of(self, name: str) -> None:
+        from warrener.worker.targets import create_provider
+        from warrener_services.job_submission.remote_files import open_keeper
+
+        try:
+            async with (
+                create_provider(self._build_settings(self._read(name) or {})) as provider,
+                open_keeper(provider, await provider.create_target()),
+            ):
+                await asyncio.Event().wait()
+        except Exception as error:  # noqa: BLE001 - a plug-in can raise anything
+            log.warning("cannot serve the files of a target", target=name, error=describe_error(error))
+        await asyncio.sleep(_RESTART_DELAY_S)
+
     async def _supervise(self, name: str, target: _RunningTarget) -> None:
         """Run the workers of one target. Their failure must not stop the runs on other targets."""
         marker = self._directory / f"{name}.busy"
@@ -251,6 +285,12 @@ class TargetWorkers:
         self.names.add(name)
 
 
+def _list_requested_targets(site: SiteLayout) -> list[list[str]]:
+    """Return the names of the targets of each store that has requests."""
+    targets = (store.read_target() for store in list_stores(site) if store.list_requests())
+    return [get_queue_targets(target.task_queues) for target in targets if target is not None]
+
+
 def _has_inactive(runs: set[RunId], tx: Transaction) -> bool:
     return not all(tx.runs.is_any_active([run]) for run in runs)
 
@@ -261,13 +301,18 @@ async def _check_target(settings: Settings) -> dict[str, Any]:
     Raises:
         InvalidSettingsError: If the target cannot be used.
     """
+    from warrener.targets.base import FileKeepingTarget
     from warrener.worker.targets import create_provider
+    from warrener_services.job_submission.remote_files import register_store
 
     prefix = f"cannot use the target {settings.target}"
     try:
         async with asyncio.timeout(_CHECK_TIMEOUT_S), create_provider(settings) as provider:
             await provider.prepare()
             findings = await provider.check_readiness()
+            if provider.is_remote and isinstance(await provider.create_target(), FileKeepingTarget):
+                # The run's first stage task may start before the target's workers.
+                await asyncio.to_thread(register_store, provider, get_target_name(settings))
     except PluginError as error:
         raise InvalidSettingsError(f"{prefix}: {error} For a host, write ssh://HOST or slurm+ssh://HOST.") from error
     except TimeoutError:

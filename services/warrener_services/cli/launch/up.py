@@ -388,6 +388,7 @@ async def _run_services(
             worker_tasks += [workers.create_task(app.serve(local), name=app.app) for app in apps]
             worker_tasks += [workers.create_task(_run_plugin_worker(local, item)) for item in plugin_workers]
             worker_tasks += [workers.create_task(control.serve_target_requests(targets))]
+            worker_tasks += [workers.create_task(targets.serve_files())]
             worker_tasks += [workers.create_task(targets.run(started["scheduler"]))] if worker_names else []
             try:
                 await control.serve(partial(_is_busy, store, targets))

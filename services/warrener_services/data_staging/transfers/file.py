@@ -32,6 +32,7 @@ from urllib.parse import unquote
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
+from warrener.fs.remote_links import DOWNLOADS_DIR
 from warrener.fs.safe_io import sync_filesystem
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import acquire_in_thread, run_in_thread
@@ -287,7 +288,7 @@ def _join_confined(directory: ConfinedPath, path: str) -> ConfinedPath:
 
 def _scan_directory(directory: ConfinedPath, maximum: int) -> list[DirectoryEntry]:
     with open_parent_dir(directory) as descriptor, os.scandir(descriptor) as entries:
-        return [_build_entry(entry) for entry in islice(entries, maximum)]
+        return [_build_entry(entry) for entry in islice(entries, maximum) if entry.name != DOWNLOADS_DIR]
 
 
 def _build_entry(entry: os.DirEntry[str]) -> DirectoryEntry:

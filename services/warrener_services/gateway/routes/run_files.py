@@ -24,6 +24,7 @@ from warrener.core.errors import (
 from warrener.core.ids import new_token
 from warrener.db.rows.runs import RunRow
 from warrener.fs.job_files import split_relative_path
+from warrener.fs.remote_files import has_stores, iter_remote_links
 from warrener.messages.base import decode
 from warrener.messages.run_files import MAX_PATH_LENGTH, RUN_FILE_TOPIC, RunFilePage, RunFileRequest, read_run_file
 from warrener.runtime.messaging import request_reply
@@ -35,6 +36,7 @@ from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
 router = create_router(prefix="/runs/{run}", tags=["runs"])
 
 _REPLY_TIMEOUT_S, _MAX_REQUESTS = 5.0, 3
+_DOWNLOAD_POLL_INTERVAL_S, _DOWNLOAD_POLLS = 0.2, 40
 _PATH_DESCRIPTION = "The path in the run directory."
 
 
@@ -49,7 +51,8 @@ async def download_file(
     If the file changes or its site stops responding, the response ends before its `Content-Length`.
     """
     row = await gateway.read(lambda tx: find_run(tx, run))
-    first = await _read_page(gateway, row, path, 0)
+    while (first := await _read_page(gateway, row, path, 0)).is_pending:
+        pass
     if first.entries is not None:
         raise InvalidRequestError(f"{path or 'the path'} is a directory; download the files in it one by one")
 
@@ -88,16 +91,33 @@ async def _read_page(gateway: GatewayContext, run: RunRow, path: str, start: int
             split_relative_path(path)
     except OSError as error:
         raise InvalidRequestError(str(error)) from None
-    site, local_path = gateway.site, None
-    run_dir = None if site is None or site.name != run.site else site.get_run_dir(run.id, run.project)
-    if run_dir is not None and await asyncio.to_thread(run_dir.is_dir):
-        page, local_path = await asyncio.to_thread(read_run_file, run_dir, path, start), str(run_dir.absolute() / path)
+    for _ in range(_DOWNLOAD_POLLS):
+        page, local_path = await _read_or_request_page(gateway, run, path, start)
+        if not page.waiting:
+            break
+        await asyncio.sleep(_DOWNLOAD_POLL_INTERVAL_S)
     else:
-        page = await _request_page(gateway, run, path, start)
+        if page.is_unattended:
+            raise ConflictError(f"{path} of run {run.id} cannot be read: {page.waiting}")
+        return RunFilePageView(is_pending=True)
     if page.error:
         raise NotFoundError(f"{path or 'the directory'} of run {run.id} cannot be read: {page.error}")
     fields = page.model_dump(include={"content", "entries", "size_bytes", "version", "next"})
     return RunFilePageView(**fields, local_path=local_path)
+
+
+async def _read_or_request_page(
+    gateway: GatewayContext, run: RunRow, path: str, start: int
+) -> tuple[RunFilePage, str | None]:
+    """Return a page, and the absolute path if the whole file or directory is on this host."""
+    site = gateway.site
+    run_dir = None if site is None or site.name != run.site else site.get_run_dir(run.id, run.project)
+    if site is None or run_dir is None or not await asyncio.to_thread(run_dir.is_dir):
+        return await _request_page(gateway, run, path, start), None
+    page = await asyncio.to_thread(read_run_file, site, run_dir, path, start)
+    if page.entries and has_stores(site) and await asyncio.to_thread(any, iter_remote_links(run_dir, [path or "."])):
+        return page, None
+    return page, str(run_dir.absolute() / path)
 
 
 async def _request_page(gateway: GatewayContext, run: RunRow, path: str, start: int) -> RunFilePage:

@@ -126,7 +126,8 @@ def _build_first_request(tick: Tick, template: MapItemTemplate) -> ReadItemFileS
         max_lines = min(MAX_ITEM_FILE_LINES, fields.get("max_items", DEFAULT_MAX_ITEMS) * fields.get("batch", 1))
         if "glob" in fields:
             _validate_rendered_glob(text, path)
-            return ReadItemFileSpec(glob=GlobListingSpec(**fields["glob"] | {"pattern": path}), max_items=max_lines)
+            glob = fields["glob"] | {"pattern": path, "task_queue": template.task.scheduling_key.task_queue}
+            return ReadItemFileSpec(glob=GlobListingSpec(**glob), max_items=max_lines)
         return ReadItemFileSpec(read=path, is_json=field == "json_lines", max_items=max_lines)
     except TemplateError as problem:
         raise TaskFailedError(FailureCause.TEMPLATE, f"{location}: {problem}") from problem

@@ -303,20 +303,30 @@ class SftpUpload:
 
         Return `None` if the source is on another host, or if the server cannot copy it.
         """
+        import asyncssh
+
         source = self._source
-        if source.remote_location is None or source.remote_location[0] != self._host:
+        if source.remote_location is None:
+            return None
+        (host, port), path = source.remote_location
+        if (host.lower(), port) != (self._host[0].lower(), self._host[1]):
             return None
         session = await self._hosts.get_sftp(self._host)
-        checksum = await self._get_source_checksum() if session.supports_remote_copy else None
-        if checksum is None:
+        if (checksum := await self._get_source_checksum()) is None:
             return None
         size_bytes = source.size_bytes or 0
-        async with (
-            session.open(source.remote_location[1], "rb", encoding=None) as old,
-            session.open(self._path, "wb", encoding=None) as new,
-        ):
-            for start in range(0, size_bytes, _REMOTE_COPY_CHUNK_BYTES):
-                await session.remote_copy(old, new, start, min(_REMOTE_COPY_CHUNK_BYTES, size_bytes - start), start)
+        try:
+            old = await session.open(path, "rb", encoding=None)
+        except (asyncssh.SFTPPermissionDenied, asyncssh.SFTPNoSuchFile):
+            return None  # A job's file may belong to another account.
+        async with old:
+            if not session.supports_remote_copy:  # OpenSSH has this extension only since 9.0.
+                paths = [path, self._path]
+                status, _ = await _run_remote_command(self._hosts, self._host, "xargs -0 cp", paths, MAX_BANNER_BYTES)
+                return (size_bytes, checksum) if status == 0 else None
+            async with session.open(self._path, "wb", encoding=None) as new:
+                for start in range(0, size_bytes, _REMOTE_COPY_CHUNK_BYTES):
+                    await session.remote_copy(old, new, start, min(_REMOTE_COPY_CHUNK_BYTES, size_bytes - start), start)
         return size_bytes, checksum
 
     async def _try_direct_copy(self) -> tuple[int, str] | None:
