@@ -1448,6 +1448,11 @@ components:
           maxItems: 20000
           title: Holders
           type: array
+        task_queue:
+          default: ''
+          maxLength: 67108864
+          title: Task Queue
+          type: string
         job:
           anyOf:
           - additionalProperties: true
@@ -3529,6 +3534,15 @@ components:
           maxLength: 1000
           title: Error
           type: string
+        waiting:
+          default: ''
+          maxLength: 1000
+          title: Waiting
+          type: string
+        is_unattended:
+          default: false
+          title: Is Unattended
+          type: boolean
         content:
           default: ''
           maxLength: 1048576
