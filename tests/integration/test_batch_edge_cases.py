@@ -453,15 +453,18 @@ async def test_lost_scancel_is_retried(slurm, make_target, job) -> None:
     ]
 
 
-async def test_pending_attempts_are_cancelled_with_one_scancel(slurm, make_target, job) -> None:
+async def test_pending_attempts_are_cancelled_with_one_scancel(slurm, make_target, job, tmp_path) -> None:
     request: list[Sequence[str]] = []
     runner = InterceptingRunner(slurm.env, lambda query: request.append(query.argv))
     target = make_target(options=["--hold"], timeouts=FAST_TIMEOUTS._replace(batch_window_s=0.5), runner=runner)
-    started = await asyncio.gather(*(start_job(target, job("true"), ref=ref) for ref in refs(20)))
+    started = await asyncio.gather(*(start_job(target, job("true"), ref=ref) for ref in refs(60)))
     await asyncio.gather(*(target.kill(start, "cancelled") for start in started))
     for start in started:
         assert (await wait_for_end(target, start)).never_started
+    await asyncio.gather(*map(target.clean_up, started))
     assert len([argv for argv in request if argv[0] == "scancel"]) == 1
+    assert await target.list_jobs() == []
+    await wait_until(lambda: not [*tmp_path.glob("site/attempts/*"), *tmp_path.glob("site/out/*")])
 
 
 async def test_unsubmitted_attempt_can_be_killed(make_target, job) -> None:

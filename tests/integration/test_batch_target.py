@@ -267,15 +267,15 @@ async def test_secrets_reach_job_that_starts_after_ssh_disconnect(sshd: SshServe
     await close_hosts()
 
 
-async def test_timeout_starts_when_job_leaves_slurm_queue(slurm: SlurmServer, tmp_path: Path) -> None:
+async def test_worker_leaves_timeout_of_slurm_job_to_its_runner(slurm: SlurmServer, tmp_path: Path) -> None:
     worker = JobExecutorHarness(tmp_path, target=make_batch_target(tmp_path / "site", slurm.env, options=["--hold"]))
     job = worker.make_assignment("while [ ! -e go ]; do sleep 0.1; done", timeout_s=60)
     execution = asyncio.create_task(worker.executor.execute(job))
     held = await wait_until(lambda: job.progress and re.search(r"job (\S+) is held", job.progress.message))
     assert job.timeout_start_s == float("inf")
-    released_s = asyncio.get_running_loop().time()
     slurm.run("scontrol", "release", held[1])
-    await wait_until(lambda: released_s <= job.timeout_start_s < float("inf"))
+    await wait_until(lambda: not job.progress.message)
+    assert job.timeout_start_s == float("inf")  # Only the runner knows how long the job has been suspended.
     (worker.run_dir / "go").touch()
     await execution
 

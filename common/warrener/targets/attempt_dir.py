@@ -564,6 +564,18 @@ def remove_attempt_dir(directory: Path) -> None:
                 shutil.rmtree(leftover, ignore_errors=True)
 
 
+def set_aside_attempt_dir(directory: Path) -> Sequence[Path]:
+    """Make an attempt disappear by renaming its directories, and return them so that the caller can delete them later.
+
+    If the caller never does, `iter_attempts` deletes them. Raises `OSError` on failure.
+    """
+    renamed = []
+    for source in (directory, get_output_path(directory).parent):
+        with contextlib.suppress(FileNotFoundError):
+            renamed.append(source.rename(directory.with_name(f".old-{secrets.token_hex(8)}")))
+    return renamed
+
+
 def _remove_files(directory: Path) -> None:
     """Remove a directory that contains only files, which is the common case, in half the time that `rmtree` takes.
 

@@ -185,6 +185,10 @@ class BatchJobPoller:
             )
         return attempt
 
+    @property
+    def tracked_count(self) -> int:
+        return len(self._tracked)
+
     def list_tracked(self) -> Sequence[TrackedBatchAttempt]:
         return list(self._tracked.values())
 

@@ -16,6 +16,7 @@ If an attempt is lost before it starts, it gets an empty `owner` file, so that a
 from __future__ import annotations
 
 import asyncio
+import shutil
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -49,6 +50,8 @@ from warrener_plugins.hpc.batch.submitter import DEFAULT_BATCH_TIMEOUTS, BatchSy
 
 STOP_POLL_INTERVAL_S = 5.0
 """How often a runner on a compute node checks for a stop request."""
+_MAX_DIRECT_REMOVALS = 50
+"""With more attempts than this, the files of cancelled pending ones are deleted in the background."""
 
 
 class BatchTarget:
@@ -94,7 +97,9 @@ class BatchTarget:
             self._attempts, self._store, system, self._queue, self._starter, timeouts=timeouts
         )
         self._canceller = BatchJobCanceller(self._queue, self._starter, self._poller, timeouts)
-        self._removals = CallBatcher(run_in_one_thread)
+        self._removals = CallBatcher(run_in_one_thread, concurrency=2)
+        self._trash: list[Path] = []
+        self._trash_task: asyncio.Task[None] | None = None
         self._starting: dict[AttemptRef, asyncio.Task[JobHandle | JobPostponed]] = {}
 
     async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:
@@ -152,6 +157,8 @@ class BatchTarget:
         if await self._starter.is_fenced():
             return
         await self._removals.run(partial(self._remove, job.ref))
+        if self._trash and (self._trash_task is None or self._trash_task.done()):
+            self._trash_task = asyncio.create_task(self._empty_trash())
         for batch in await self._starter.forget(job.ref):
             await self._queue.cancel_batch(batch)
             await asyncio.to_thread(self._store.remove, batch)
@@ -161,8 +168,16 @@ class BatchTarget:
         return self._attempts / ref.file_name
 
     def _remove(self, ref: AttemptRef) -> None:
-        disk.remove_attempt_dir(self.get_attempt_dir(ref))
+        attempt = self._poller.get_or_track(ref)
+        if attempt.is_blocked and self._poller.tracked_count > _MAX_DIRECT_REMOVALS:
+            self._trash.extend(disk.set_aside_attempt_dir(attempt.directory))
+        else:
+            disk.remove_attempt_dir(attempt.directory)
         self._poller.untrack(ref)
+
+    async def _empty_trash(self) -> None:
+        while self._trash:
+            await asyncio.to_thread(shutil.rmtree, self._trash.pop(), ignore_errors=True)
 
     def _is_open(self, batch: str) -> bool:
         return self._starter.is_open(batch)
