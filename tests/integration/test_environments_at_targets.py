@@ -115,13 +115,14 @@ async def test_removed_environment_is_rebuilt_and_a_resumed_run_keeps_its_versio
     assert first["digest"] == resumed["digest"] != new["digest"]
 
 
+@pytest.mark.parametrize("algorithm", ["md5", "sha256"])
 async def test_conda_lock_file_is_verified_and_equals_the_solved_environment(
-    local: TargetProvider, tmp_path: Path
+    local: TargetProvider, tmp_path: Path, algorithm: str
 ) -> None:
     solved = await build(local, **release_conda_package(tmp_path, 1))
     (path,) = tmp_path.glob("noarch/*.bz2")
     lock = f"@EXPLICIT\n{path.as_uri()}#"
-    locked = await build(local, conda={"lock": lock + hashlib.sha256(path.read_bytes()).hexdigest()})
+    locked = await build(local, conda={"lock": lock + hashlib.new(algorithm, path.read_bytes()).hexdigest()})
     assert (locked["digest"], run_in(locked, 'echo "$TOOL $CONDA_PREFIX"')) == (solved["digest"], f"1 {locked['path']}")
     assert set(run_in(locked, 'echo "$PATH"').split(":")) == {f"{locked['path']}/bin", "/bin"}
     with pytest.raises(TaskFailedError, match="does not have the checksum"):

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
+from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError, UnavailableError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
@@ -16,7 +17,7 @@ from warrener.environments.agent import EnvironmentAgent
 from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder
 from warrener.environments.host import AgentCall, EnvironmentHost, build_failure
 from warrener.environments.lifecycle import EnvironmentIntegrityChecker
-from warrener.scheduling.attempt_progress import AttemptProgressSample, sanitize_progress_message
+from warrener.scheduling.attempt_progress import AttemptProgressSample
 from warrener.scheduling.placement.resources import get_cache_keys
 from warrener.targets.provider import TargetProvider
 from warrener.targets.shell_setup import wrap_with_setup
@@ -80,7 +81,7 @@ class EnvironmentTaskExecutor:
                 if reason != (reason := f"waiting for the target: {error}"):
                     assignment.log("stderr", f"{reason}\n")
                 assignment.progress = AttemptProgressSample(
-                    None, sanitize_progress_message(reason), time.monotonic(), is_waiting=True
+                    None, shorten_reason(reason), time.monotonic(), is_waiting=True
                 )
             except OSError as error:
                 advice = "Check that the directory is writable, and that its file system supports flock."

@@ -68,8 +68,9 @@ class CondaBuilder(EnvironmentBuilder):
         if host.is_remote:
             from importlib.metadata import version
 
+            helper_python = (await host.call("describe"))["python"]  # A Python from the job's modules may be too old.
             library = EnvironmentRequest("pip", (f"py-rattler=={version('py-rattler')}",))
-            python = str((await get_or_build(self._pip, library, host)).python)
+            python = str((await get_or_build(self._pip, library, replace(host, python=helper_python))).python)
         host.log("stdout", f"building {build.directory.name} with py-rattler\n")
         request_file = await build.write_file(".request.json", json.dumps(asdict(request)))
         argv = [python, "-I", "-u", "-c", _read_installer(), request_file, ACTIVATION_SCRIPT]

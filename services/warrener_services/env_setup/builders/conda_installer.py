@@ -7,6 +7,7 @@ activation script to write. It prints a line that starts with ` + ` for each ins
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 import os
 import shlex
@@ -25,6 +26,7 @@ _CHANNEL_ALIASES = {
     "nodefaults": [],
 }
 _MAX_DOWNLOADS = 8
+_MD5_LENGTH = 32
 
 
 async def _solve(request: dict[str, Any], config: rattler.Config) -> list[rattler.RepoDataRecord]:
@@ -48,9 +50,11 @@ async def _fetch_locked(text: str, config: rattler.Config, downloads: Path) -> l
         if not url.startswith("file:"):
             async with limit:
                 await download_to_path(client, url, path := downloads / path.name)
-        record = await rattler.RepoDataRecord.from_package_archive(path)
-        if checksum and bytes.fromhex(checksum.removeprefix("sha256:")) not in (record.md5, record.sha256):
+        with path.open("rb") as file:
+            actual = hashlib.file_digest(file, "md5" if len(checksum) == _MD5_LENGTH else "sha256").hexdigest()
+        if checksum and checksum.removeprefix("sha256:").lower() != actual:
             raise ValueError(f"{path.name} does not have the checksum {checksum} from the lock file")
+        record = await rattler.RepoDataRecord.from_package_archive(path)
         if record.subdir not in ("noarch", platform := str(rattler.Subdir.current())):
             raise ValueError(f"{path.name} is for {record.subdir}, but this host needs a lock file for {platform}")
         return record
