@@ -71,7 +71,8 @@ class EnvironmentAgent:
             # An environment must outlive the virtual environment in which the worker may be installed.
             "python": getattr(sys, "_base_executable", sys.executable),
             "platform": " ".join((sys.platform, platform.machine(), *platform.libc_ver())),
-            "environ": dict(os.environ),
+            # With SSH_CLIENT, Bash would read ~/.bashrc again, and could undo the job's modules.
+            "environ": {name: value for name, value in os.environ.items() if name != "SSH_CLIENT"},
         }
 
     async def which(self, name: str, path: str) -> str | None:
