@@ -295,7 +295,7 @@ class RunView(ResponseModel):
     state: LongString
     priority: Int64 | None = None
     max_parallel: Int64 | None = Field(default=None, description="The limit that was set for this run, if any.")
-    target: str | None = Field(default=None, description="The target of jobs that name none, unless it is `local`.")
+    target: NameText | None = Field(default=None, description="The target of jobs that name none, unless it is local.")
     logical_time: UtcDatetime | None = None
     not_before: UtcDatetime | None = Field(
         default=None, description="The earliest start time, while the run is waiting for it."
