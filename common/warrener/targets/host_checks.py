@@ -25,8 +25,11 @@ INHERITED_ENV_VARS: Final = (
     *("DOCKER_HOST", "DOCKER_CONTEXT", "DOCKER_CONFIG", "CONTAINERS_CONF", "CONTAINERS_STORAGE_CONF"),
 )
 """The only variables that a job inherits from its host. Other variables may contain passwords."""
-_SHELL_ENV_VARS: Final = ("PWD", "OLDPWD", "SHLVL", "_")
-"""The variables that describe the shell from which the worker was started, and would be wrong in a job."""
+_SHELL_ENV_VARS: Final = ("PWD", "OLDPWD", "SHLVL", "_", "SSH_CLIENT", "SSH2_CLIENT")
+"""The variables that describe the shell from which the worker was started, and would be wrong in a job.
+
+With SSH_CLIENT and without SHLVL, Bash believes that sshd has started it, and reads its startup files.
+"""
 _MAX_OUTPUT_BYTES: Final = 64 * 1024 * 1024
 _MIN_FREE_BYTES: Final = 10**9
 _MIN_FREE_FILES: Final = 10_000
