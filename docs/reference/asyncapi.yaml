@@ -2510,7 +2510,13 @@ components:
           - up
           - draining
           - leaving
+          - disconnected
           title: State
+          type: string
+        target_error:
+          default: ''
+          maxLength: 1000
+          title: Target Error
           type: string
         attempts:
           items:

@@ -56,7 +56,11 @@ class TwoSites:
         self.then: Callable[[str, Any], Any] = lambda _, answer: answer
 
     def settings(self, **more: Any) -> Settings:
-        text = {"other_sites": f"east=ssh://127.0.0.1:{self.proxy.port}{self.east.site.root}", **more}
+        text = {
+            "other_sites": f"east=ssh://127.0.0.1:{self.proxy.port}{self.east.site.root}",
+            "ssh": self._directory / "ssh",
+            **more,
+        }
         return Settings(state=self._directory, other_sites_python=sys.executable, target_python=sys.executable, **text)
 
     async def west(self, **more: Any) -> JobExecutorHarness:

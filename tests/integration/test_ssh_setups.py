@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -12,14 +13,18 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+import structlog
+from structlog.testing import capture_logs
 
 from tests.support.servers.process import list_descendants
+from tests.support.servers.slurm import SlurmServer
 from tests.support.ssh_site import PASSWORD, SshSite, write_script
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError, UnavailableError
 from warrener.ssh.connections import LoginRequiredError, SshConnectionPool
 from warrener.worker.targets import create_provider
+from warrener_services.cli.doctor.targets import check_target
 from warrener_services.cli.host_keys import verify_and_pin_host_key
 from warrener_services.data_staging.transfers.registry import TransferRegistry
 
@@ -54,6 +59,7 @@ async def run_remotely(site: SshSite, script: str = "echo works", **more: Any) -
 
 async def fetch(site: SshSite, prefix: str = "sftp://Hpc", **more: Any) -> str:
     url = f"{prefix}{site.home}/a%20file"
+    more.setdefault("stage_hosts", "Hpc")
     async with TransferRegistry(make_settings(site, **more)) as transfers, transfers.get_for_url(url).open(url) as file:
         return b"".join([chunk async for chunk in file.read(0)]).decode()
 
@@ -218,3 +224,38 @@ async def test_connection_closes_after_its_worker_is_killed(site: SshSite) -> No
     )
     site.run(f"{sys.executable} worker.py || [ $? = 137 ]")
     await wait_until(lambda: not list_descendants(site.server.process.pid))
+
+
+async def test_slurm_of_login_shell_is_found_and_log_of_helper_reaches_worker(
+    site: SshSite, slurm: SlurmServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("warrener_plugins.hpc.remote.ssh.log", structlog.get_logger())  # A used logger may be cached.
+    # The submission succeeds, but its confirmation is lost.
+    lost = "echo 'sbatch: error: Socket timed out on send/recv operation' >&2; exit 1"
+    write_script(site.home / "tools/sbatch", f'/usr/bin/sbatch "$@" >/dev/null; {lost}')
+    (site.home / ".profile").write_text(f"export PATH=~/tools:$PATH SLURM_CONF={slurm.env['SLURM_CONF']}")
+    site.start()
+    settings = make_settings(site, target=f"slurm+ssh://Hpc{site.home}/my jobs")
+    with capture_logs() as entries:
+        findings = [finding async for finding in check_target(settings, job_timeout_s=60)]
+    assert "it ran on" in findings[-1].message
+    (entry,) = (entry for entry in entries if "submission is unconfirmed" in entry["event"])
+    assert (entry["log_level"], entry["remote_host"]) == ("warning", "Hpc")
+    assert "Socket timed out" in entry["details"]["reason"]
+
+
+async def test_connection_that_hangs_is_reported(site: SshSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("warrener_plugins.hpc.remote.target._STALL_AFTER_S", 0.01)
+    site.start()
+    async with create_provider(make_settings(site)) as provider:
+        store = provider.get_failover_store(await provider.create_target())
+        assert store is not None
+        assert await store.acquire(1)
+        for pid in (frozen := list_descendants(site.server.process.pid)):
+            os.kill(pid, signal.SIGSTOP)
+        renewal = asyncio.create_task(store.write_active_record(""))
+        await wait_until(lambda: "Hpc does not respond" in provider.connection_error)
+        for pid in frozen:
+            os.kill(pid, signal.SIGCONT)
+        await renewal
+        assert not provider.connection_error

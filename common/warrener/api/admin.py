@@ -57,7 +57,7 @@ class WorkerView(ResponseModel):
     slots: Int64
     free: Int64
     load: CpuLoad = 0.0
-    state: Literal["up", "draining", "drained", "quarantined", "silent", "gone"] = "up"
+    state: Literal["up", "draining", "drained", "quarantined", "disconnected", "silent", "gone"] = "up"
     attempts: Int64 = 0
     last_heartbeat_at: UtcDatetime
     gossip: Literal["alive", "leaving", "left", "failed"] | None = None

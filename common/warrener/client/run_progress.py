@@ -526,7 +526,7 @@ class ProgressPrinter:
             if run.omitted and self._show_tasks:
                 yield from self._repeat_counts("", "{:,} of {:,} tasks have ended".format(*count_progress(run)))
             waits = {name: why for name, why in progress.waits.items() if self._show_waits or name in progress.stuck}
-            yield from self._describe_waits(run, waits)
+            yield from self._describe_waits(run, waits, progress.stuck)
         if progress.problem and not self._problem:
             yield progress.problem
         if run is not None or progress.problem:
@@ -553,7 +553,7 @@ class ProgressPrinter:
             self._counts[name] = (line, time.monotonic())
             yield line
 
-    def _describe_waits(self, run: RunDetailView, waits: Mapping[str, str]) -> Iterator[str]:
+    def _describe_waits(self, run: RunDetailView, waits: Mapping[str, str], stuck: Collection[str]) -> Iterator[str]:
         """Say once per attempt and reason why a task waits. One that only waits behind running ones needs no line."""
         is_busy = bool(run.counts.get(TaskState.RUNNING))
         tasks = {task.name: task for task in run.tasks}
@@ -561,6 +561,8 @@ class ProgressPrinter:
             task = tasks.get(name)
             is_queued = task is not None and (task.state in _UNSTARTED_STATES[:2] or task.items is not None)
             key = (name, task.attempt if task else 0, _get_target_reason(task))
-            if key not in self._explained and not (is_busy and is_queued):
+            if name in stuck:  # A person has to act, and the cause may become known only later.
+                key = (*key[:2], re.sub(r"\([^)]*\)|\S*\d\S*", "", reason))
+            if key not in self._explained and (name in stuck or not (is_busy and is_queued)):
                 self._explained.add(key)
                 yield f"{name or f'Run {run.id}'} is waiting: {reason}"

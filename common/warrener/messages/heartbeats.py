@@ -35,6 +35,7 @@ MAX_DEDICATIONS = 16
 MAX_CACHED_ENTRIES = 200
 MAX_FILE_ROOTS = 50
 MAX_STANDBY_HOSTS = 100
+MAX_TARGET_ERROR_CHARS = 1_000
 MAX_ENDED_INSTANCES = 100
 """The maximum number of earlier worker instances in one heartbeat."""
 HEARTBEAT_TTL = timedelta(seconds=35)
@@ -148,8 +149,13 @@ class Heartbeat(MessageBody):
     """The number of slots that the worker leaves unused because its host is overloaded or low on memory."""
     limit: int | None = Field(default=None, ge=0, le=100_000)
     """The slot limit that the worker currently applies."""
-    state: Literal["up", "draining", "leaving"] = "up"
-    """The worker's state. `leaving` marks the last heartbeat of a worker that shuts down cleanly."""
+    state: Literal["up", "draining", "leaving", "disconnected"] = "up"
+    """The worker's state. `leaving` marks the last heartbeat of a worker that shuts down cleanly.
+
+    A `disconnected` heartbeat only reports `target_error`. It neither extends leases nor keeps the worker registered.
+    """
+    target_error: Annotated[str, StringConstraints(max_length=MAX_TARGET_ERROR_CHARS), SanitizeForStorage] = ""
+    """Why a `disconnected` worker cannot reach its target. It is empty in the last such heartbeat of an outage."""
     attempts: list[HeartbeatAttempt] = Field(default_factory=list, max_length=MAX_HELD_ATTEMPTS)
     unlisted: int = Field(default=0, ge=0, le=1_000_000)
     """The number of further attempts that the worker holds, which are listed in other heartbeats."""

@@ -61,6 +61,8 @@ class AlertKind(StrEnum):
     MEMBER_FLAPPING = "member-flapping"
     # A worker went silent although its host appears to be alive. Resolved when the worker is back.
     WORKER_LOST = "worker-lost"
+    # A worker cannot reach its target, for example because a login has expired. Resolved when it can again.
+    TARGET_UNREACHABLE = "target-unreachable"
     TASK_FAILED = "task-failed"  # A task failed permanently. Resolved when it is retried.
     # No worker started a task within its start timeout. Resolved when the task is retried.
     START_TIMEOUT = "start-timeout"
@@ -128,6 +130,7 @@ ALERT_KIND_INFO: Mapping[str, AlertKindInfo] = MappingProxyType(
         AlertKind.MEMBER_FAILED: AlertKindInfo(_C, "host failed", "hosts failed", "resolved"),
         AlertKind.MEMBER_LEFT: AlertKindInfo(_I, "host left", "hosts left", "rejoined"),
         AlertKind.MEMBER_FLAPPING: AlertKindInfo(_W, "host flapping", "hosts flapping", "stable again"),
+        AlertKind.TARGET_UNREACHABLE: AlertKindInfo(_C, "target unreachable", "targets unreachable", "recovered"),
         AlertKind.WORKER_LOST: AlertKindInfo(_C, "worker lost", "workers lost", "recovered"),
         AlertKind.TASK_FAILED: AlertKindInfo(_E, "task failed", "tasks failed", "retried"),
         AlertKind.START_TIMEOUT: AlertKindInfo(_E, "task expired", "tasks expired", "retried"),

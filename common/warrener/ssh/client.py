@@ -25,7 +25,7 @@ from warrener.core.errors import UnavailableError
 DEFAULT_SSH_PORT: Final = 22
 LOGIN_TIMEOUT_S: Final = 60.0
 DEBUG_PREFIX: Final = re.compile(r"debug\d: |OpenSSH_|Authenticated |Transferred: sent|Bytes per second")
-_MAX_QUOTED_CHARS: Final = 300
+_MAX_QUOTED_CHARS: Final = 250
 _HOST_PATTERN: Final = re.compile(r"[\w:][\w.:+-]{0,254}", re.ASCII)
 _USER_PATTERN: Final = re.compile(r"\w[\w.@+-]{0,254}", re.ASCII)
 """Neither a host nor a user may look like an option, or mean anything to the shell that runs a `ProxyCommand`."""
@@ -107,10 +107,16 @@ class SshClient:
         """Return a configuration that uses a directory in place of `~/.ssh`. The first value of each option wins."""
         found = [self.key] if self.key else sorted(key for key in directory.glob("id_*") if key.suffix != ".pub")
         keys = found or [directory / "id_ed25519"]  # Without any IdentityFile, `ssh` would try those in ~/.ssh.
+        link = get_control_dir() / f"{compute_digest(directory)}.include"  # Versions differ in how Include is escaped.
+        try:
+            with suppress(FileExistsError):
+                link.symlink_to(directory / "config")
+        except OSError as error:
+            raise UnavailableError(f"{link} cannot be written: {error.strerror}") from error
         lines = [
             "" if self.is_single_user else "StrictHostKeyChecking yes",
             "IdentitiesOnly yes" if self.key else "",
-            "Include " + _quote(re.sub(r"([*?\[])", r"[\1]", str(directory / "config"))),
+            f"Include {link}",
             "Host *",
             "UserKnownHostsFile " + _quote(str(directory / "known_hosts").replace("%", "%%")),
             *("IdentityFile " + _quote(str(key.absolute()).replace("%", "%%")) for key in keys),
@@ -187,11 +193,11 @@ class SshDestination:
     async def hash_credentials(self) -> str:
         """Return a digest that changes with the configuration, keys, certificates, agent or trusted host keys."""
         names = [*self.options.get("identityfile", ()), *self.options.get("certificatefile", ())]
-        files = [*self.known_hosts_files, *(name + end for name in names for end in ("", "-cert.pub"))]
+        files = [*self.known_hosts_files, *(Path(name + end) for name in names for end in ("", "-cert.pub"))]
         parts: list[object] = [self.options]
         for file in files:
             with suppress(OSError, RuntimeError):
-                parts.append(Path(file).expanduser().read_bytes())  # noqa: ASYNC240 - a few small local files
+                parts.append(file.expanduser().read_bytes())
         agent = self.options.get("identityagent", ["SSH_AUTH_SOCK"])[0]
         if "/" in (socket := os.environ.get(agent.removeprefix("$"), agent)):
             with suppress(UnavailableError):
@@ -251,7 +257,7 @@ def quote_output(output: str) -> str:
             break
         kept.insert(0, line)
     text = "".join(filter(str.isprintable, " ".join(kept)[-_MAX_QUOTED_CHARS:]))
-    return f'"{text}"' if text else "no message"
+    return f'"{text.removesuffix(".")}"' if text else "no message"
 
 
 def get_control_dir() -> Path:

@@ -22,7 +22,7 @@ import secrets
 import socket
 import time
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -49,6 +49,7 @@ _UNATTENDED_IDLE_S = 30
 _MAX_CONNECTIONS: Final = 8
 _SESSION_RELEASE_S: Final = 0.5
 """How long a host may take to notice that a session has ended."""
+_LOGIN_POLL_S: Final = 2.0
 _LOGIN_INTERVAL_S: Final = 60.0
 _LOGIN_BURST: Final = 10
 """The number of logins that are allowed in quick succession after an idle period."""
@@ -59,11 +60,16 @@ _REJECTION: Final = re.compile(
 )
 _NETWORK_ERROR: Final = re.compile(r"ssh: connect to host (?!.*reset)|ssh: Could not resolve")
 _AUTHENTICATION_STARTED: Final = "SSH2_MSG_SERVICE_ACCEPT received"
+_INTERRUPTED: Final = "the last login was interrupted"
 _AUTHENTICATED: Final = "\nAuthenticated to "
 
 
 class LoginRequiredError(UnavailableError):
     """A host has rejected an unattended login. The message names the command with which a person can log in."""
+
+    def __init__(self, host: SshHost, message: str) -> None:
+        super().__init__(message)
+        self.host = host
 
 
 class SshConnectionPool:
@@ -114,6 +120,17 @@ class SshConnectionPool:
                 await session.start(host[0])
                 self._sftp[host] = session
             return cast("asyncssh.SFTPClient", self._sftp[host])
+
+    async def wait_for_login(self, host: SshHost) -> AsyncIterator[str]:
+        """Yield the current obstacle every few seconds, until a host accepts a session."""
+        while True:
+            try:
+                async with await self.start_process(host, "true"):
+                    return
+            except UnavailableError as error:
+                reason = str(error)
+            yield reason
+            await asyncio.sleep(_LOGIN_POLL_S)
 
     async def log_in_interactively(self, host: SshHost) -> Path:
         """Let `ssh` prompt on the terminal, and leave a connection open for all workers. Return its socket."""
@@ -192,7 +209,7 @@ class SshConnectionPool:
             raise UnavailableError(
                 f"{host[0]} keeps closing the connection{last_error}. To avoid a ban, Warrener logs in once a minute"
             )
-        file.write([*failures, FailedLogin(time.time(), login_id, "", "the last login was interrupted")])
+        file.write([*failures, FailedLogin(time.time(), login_id, "", _INTERRUPTED)])
         path = _choose_socket(destination, "unattended")
         self._own_sockets = [*filter(Path.exists, self._own_sockets), path]
         # Without -v, `ssh` discards the errors of a jump host, and does not show how far the login got.
@@ -201,6 +218,8 @@ class SshConnectionPool:
             self._next_login_s[host] = due_s + _LOGIN_INTERVAL_S
         if status == 0:
             self._last_errors.pop(host, None)
+            # The credentials are valid, so the host has not rejected the logins that were interrupted.
+            failures = [old for old in failures if (old.login_id, old.output) != (login_id, _INTERRUPTED)]
             file.write([old._replace(credentials="") if old.login_id == login_id else old for old in failures])
             return str(path)
         quoted = self._last_errors[host] = quote_output(output)
@@ -228,11 +247,12 @@ def _build_login_error(
         jump = f", and first that of the jump host {hops}" if (hops := destination.get("proxyjump")) else ""
         return UnavailableError(f"{problem}. Verify its host key with `warrener admin targets trust {address}`{jump}")
     client, retry_at = destination.client, datetime.fromtimestamp(get_next_login_s(failures, credentials), UTC)
-    where = "" if client.is_single_user else " as the worker's user and with its settings"
+    where = " with the worker's user and settings" if client.directory or client.key else ""
     keys = f", or renew the key in {keys_path}" if (keys_path := client.key or client.directory) else ""
     return LoginRequiredError(
+        destination.host,
         f"{problem}. Run `warrener admin targets login {address}` on {socket.gethostname()}{where}{keys}. "
-        f"To avoid a ban, the next automatic login is at {retry_at:%H:%M} UTC"
+        f"To avoid a ban, the next automatic login is at {retry_at:%H:%M} UTC",
     )
 
 

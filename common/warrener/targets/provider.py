@@ -118,6 +118,9 @@ class TargetProvider(ABC, AsyncCloseable):
     is_remote: ClassVar[bool] = False
     """Whether jobs cannot see the worker's files. If so, set `site`, and implement `TargetFileStore` in the target."""
 
+    connection_error: str = ""
+    """Why a remote target cannot be reached, and the remedy. `why`, `workers` and an alert show it while it is set."""
+
     def __init__(self, settings: Settings, worker: WorkerName) -> None:
         self.settings = settings
         self.worker = worker

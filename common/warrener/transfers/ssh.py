@@ -57,8 +57,11 @@ class StagingConnectionPool(SshConnectionPool):
         """Return the configuration for a host. Raises `TaskFailedError` if its address is not allowed."""
         destination, name = await super().resolve(host), SshLocation(*host, "").host_name
         targets = await asyncio.to_thread(list_registered_targets, self.state) if self.state else ()
-        if name in self.named_hosts or any((target.host, target.port) == host for target in targets):
+        if name in self.named_hosts:
             return destination
+        for target in targets:
+            if (target.host, target.port) == host:  # A URL in a workflow cannot name the user.
+                return await replace(self.client, user=target.user).resolve(host) if target.user else destination
         real_name, port = destination.get("hostname"), int(destination.get("port"))
         if not {name.lower(), real_name.lower(), f"{real_name.lower()}:{port}"} & self.private_hosts:
             if destination.proxy:

@@ -34,7 +34,7 @@ class DemandTracker:
 
     def record_workers(self, workers: Sequence[WorkerView], now_s: float) -> None:
         """Replace the list of workers, keeping only those that are running."""
-        self._workers = [worker for worker in workers if worker.state not in ("silent", "gone")]
+        self._workers = [worker for worker in workers if worker.state not in ("disconnected", "silent", "gone")]
         self._workers_at_s = now_s
 
     def expire(self, now_s: float) -> None:

@@ -8,6 +8,7 @@ import time
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
+from functools import partial
 from pathlib import Path
 from random import SystemRandom
 from typing import Any
@@ -46,6 +47,7 @@ from warrener_plugins.hpc.slurm_checks import check_sbatch, check_slurm, check_s
 
 _SLURM_SLOTS = 100
 """This is below the usual limits on one user's jobs, and is also Nextflow's default."""
+_MIN_RECONNECT_S, _MAX_RECONNECT_S = 1.0, 10.0
 _DEFAULT_PARENT_DIR = "~/warrener-jobs"
 
 log = structlog.get_logger(__name__)
@@ -143,6 +145,7 @@ class SshTargetProvider(_HpcTargetProvider):
         if not url.directory:
             self._set_directory(_get_default_directory(settings))
         self._probe: TargetProbe | None = None
+        self._reconnect_at_s = 0.0
         self._environment_agents = RemoteEnvironmentAgents(self._connect_environment_server)
 
     async def prepare(self) -> None:
@@ -174,7 +177,9 @@ class SshTargetProvider(_HpcTargetProvider):
             stop_poll_interval_s=STOP_POLL_INTERVAL_S,
             cache_bytes=DEFAULT_CACHE_BYTES if cache_bytes is None else cache_bytes,
         )
-        return RemoteTarget(connect, SystemRandom())
+        target = RemoteTarget(partial(self._connect_worker, connect), SystemRandom())
+        target.on_stall = self._report_stall
+        return target
 
     async def close(self) -> None:
         self._close_probe()
@@ -202,8 +207,31 @@ class SshTargetProvider(_HpcTargetProvider):
 
     async def _get_probe(self) -> TargetProbe:
         if self._probe is None:
-            self._probe = TargetProbe(self.site.root, await self.build_connector(module=diagnostics.__name__)())
+            channel = await self._connect_worker(self.build_connector(module=diagnostics.__name__))
+            self._probe = TargetProbe(self.site.root, channel)
         return self._probe
+
+    async def _connect_worker(self, connect: ChannelFactory) -> RemoteHelperRpcChannel:
+        """Open a channel that the worker cannot do without. A failure is reused briefly, because every job retries."""
+        if (started_s := time.monotonic()) < self._reconnect_at_s:
+            raise UnavailableError(self.connection_error)
+        try:
+            channel = await connect()
+        except UnavailableError as error:
+            # A slow failure has probably run the login profile on a host that many people share.
+            pause_s = min(max(_MIN_RECONNECT_S, 5 * (time.monotonic() - started_s)), _MAX_RECONNECT_S)
+            self.connection_error, self._reconnect_at_s = str(error), time.monotonic() + pause_s
+            raise
+        self.connection_error = ""
+        return channel
+
+    def _report_stall(self, is_stalled: bool) -> None:  # noqa: FBT001 - a callback
+        host = self.settings.target_address.host
+        message = (
+            f"{host} does not respond; the network or its file system may be down. "
+            f"If `ssh {host}` hangs too, close your shared connection with `ssh -O exit {host}`"
+        )
+        self.connection_error = (self.connection_error or message) if is_stalled else ""
 
     def _close_probe(self) -> None:
         if self._probe is not None:

@@ -19,6 +19,7 @@ from typing import Final
 import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.ssh.connections import LoginRequiredError
 from warrener.transfers.base import (
     RETRY_DELAYS_S,
     DirectoryCapableTransfer,
@@ -72,6 +73,8 @@ async def transfer_directory(
         try:
             return await copy.run(expect)
         except TransferInterruptedError as error:
+            if isinstance(error.__cause__, LoginRequiredError):
+                raise
             log.info("directory transfer interrupted, retrying", source=source, to=to, reason=str(error))
             await asyncio.sleep(delay_s)
             expect = _ignore_expected_size

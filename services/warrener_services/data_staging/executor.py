@@ -34,6 +34,7 @@ from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.cache import TEMPORARY_FIELD
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.attempt_progress import AttemptProgressSample, update_progress
+from warrener.ssh.connections import LoginRequiredError
 from warrener.transfers.base import (
     DirectoryCapableTransfer,
     Transfer,
@@ -184,7 +185,7 @@ class StageExecutor:
         _check_distinct(items, destinations)
         if has_stores(site):
             copies = [await _prepare_remote_files(copy, run, assignment) for copy in copies]
-        transferred = await self._copy_all(copies, run, assignment)
+        transferred = await self._copy_when_logged_in(copies, run, assignment)
         _check_nothing_overwritten(items, destinations, transferred)
         work_dir = AttemptWorkDirectory(site.work_dir, dispatch.ref)
         await asyncio.to_thread(
@@ -225,6 +226,22 @@ class StageExecutor:
         )
         assert isinstance(writer, WritableTransfer)  # `StageItemSpec` has checked what the transfers support.
         return _StageItemTransfer(item, reader, writer)
+
+    async def _copy_when_logged_in(
+        self, copies: Sequence[_StageItemTransfer], run: RunDirectoryTransfer, assignment: AssignedAttempt
+    ) -> Sequence[Sequence[TransferredFile]]:
+        """Copy all items. If an SSH host needs a login, a single user's server waits for it, and a shared one fails."""
+        hosts = self._transfers.context.ssh
+        while True:
+            try:
+                return await self._copy_all(copies, run, assignment)
+            except TaskFailedError as error:
+                if not (hosts.client.is_single_user and isinstance(cause := error.__cause__, LoginRequiredError)):
+                    raise
+            assignment.log("stderr", f"waiting for a login: {cause}\n")
+            async for reason in hosts.wait_for_login(cause.host):
+                assignment.progress = AttemptProgressSample(None, reason, time.monotonic(), is_waiting=True)
+            assignment.progress = AttemptProgressSample(None, "", time.monotonic())
 
     async def _copy_all(
         self, copies: Sequence[_StageItemTransfer], run: RunDirectoryTransfer, assignment: AssignedAttempt

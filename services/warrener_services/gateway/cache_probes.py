@@ -83,7 +83,7 @@ class CacheProbeClient:
         workers = [
             worker
             for worker in tx.workers.list_recent(now)
-            if worker.kind == TaskKind.JOB and worker.state != "leaving" and not worker.is_silent(now)
+            if worker.kind == TaskKind.JOB and worker.is_responsive(now)
         ]
         workers.sort(key=lambda worker: (worker.site != site, task_queue not in worker.task_queues, worker.name))
         return [worker for worker in workers[:2] if worker.name not in self._silent]

@@ -48,10 +48,7 @@ def find_unreachable_directory(tx: Transaction, needs: Sequence[DirectoryNeed], 
         advertised = [
             None if worker.attributes is None else worker.attributes.file_roots
             for worker in workers
-            if task_queue in worker.task_queues
-            and site in ("", worker.site)
-            and worker.state != "leaving"
-            and not worker.is_silent(now)
+            if task_queue in worker.task_queues and site in ("", worker.site) and worker.is_responsive(now)
         ]
         roots = sorted({root for worker_roots in advertised for root in worker_roots or ()})
         if advertised and None not in advertised and not any(map(PurePosixPath(directory).is_relative_to, roots)):

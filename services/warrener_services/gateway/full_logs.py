@@ -72,9 +72,7 @@ def choose_job_worker(tx: Transaction, worker: str | None, site: str, now: datet
 def find_job_worker(tx: Transaction, worker: str | None, site: str, now: datetime) -> WorkerRow | None:
     """Choose the worker that ran the attempt, or else another worker at its site, which shares the same files."""
     live_workers = [
-        item
-        for item in tx.workers.list_recent(now)
-        if item.kind == TaskKind.JOB and item.state != "leaving" and not item.is_silent(now)
+        item for item in tx.workers.list_recent(now) if item.kind == TaskKind.JOB and item.is_responsive(now)
     ]
     own = [item for item in live_workers if item.name == worker]
     others = [item for item in live_workers if item.site == site]

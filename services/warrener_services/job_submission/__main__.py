@@ -19,6 +19,7 @@ from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
 from warrener.worker.targets import create_provider, get_served_targets
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.factory import open_executor
+from warrener_services.job_submission.outage_reporter import report_target_outages
 
 
 async def run(
@@ -32,7 +33,7 @@ async def run(
 
     `on_executor` receives the executor before the worker starts.
     """
-    async with create_provider(settings) as provider:
+    async with create_provider(settings) as provider, report_target_outages(provider, broker):
         target, failover = await provider.create_target(), None
         if (store := provider.get_failover_store(target)) is not None:
             lease_s = settings.lease.total_seconds()

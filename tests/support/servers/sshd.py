@@ -32,6 +32,9 @@ class SshServer:
         self._user = user or getpass.getuser()
         self.directory, self.client, self.port = directory, directory / "client", find_free_port()
         extra_config = {"Subsystem": "sftp internal-sftp", **extra_config} if with_sftp else extra_config
+        if not user and "HOME=" not in (variables := extra_config.get("SetEnv", "")):
+            # Otherwise, remote helpers would run the login profile of the person who runs the tests.
+            extra_config = {**extra_config, "SetEnv": f"SHELL=/bin/true {variables}"}
         self._extra_config = "".join(f"{name} {value}\n" for name, value in extra_config.items())
         self._server: ManagedProcess | None = None
         self.wrapper: list[str] = []

@@ -45,7 +45,8 @@ class WorkerRow(NamedTuple):
     site: str
     host: str
     member: str | None
-    state: Literal["up", "draining", "leaving"]
+    state: Literal["up", "draining", "leaving", "disconnected"]
+    target_error: str
     slots: int
     free: int
     withheld: int
@@ -75,6 +76,7 @@ class WorkerRow(NamedTuple):
             host=heartbeat.host,
             member=heartbeat.member,
             state=heartbeat.state,
+            target_error=heartbeat.target_error,
             slots=heartbeat.slots,
             free=heartbeat.free,
             withheld=heartbeat.withheld,
@@ -102,6 +104,10 @@ class WorkerRow(NamedTuple):
         A heartbeat far in the future counts as too old, because it was written before the clock was set back.
         """
         return abs(now - self.last_heartbeat_at) > HEARTBEAT_TTL
+
+    def is_responsive(self, now: datetime) -> bool:
+        """Return whether the worker can be expected to answer a request."""
+        return self.state in ("up", "draining") and not self.is_silent(now)
 
 
 @dataclass(frozen=True, slots=True)

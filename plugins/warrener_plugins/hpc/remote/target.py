@@ -63,7 +63,8 @@ _MAX_CONCURRENT_CHUNKS = 2
 """On a slow link, more concurrent chunks would delay all other requests, and the worker would appear to be dead."""
 _MAX_CONCURRENT_STOPS = 2
 """The limit for concurrent kill requests, and separately for cleanups. A request can name many jobs."""
-_RETRY_DELAY_S = 30.0
+_STALL_AFTER_S = 10.0
+_RETRY_DELAY_S = 5.0
 _READ_TIMEOUT_S = 60.0
 """How long an output reader waits for a response. It occupies a thread while it waits."""
 _MAX_LISTING_CHARS = 256 * 1024 * 1024
@@ -86,6 +87,8 @@ class RemoteTarget:
         """The start requests of jobs that have secrets, kept until cleanup because only the worker stores secrets."""
         self._stop_reasons: dict[AttemptRef, str] = {}
         """The reasons of the jobs that were requested to stop, kept until cleanup."""
+        self.on_stall: Callable[[bool], None] = lambda _: None
+        """Called with `True` if a lease renewal gets no response for a while, and with `False` when one completes."""
         self._token = 0
         self._chunk_semaphore = asyncio.Semaphore(_MAX_CONCURRENT_CHUNKS)
         self._kills = CallBatcher[Any](partial(self._call_for_jobs, "kill"), _MAX_CONCURRENT_STOPS)
@@ -104,7 +107,12 @@ class RemoteTarget:
         return is_taken
 
     async def write_active_record(self, payload: str) -> Sequence[str]:
-        response = await self._call_with_retry("write_active_record", payload=payload)
+        timer = asyncio.get_running_loop().call_later(_STALL_AFTER_S, self.on_stall, True)
+        try:
+            response = await self._call_with_retry("write_active_record", payload=payload)
+        finally:
+            timer.cancel()
+            self.on_stall(False)
         with translate_protocol_errors():
             return [str(host) for host in response]
 

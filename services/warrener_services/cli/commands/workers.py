@@ -125,6 +125,10 @@ def _print_workers(found: Sequence[WorkerView], members: Sequence[GossipMemberVi
             "No worker has reported yet. Start one with `warrener up`, "
             "or with `warrener serve job_submission` in a cluster."
         )
+    for worker in found:
+        if worker.state == "disconnected":  # The remedy is too long for the table.
+            print_line()
+            print_line(f"{worker.name} cannot reach its target: {format_one_line(worker.note, 1000)}.")
     if others := _list_problem_members(found, members):
         print_line()
         print_table(_MEMBER_HEADINGS, [_format_member_row(member) for member in others])
@@ -150,7 +154,7 @@ def _format_worker_row(worker: WorkerView) -> tuple[str | Text, ...]:
         worker.host,
         _format_member_status(worker),
         format_age(worker.last_heartbeat_at),
-        format_one_line(worker.note, 100),
+        "" if worker.state == "disconnected" else format_one_line(worker.note, 100),
     )
 
 

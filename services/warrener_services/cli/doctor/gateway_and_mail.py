@@ -41,7 +41,7 @@ async def check_gateway(settings: Settings) -> list[DoctorFinding]:
         async with AsyncClient(settings.gateway_url, token=settings.token) as client:
             health = await client.get_health()
             listed = await client.list_workers() if health.store else []
-            workers = sum(worker.state not in ("silent", "gone") for worker in listed)
+            workers = sum(worker.state not in ("disconnected", "silent", "gone") for worker in listed)
             is_same_version = health.store and health.version == version("warrener")
             trusts = (
                 is_same_version and parse_scheduling_policy((await client.get_scheduling_policy()).file).trusts_owners

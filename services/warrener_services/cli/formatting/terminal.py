@@ -57,6 +57,7 @@ STATE_STYLES = {
     "draining": "yellow",
     "drained": "yellow",
     "quarantined": "red",
+    "disconnected": "red",
     "silent": "red",
     "healthy": "green",
     "unhealthy": "red",

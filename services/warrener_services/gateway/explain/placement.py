@@ -159,8 +159,26 @@ class PlacementExplainer:
             f"resume it with `warrener runs resume {pause.scope}={pause.name}`",
         )
 
+    def find_disconnected_worker(self, task: TaskRow) -> WorkerView | None:
+        """Return the worker that a task waits for, if that worker cannot reach its target."""
+        if task.finished_at is not None or task.state in (TaskState.WAITING, TaskState.DEFERRED):
+            return None
+        for worker in self._disconnected_workers:
+            if task.state not in (TaskState.READY, TaskState.DISPATCHED):
+                if worker.name == task.worker:
+                    return worker
+            elif task.task_queue in worker.task_queues and not any(map(self.is_up, self.list_nodes(task.task_queue))):
+                return worker
+        return None
+
+    @cached_property
+    def _disconnected_workers(self) -> Sequence[WorkerView]:
+        return [worker for worker in self.workers if worker.state == "disconnected"]
+
     def is_stuck(self, task: TaskRow, run: RunRow) -> bool:
-        """Return whether a task is ready, but no worker that is up could take it, even if it were idle."""
+        """Return whether a task's target is unreachable, or the task is ready but no running worker could take it."""
+        if self.find_disconnected_worker(task) is not None:
+            return True
         if task.state is not TaskState.READY:
             return False
         up = [node for node in self.list_nodes(task.task_queue) if self.is_up(node)]

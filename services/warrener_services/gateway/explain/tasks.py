@@ -105,7 +105,7 @@ def explain_tasks(
     attempts = tx.tasks.list_attempts_by_task(run.id, [task.n for task in tasks if task.attempt])
     views = []
     for task in tasks:
-        explanation = explain_task_state(
+        explanation = _explain_target_outage(explainer, task) or explain_task_state(
             task,
             run,
             upstream.get(task.n, ()),
@@ -614,6 +614,18 @@ def _format_timeout(task: TaskRow, attempts: Sequence[EndedAttemptRow]) -> str:
         policy.retry.compute_amount("timeout", policy.timeout_s, list_failed_tries(task, attempts)) or policy.timeout_s
     )
     return f"; its timeout is {format_duration(timedelta(seconds=timeout_s))}"
+
+
+def _explain_target_outage(explainer: PlacementExplainer, task: TaskRow) -> Explanation | None:
+    if task.fault is not None or (worker := explainer.find_disconnected_worker(task)) is None:
+        return None
+    outlook = {
+        TaskState.READY: "The task starts when the worker has reconnected",
+        TaskState.DISPATCHED: "The task starts when the worker has reconnected",
+        TaskState.CANCELLING: "Its job is stopped when the worker has reconnected",
+    }.get(task.state, "Jobs that have already been submitted continue there")
+    text = f"Its worker {worker.name} cannot reach its target: {worker.note}. {outlook}."
+    return Explanation("Its target cannot be reached", text)
 
 
 def _explain_unreachable(task: TaskRow, workers: Sequence[WorkerView], now: datetime) -> str:

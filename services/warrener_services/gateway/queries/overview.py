@@ -113,7 +113,11 @@ def _check_schedulers(tx: Transaction, now: datetime) -> ServiceHealthView:
 
 def _check_workers(tx: Transaction, now: datetime) -> ServiceHealthView:
     workers = [worker for worker in build_worker_views(tx, tx.workers.list_recent(now), now) if worker.state != "gone"]
-    problems = [f"{worker.name} is {worker.state}" for worker in workers if worker.state in ("silent", "quarantined")]
+    problems = [
+        f"{worker.name} is {worker.state}"
+        for worker in workers
+        if worker.state in ("silent", "disconnected", "quarantined")
+    ]
     counts = ", ".join(f"{number} {state}" for state, number in Counter(item.state for item in workers).most_common())
     # Having no workers is not a problem in itself, because an autoscaler starts them on demand.
     detail = f"{format_list(problems)}." if problems else counts or "none running"

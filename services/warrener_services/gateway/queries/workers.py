@@ -107,6 +107,8 @@ def _build_restricted_view(
     row: WorkerRow, suspensions: ActiveSuspensions, quarantine: HostQuarantine | None, now: datetime
 ) -> WorkerView:
     worker, keys = _get_view(row, now), list_worker_suspension_keys(row)
+    if worker.state == "disconnected":
+        return worker.model_copy(update={"note": row.target_error})
     if (drain := suspensions.find_active(keys)) is not None:
         ended = worker.limit == 0 and not worker.attempts
         state = ("drained" if ended else "draining") if worker.state in ("up", "draining") else worker.state

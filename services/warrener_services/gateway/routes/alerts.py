@@ -135,7 +135,7 @@ def build_alert_view(row: AlertRow) -> AlertView:
 def _find_reference(alert: Alert) -> ReferenceView | None:
     """Return what an alert is about, if its subject names a run, a task, a worker, a workflow or a dataset."""
     first, _, rest = alert.subject.partition("/")
-    if alert.kind == AlertKind.WORKER_LOST:
+    if alert.kind in (AlertKind.WORKER_LOST, AlertKind.TARGET_UNREACHABLE):
         return ReferenceView(type="worker", name=alert.subject)
     if alert.kind == AlertKind.SCHEDULE_LAGGING:
         return ReferenceView(type="workflow", name=rest, project=first)

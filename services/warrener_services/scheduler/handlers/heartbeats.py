@@ -44,6 +44,9 @@ _TRANSITION_BY_PHASE = {
 def handle_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
     """Register the worker, extend the leases for which it has valid tokens, and tell it which attempts to stop."""
     tick.state.peers.record_delivery(tick.now)
+    if heartbeat.state == "disconnected":
+        _handle_disconnection(tick, heartbeat)
+        return
     _register_heartbeat(tick, heartbeat)
     extended: list[AttemptScopedModel] = []
     for held in heartbeat.attempts:
@@ -129,6 +132,17 @@ def _stop_unowned_attempt(tick: Tick, heartbeat: Heartbeat, held: HeartbeatAttem
         tick.outbox.get_replies(heartbeat.worker, heartbeat.instance_id).stops.append(stop)
     else:
         tick.state.count_ignored("heartbeat with invalid claim token")
+
+
+def _handle_disconnection(tick: Tick, heartbeat: Heartbeat) -> None:
+    """Record that a worker cannot reach its target, and raise one alert for the outage."""
+    fleet, name, error = tick.state.fleet, heartbeat.worker, heartbeat.target_error
+    if fleet.record_disconnection(heartbeat, tick.now) and error and name not in fleet.alerted_disconnected:
+        fleet.alerted_disconnected.add(name)
+        text = f"Worker {name} cannot reach its target, where its jobs continue: {error}."
+        tick.alert(
+            Alert(AlertKind.TARGET_UNREACHABLE, name, text, site=heartbeat.site, suggested_command="warrener workers")
+        )
 
 
 def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:

@@ -184,6 +184,10 @@ def detect_silent_workers(tick: Tick) -> None:
     for name in [name for name in state.fleet.alerted_lost if fleet.is_alive(name, tick.now)]:
         state.fleet.alerted_lost.remove(name)
         tick.alert(Alert(AlertKind.WORKER_LOST, name, f"Worker {name} is back.", resolved=True))
+    for name in sorted(fleet.alerted_disconnected):
+        if fleet.is_alive(name, tick.now) and not fleet.get_target_error(name, tick.now):
+            fleet.alerted_disconnected.remove(name)
+            tick.alert(Alert(AlertKind.TARGET_UNREACHABLE, name, f"Worker {name} has reconnected.", resolved=True))
     if not state.peers.is_broker_healthy(tick.now, HEARTBEAT_OVERDUE_AFTER):
         return
     silent = {name for name in state.attempts.used_slots if _is_silent(tick, name)}
@@ -231,6 +235,8 @@ def _alert_worker_lost(tick: Tick, name: str) -> None:
     if tick.state.fleet.get_left_at(name) is not None or drained:
         return
     if worker is not None and tick.state.fleet.is_returning(worker, tick.now):
+        return
+    if tick.state.fleet.get_target_error(name, tick.now) is not None:  # It is alive, and has its own alert.
         return
     tick.state.fleet.alerted_lost.add(name)
     where = f" on {host}" if host else ""

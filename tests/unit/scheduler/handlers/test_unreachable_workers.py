@@ -185,3 +185,27 @@ def test_job_of_worker_that_died_during_outage_is_requeued_afterwards(
     simulate_broker_outage(harness, monkeypatch, 40)
     advance_with_heartbeats(harness, 21, survivor)
     assert harness.get_task(run).attempt == 2
+
+
+@pytest.mark.parametrize("returns", [True, False])
+def test_worker_that_cannot_reach_its_target_is_not_lost_until_it_dies(
+    harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker], returns: bool
+) -> None:
+    failing, survivor = two_workers
+    for _ in range(12):
+        harness.deliver(failing.heartbeat(state="disconnected", target_error="Permission denied"))
+        advance_with_heartbeats(harness, 5, survivor)
+    assert [(alert.kind, "Permission denied" in alert.text) for alert in harness.alerts] == [
+        ("target-unreachable", True)
+    ]
+    advance_with_heartbeats(harness, 30, *(two_workers if returns else [survivor]))
+    expected = ("target-unreachable", True) if returns else ("worker-lost", False)
+    assert [(alert.kind, alert.resolved) for alert in harness.alerts[1:]] == [expected]
+
+
+def test_standby_that_cannot_reach_the_target_raises_no_alert(
+    harness: SchedulerHarness, two_workers: tuple[FakeWorker, FakeWorker]
+) -> None:
+    heartbeat = two_workers[0].heartbeat(state="disconnected", target_error="Permission denied")
+    harness.deliver(heartbeat.model_copy(update={"host": "standby"}))
+    assert not harness.alerts

@@ -21,7 +21,7 @@ from warrener_services.gateway.web.rendering import render
 router = APIRouter(prefix="/workers")
 
 PAGE_SIZE = 50
-_STATE_ORDER = ("silent", "quarantined", "draining", "up", "drained", "gone")
+_STATE_ORDER = ("silent", "disconnected", "quarantined", "draining", "up", "drained", "gone")
 """The order of workers in lists. Those that need attention come first."""
 
 

@@ -74,6 +74,10 @@ class WorkerRegistry:
         self.site_monitor = LostSiteMonitor()
         self.alerted_lost: set[str] = set()
         """The workers that have an open `WORKER_LOST` alert."""
+        self.alerted_disconnected: set[str] = set()
+        """The workers that have an open `TARGET_UNREACHABLE` alert."""
+        self._disconnected: dict[str, WorkerRow] = {}
+        """The latest `disconnected` heartbeat of each worker. They have no effect on scheduling."""
         self.dedications: set[str] = set()
         """All selectors, such as `owner=ada`, to which any known worker is dedicated."""
         self.has_changed = False
@@ -93,8 +97,12 @@ class WorkerRegistry:
         The workers known from heartbeats are kept.
         """
         self.restrictions.set_suspensions(tx.suspensions.load(now), now)
-        alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.WORKER_LOST], limit=_MAX_LOST_ALERTS))
-        self.alerted_lost = {row.alert.subject for row in alerts if row.resolved_at is None}
+        kinds = [AlertKind.WORKER_LOST, AlertKind.TARGET_UNREACHABLE]
+        alerts = tx.alerts.list(AlertFilter(kinds=kinds, limit=_MAX_LOST_ALERTS))
+        self.alerted_lost, self.alerted_disconnected = (
+            {row.alert.subject for row in alerts if row.resolved_at is None and row.alert.kind == kind}
+            for kind in kinds
+        )
 
     def remove_expired(self, now: datetime, max_silence: timedelta = WORKER_EXPIRY) -> None:
         """Remove workers that have long been silent, so that names such as container IDs do not accumulate."""
@@ -106,10 +114,31 @@ class WorkerRegistry:
         self._returned = {name: times for name, times in self._returned.items() if now - times[1] < HEARTBEAT_TTL}
         self.dedications = {dedication for worker in self for dedication in worker.dedicated}
         self._left = {name: row for name, row in self._left.items() if now - row.last_heartbeat_at < max_silence}
+        self._disconnected = {name: row for name, row in self._disconnected.items() if not row.is_silent(now)}
+
+    def record_disconnection(self, heartbeat: Heartbeat, now: datetime) -> bool:
+        """Remember a `disconnected` heartbeat, and return whether it counts. That of a standby does not."""
+        name, known = heartbeat.worker, self._workers.get(heartbeat.worker)
+        if known is not None and known.host != heartbeat.host and self.is_alive(name, now):
+            return False
+        if name not in self._disconnected and len(self._disconnected) >= self.max_workers:
+            return False
+        row = WorkerRow.from_heartbeat(heartbeat, now) if known is None else known.row
+        self._disconnected[name] = row._replace(
+            state="disconnected", target_error=heartbeat.target_error, free=0, last_heartbeat_at=now
+        )
+        return True
+
+    def get_target_error(self, name: str, now: datetime) -> str | None:
+        """Return why a worker cannot reach its target, an empty string if it has just reconnected, or else `None`."""
+        row = self._disconnected.get(name)
+        return row.target_error if row is not None and now - row.last_heartbeat_at < HEARTBEAT_OVERDUE_AFTER else None
 
     def record_heartbeat(self, heartbeat: Heartbeat, now: datetime) -> bool:
         """Add, update or remove a worker according to its heartbeat, and return whether it is now registered."""
         known = self._workers.get(heartbeat.worker)
+        if self._disconnected and (heartbeat.state == "leaving" or not self.get_target_error(heartbeat.worker, now)):
+            self._disconnected.pop(heartbeat.worker, None)
         if (
             known is not None
             and known.instance_id != heartbeat.instance_id
@@ -177,7 +206,8 @@ class WorkerRegistry:
         """Return the rows of the registered workers, and of those that have recently shut down."""
         # A tick may be changing the registry in another thread. Copying a dict is atomic, and iterating over it is not.
         workers, left = self._workers.copy(), self._left.copy()
-        return list((left | {name: worker.row for name, worker in workers.items()}).values())
+        disconnected = {name: row for name, row in self._disconnected.copy().items() if row.target_error}
+        return list((left | {name: worker.row for name, worker in workers.items()} | disconnected).values())
 
     def _update_locations(self, site: str) -> None:
         for worker in self:
