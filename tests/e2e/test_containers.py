@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.support.account import get_ordinary_account
 from tests.support.job_executor_harness import JobExecutorHarness
@@ -178,9 +179,9 @@ def test_variant_calling_gives_the_same_calls_on_every_target(make_user, debian,
     user, account = make_user("apptainer"), get_ordinary_account()
     user.run("cp", "-r", f"{Path(__file__).parents[2]}/examples/variant-calling/.", ".")
     user.run("bash", "prepare.sh")
-    with (user.home / "variants.yaml").open("a") as file:
-        file.write(f"defaults: {{container: {debian!r}}}\n")
-    user.env |= docker.env | slurm.env
+    workflow = yaml.safe_load((user.home / "variants.yaml").read_text()) | {"defaults": {"container": debian}}
+    workflow["tasks"]["plot"]["container"] = False  # The image has no Matplotlib.
+    user.env |= docker.env | slurm.env | {"PATH": f"{account.python.parent}:{user.env['PATH']}"}
     remote = account.make_directory()
     sshd = SshServer(remote / "sshd", user=account.name, SetEnv=f"HOME={remote} DOCKER_HOST={user.env['DOCKER_HOST']}")
     sshd.start()
@@ -188,7 +189,7 @@ def test_variant_calling_gives_the_same_calls_on_every_target(make_user, debian,
         subprocess.run(["chown", "-R", account.name, sshd.client], check=True)
         user.env["WARRENER_SSH"], calls = str(sshd.client), []
         for target in ("local", f"ssh://127.0.0.1:{sshd.port}{remote}/jobs", "slurm"):
-            user.warrener("run", "variants.yaml", "--force", "--target", target)
+            user.run_workflow("--force", "--target", target, **workflow)
             lines = (user.home / "results/calls/all.vcf").read_text().splitlines()
             calls.append([line for line in lines if not line.startswith("#")])
             shutil.rmtree(user.home / "results")
@@ -196,6 +197,8 @@ def test_variant_calling_gives_the_same_calls_on_every_target(make_user, debian,
     finally:
         sshd.stop()
     assert calls[0] == calls[1] == calls[2] != []
+    user.warrener("admin", "clean", "--older-than", "0s", "--yes")
+    assert not list(user.home.rglob("image.sif"))
 
 
 @pytest.mark.parametrize("system", ["lmod/lmod/lmod", "environment-modules"])
