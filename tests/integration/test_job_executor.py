@@ -473,3 +473,10 @@ async def test_secret_in_file_name_does_not_reach_report(worker, script):
     await AttemptRunner(worker.executor).execute(work)
     assert "***" in work.result.message
     assert "canary" not in work.result.message
+
+
+async def test_job_from_an_ssh_session_does_not_run_bashrc(worker, tmp_path):
+    (tmp_path / ".bashrc").write_text("echo bashrc")
+    env = {"SSH_CLIENT": "127.0.0.1 1 22", "HOME": str(tmp_path)}
+    await worker.executor.execute(worker.make_assignment(argv=["bash", "-uc", ":"], env=env, setup={"init": [":"]}))
+    assert worker.output == {"stdout": "", "stderr": ""}

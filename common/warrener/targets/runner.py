@@ -490,6 +490,8 @@ class JobRunner:
             step = b"chdir"
             os.chdir(self._directory)
             step = b"command"
+            if b"SSH_CLIENT" in self._env and self._env.get(b"SHLVL", b"0") == b"0":
+                self._env[b"SHLVL"] = b"1"  # Otherwise `bash -c` assumes that sshd has started it, and runs ~/.bashrc.
             execute(self._argv, self._env)
         except OSError as error:
             exists = step == b"command" and b"/" in self._argv[0] and os.access(self._argv[0], os.F_OK)
