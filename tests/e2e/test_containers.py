@@ -89,12 +89,10 @@ class User:
 
 
 @pytest.fixture
-def make_user(registry: Registry, docker: DockerDaemon) -> Iterator[Callable[[str], User]]:
+def make_user(docker: DockerDaemon) -> Iterator[Callable[[str], User]]:
     home = get_ordinary_account().make_directory()
     settings = {"WARRENER_LOAD_THROTTLE": "false", "LANG": "C.UTF-8", "HOST_ONLY": "1"}
-    yield lambda engine: User(
-        home, prepare_home(home, engine, registry) | settings | (docker.env if engine == "docker" else {})
-    )
+    yield lambda engine: User(home, prepare_home(home, engine) | settings | (docker.env if engine == "docker" else {}))
     stop_podman(home)
 
 
@@ -225,12 +223,13 @@ def test_modules_load_without_init_lines_and_are_in_the_cache_key(system, make_u
 
 
 @pytest.fixture(scope="module", params=ENGINES)
-def engine_setup(request, registry, docker, busybox, tmp_path_factory) -> tuple[dict[str, str], dict[str, object]]:
+def engine_setup(request, docker, busybox, tmp_path_factory) -> tuple[dict[str, str], dict[str, object]]:
     """Pull an image as root, and return the worker's variables and the job's `environment`."""
     engine, home = request.param, tmp_path_factory.mktemp("h")
-    env = prepare_home(home, engine, registry) | docker.env
+    env = prepare_home(home, engine) | docker.env
     source = ["image.sif", f"docker://{busybox}"] if engine == "apptainer" else [busybox]
-    subprocess.run([engine, "pull", *source], env=env, cwd=home, check=True)
+    option = {"docker": "--quiet", "podman": "--tls-verify=false", "apptainer": "--no-https"}[engine]
+    subprocess.run([engine, "pull", option, *source], env=env, cwd=home, check=True)
     details = {"engine": engine, "file" if engine == "apptainer" else "image": source[0]}
     return env, {"manager": "container", "path": str(home), "digest": "0", "details": details}
 
@@ -367,3 +366,10 @@ async def test_success_is_kept_although_the_client_never_delivers_it(worker):
     await wait_until(lambda: any(map(Path.read_text, Path(os.environ["TMPDIR"]).glob("*/*/.warrener-exit"))))
     os.kill(client, signal.SIGKILL)
     assert await execution == {"exit_code": 0}
+
+
+async def test_removed_image_has_the_cause_that_fetches_it_again(worker):
+    gone = {"file": "gone.sif"} if worker.engine == "apptainer" else {"image": "sha256:" + "0" * 64}
+    worker.environment = worker.environment | {"details": {"engine": worker.engine, **gone}}
+    failed = await worker.expect_failure(worker.make_assignment())
+    assert failed.cause is FailureCause.ENV, failed

@@ -51,6 +51,8 @@ ENGINE_TIMEOUT_S = 30.0
 """How long a job waits for a daemon that may be restarting, and for the client to exit after the command."""
 CLEANUP_TIMEOUT_S = 10.0
 MAX_QUOTED_BYTES = 1500
+MIN_MEMORY_BYTES = 16 * 1024 * 1024
+"""The engines cannot start a container with much less."""
 MAX_MOUNTS = 200
 """With more mounts than this, the directories of input files are mounted instead of each file."""
 DAEMON_DOWN_PATTERN = re.compile(
@@ -187,7 +189,9 @@ class Engine:
             yield from ("--detach-keys=", "--group-add=keep-groups")
             yield f"--userns={'keep-id' if self._keeps_id else 'host'}"
         if memory := self.container["memory_bytes"]:
-            yield from (f"--{option}={memory}" for option in ("memory", "memory-swap", "shm-size"))
+            yield from (
+                f"--{option}={max(memory, MIN_MEMORY_BYTES)}" for option in ("memory", "memory-swap", "shm-size")
+            )
         if self._cpus:
             yield f"--cpus={max(0.01, min(self._cpus, os.cpu_count() or 1)):.2f}"
         if count := self.container["gpus"]:
@@ -559,13 +563,15 @@ def prepare_mounts(mounts: Sequence[tuple[str, str, bool]], temp_dir: str) -> li
 
 def explain_start_error(program: str, output: str) -> str:
     """Return the message for a container that did not start, with the engine's output and what to do about it."""
+    if re.search(r"(?i)no such image|image not known|could not open image.*no such file", output):
+        # These first words (`MISSING_ENVIRONMENT_MESSAGE`) make the scheduler fetch the image again.
+        return f"the job's environment is not on this host: check that {program} can read the image there:\n{output}"
     remedies = {
         DAEMON_DOWN_PATTERN.pattern: "start the daemon on the job's host, for example with `systemctl start docker`",
         rf"{program}: (command )?not found": f"install {program} on the job's host, or add its module to `modules`",
         r"(?i)/bin/sh.*(no such file|not found)": "choose an image that contains /bin/sh",
         r"(?i)\[\[gpu\]\]|CDI device": "install the NVIDIA Container Toolkit on the job's host",
         r"(?i)no space left|quota exceeded": "free disk space on the job's host, or set TMPDIR to a larger disk",
-        r"(?i)no such image|image not known|could not open image": "the image was removed, so run the workflow again",
     }
     default = f"check that {program} can run this image on the job's host"
     remedy = next((text for pattern, text in remedies.items() if re.search(pattern, output)), default)

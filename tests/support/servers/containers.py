@@ -174,7 +174,7 @@ class DockerDaemon:
         return subprocess.run(command, env=os.environ | self.env, capture_output=True, text=True, check=False)
 
 
-def prepare_home(home: Path, engine: str, registry: Registry) -> dict[str, str]:
+def prepare_home(home: Path, engine: str) -> dict[str, str]:
     """Configure a home directory for an engine, and return variables with which only that engine works.
 
     Docker also needs `DockerDaemon.env`.
@@ -183,7 +183,6 @@ def prepare_home(home: Path, engine: str, registry: Registry) -> dict[str, str]:
     for directory in (config, home / "run", home / "tmp"):
         directory.mkdir(parents=True)
     (config / "policy.json").write_text('{"default": [{"type": "insecureAcceptAnything"}]}')
-    (config / "registries.conf").write_text(f'[[registry]]\nlocation = "{registry.address}"\ninsecure = true\n')
     (config / "storage.conf").write_text(
         f'[storage]\ndriver = "vfs"\ngraphroot = "{home}/storage"\nrunroot = "{home}/run/storage"\n'
     )

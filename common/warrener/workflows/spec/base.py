@@ -16,16 +16,18 @@ UNSUPPORTED_FIELDS = {
     "workflow": ("target",),
     "task": ("pool", "wait", "gang", "preemptible"),
     "env": (),
-    "job": ("containers", "image", "user"),
+    "job": ("user",),
     "approve": ("by",),
 }
 """Planned fields that are not implemented yet. They are rejected, so that no workflow comes to rely on them."""
+_IMAGE_MESSAGES = dict.fromkeys(("image", "containers"), "write container, as in container: debian:12")
 _MISPLACED_FIELD_MESSAGES = {
     "workflow": {
         name: f"'{name}' belongs in defaults or in a task"
         for name in ("on_site_lost", "requires", "prefer", "spread", "together")
     },
     "task": {
+        **_IMAGE_MESSAGES,
         **{
             name: f"'{name}' belongs at the top level, next to tasks:"
             for name in ("concurrency", "schedule", "datasets")
@@ -35,6 +37,7 @@ _MISPLACED_FIELD_MESSAGES = {
         "site": "'site' belongs in the task, next to job:",
         "setup": "can be set only in the targets file; see `warrener admin targets`",
         "environment": "write pip, conda or container for software, and env for variables",
+        **_IMAGE_MESSAGES,
         "produced": "cannot be set; Warrener finds the inputs that other tasks produce",
         "secrets": "declare secrets in env, as in env: {KEY: secret://NAME}",
         "file_layout": "is set by Warrener; write the names in inputs and outputs",

@@ -51,12 +51,17 @@ class ImageReference(NamedTuple):
         if found is None or len(text) > _MAX_REFERENCE_LENGTH or text.endswith(".sif"):
             raise ValueError(
                 f"{text[:80]!r} is not a valid image; write a name such as debian:12 or quay.io/lab/tool:1.2, "
-                "or the absolute path of a .sif file on the target"
+                "or the path of a .sif file on the target"
             )
         registry, repository = found["registry"] or "docker.io", found["repository"]
         if registry == "docker.io" and "/" not in repository:
             repository = f"library/{repository}"
         return cls(registry, repository, found["tag"] or "latest", found["digest"] or "")
+
+    @property
+    def is_loopback(self) -> bool:
+        """Whether the registry is on the same host. As in Docker, it then needs no TLS."""
+        return self.registry.partition(":")[0] in ("localhost", "127.0.0.1")
 
     def __str__(self) -> str:
         return f"{self.registry}/{self.repository}" + (f"@{self.digest}" if self.digest else f":{self.tag}")
@@ -130,7 +135,12 @@ async def _plan_oci_image(host: EnvironmentHost, engine: str, name: str) -> Envi
     program, reference = engine.removesuffix("-rootless"), ImageReference.parse(name)
     found, is_pulled = await _inspect(host, program, name), bool(reference.digest)
     if found is None or (not reference.digest and reference.registry != "localhost" and _find_digest(found, reference)):
-        pull = [program, "pull", str(reference)]
+        pull = [
+            program,
+            "pull",
+            *["--tls-verify=false"] * (program == "podman" and reference.is_loopback),
+            str(reference),
+        ]
         result = await host.run(pull, check=found is None, log=True, advice=_PULL_ADVICE.format(program))
         if is_pulled := result.code == 0:
             found = await _inspect(host, program, str(reference))
@@ -202,6 +212,8 @@ async def _plan_file(host: EnvironmentHost, engine: str, path: str) -> Environme
 
 
 async def _pull_sif(build: EnvironmentBuildContext, engine: str, url: str, *options: str) -> None:
+    if url.startswith("docker://") and ImageReference.parse(url).is_loopback:
+        options += ("--no-https",)
     command = [engine, "pull", *options, str(build.directory / _SIF_NAME), url]
     await build.run(command, {f"{engine.upper()}_PULLDIR": None}, advice=_PULL_ADVICE.format(f"{engine} registry"))
 
