@@ -238,8 +238,7 @@ def test_retry_growth_stops_at_maximum_of_target():
         ({"argv": ["a"], "options": {"wrap": "id"}}, "there is no option 'wrap'"),
         ({"argv": ["a"], "options": "{{ run.id }}"}, "expected a mapping"),
         ({"application": "{{ run.id }}"}, "application"),
-        ({"argv": ["a"], "modules": ["x"]}, "'modules' is not supported yet"),
-        ({"argv": ["a"], "conda": "x"}, "'conda' is not supported yet"),
+        ({"argv": ["a"], "modules": ["-x"]}, "is not a valid module name"),
     ],
 )
 def test_workflow_cannot_set_admin_only_or_invalid_job_fields(job, description):

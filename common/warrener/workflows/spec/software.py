@@ -58,6 +58,12 @@ def _validate_requirement(manager: str, value: str, info: ValidationInfo) -> str
     return value.strip()
 
 
+def _expand_modules(value: Any) -> Any:
+    if value is False or value is None:
+        return ()
+    return [value] if isinstance(value, str) else value
+
+
 def _validate_module(value: str, info: ValidationInfo) -> str:
     return value if _is_unrendered(value, info) else validate_module_name(value)
 
@@ -189,7 +195,7 @@ class SoftwareSpec(SpecModel):
     """The image to run in, such as `debian:12`, or the path of a SIF file."""
     modules: Annotated[
         tuple[Annotated[str, AfterValidator(_validate_module)], ...],
-        BeforeValidator(lambda value: [value] if isinstance(value, str) else value or (), list[str] | str | _Off),
+        BeforeValidator(_expand_modules, list[str] | str | _Off),
     ] = Field(default=(), max_length=100)
     """The environment modules to load, in order."""
 
