@@ -63,4 +63,4 @@ def test_summary_and_status_account_for_every_file(tmp_path: Path) -> None:
     assert "  | different names\n" in screen
     (kept,) = re.findall(r"^Files that it wrote: (.+)$", screen, re.MULTILINE)
     assert (tmp_path / kept / "a.log").read_text() == "different names\n"
-    assert f" wrote: {tmp_path / kept}\n" in run(tmp_path, "status", "last")
+    assert f" wrote: {tmp_path / kept} on " in run(tmp_path, "status", "last")
