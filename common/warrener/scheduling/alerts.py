@@ -19,7 +19,7 @@ from enum import StrEnum
 from itertools import islice
 from types import MappingProxyType
 
-from warrener.core.control_characters import strip_control_characters
+from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.errors import FailureCause
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json, dump_json_unicode
@@ -223,7 +223,8 @@ class Alert:
             self, "severity", Severity(self.severity) if self.severity else get_alert_kind_info(self.kind).severity
         )
         for name in ("text", "cause", "suggested_command"):
-            set_field(self, name, redact_secrets(to_single_line(getattr(self, name), MAX_LINE_LENGTH)))
+            line = redact_secrets(to_single_line(getattr(self, name), 10 * MAX_LINE_LENGTH))
+            set_field(self, name, shorten_reason(line, MAX_LINE_LENGTH))
         for name in ("site", "owner", "project"):
             set_field(self, name, to_single_line(getattr(self, name), MAX_SUBJECT_LENGTH))
         if self.excerpt:

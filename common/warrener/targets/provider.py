@@ -18,6 +18,7 @@ from pydantic import BaseModel, ConfigDict
 
 from warrener.config.settings import Settings
 from warrener.core.closeable import AsyncCloseable
+from warrener.core.control_characters import shorten_reason
 from warrener.core.doctor_findings import DoctorFinding, ok
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.ids import AttemptRef, WorkerName
@@ -26,7 +27,6 @@ from warrener.fs.job_files import WaitReporter
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.plugins import PluginGroup
-from warrener.scheduling.alerts import to_single_line
 from warrener.targets.base import FailoverStore, Job, Target
 from warrener.targets.cgroups import find_cgroups
 from warrener.targets.host_checks import HostCommandResult, evaluate_host, get_base_env, inspect_host, run_command
@@ -36,7 +36,6 @@ HOST_SUBJECT: Final = "job host"
 """The subject of the finding that says whether the target can be reached."""
 CHECK_TIMEOUT_S: Final = 20.0
 """The timeout of a command that a check runs."""
-_MAX_MESSAGE_CHARS: Final = 200
 
 
 class TargetTypeConfig(BaseModel):
@@ -234,7 +233,7 @@ def format_command_error(result: HostCommandResult) -> str:
     """Describe in one line why the command of a check failed."""
     if result.code is None:
         return f"no response within {CHECK_TIMEOUT_S:g} s"
-    return to_single_line(result.stderr or result.stdout, _MAX_MESSAGE_CHARS) or f"exit code {result.code}"
+    return shorten_reason(result.stderr or result.stdout) or f"exit code {result.code}"
 
 
 class LocalTargetProvider(TargetProvider):

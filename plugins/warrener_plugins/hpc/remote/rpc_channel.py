@@ -11,6 +11,7 @@ from typing import Any, Protocol
 
 import structlog
 
+from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError, UnavailableError, describe_error
 from warrener.targets.base import DiskFullError
 from warrener_plugins.hpc.remote import codec
@@ -97,7 +98,7 @@ class RemoteHelperRpcChannel:
             raise UnavailableError(
                 f"Python 3.11 or newer is required on the remote host, but it has {old[:20]}; {remedy}"
                 if old != status
-                else reason[:500]
+                else shorten_reason(reason)
             )
         self._read_task = asyncio.create_task(self._read_responses())
 
@@ -133,7 +134,7 @@ class RemoteHelperRpcChannel:
         if "fenced" in response:
             raise FencedError(str(response["fenced"])[:500])
         if "disk_full" in response:
-            raise DiskFullError(str(response["disk_full"])[:500])
+            raise DiskFullError(shorten_reason(str(response["disk_full"])))
         if "error" in response:
             raise (OSError if response.get("os_error") else RuntimeError)(f"on the remote host: {response['error']}")
         return response["result"]

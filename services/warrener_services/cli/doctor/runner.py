@@ -18,11 +18,10 @@ from rich.table import Table
 from rich.text import Text
 
 from warrener.config.settings import Settings
-from warrener.core.control_characters import strip_control_characters
+from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding, fault
 from warrener.core.errors import WarrenerError
 from warrener.core.redaction import redact_secrets
-from warrener.scheduling.alerts import to_single_line
 from warrener.targets.provider import HOST_SUBJECT
 from warrener_services.cli.doctor import broker_and_database, gateway_and_mail, host, membership, targets
 from warrener_services.cli.doctor.host import DoctorCheck
@@ -30,7 +29,6 @@ from warrener_services.cli.formatting.terminal import print_line, print_rendered
 from warrener_services.cli.local_settings import read_settings
 
 _CHECK_TIMEOUT_S = 30.0
-_MAX_MESSAGE_CHARS = 300
 _SUBJECT_WIDTH = len("archive directory")
 _TIMEOUT_REMEDY = "it seems to hang; check its log and load, or the server from which its file system is mounted"
 _STATUS_SYMBOLS = {
@@ -135,7 +133,7 @@ def _build_error_finding(name: str, error: Exception) -> DoctorFinding:
             return fault(name, f"no response within {_CHECK_TIMEOUT_S:g} s", _TIMEOUT_REMEDY)
         case WarrenerError() | OSError():
             return fault(name, str(error), "fix this, then run `warrener admin doctor` again")
-    message = to_single_line(redact_secrets(f"{type(error).__name__}: {error}"), _MAX_MESSAGE_CHARS)
+    message = shorten_reason(redact_secrets(f"{type(error).__name__}: {error}"))
     return fault(
         name,
         f"this check failed unexpectedly: {message}",

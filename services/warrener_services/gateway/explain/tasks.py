@@ -205,7 +205,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
             return Explanation(summary, _explain_dispatched(task, now))
         case TaskState.QUEUED | TaskState.RUNNING | TaskState.SUSPENDED:
             running = _explain_running(task, attempts, workers, now, progress)
-            return running.extend(after=context.describe_past_waits(task))
+            return running.extend(after=context.describe_past_waits(task) if task.state is TaskState.RUNNING else "")
         case TaskState.UNREACHABLE:
             return Explanation(_UNREACHABLE_SUMMARY, _explain_unreachable(task, workers, now))
         case TaskState.CANCELLING:
