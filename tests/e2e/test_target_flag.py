@@ -109,26 +109,33 @@ def test_queued_job_is_explained_and_leaves_its_id_and_files_across_a_restart(
     project: Project, slurm: SlurmServer
 ) -> None:
     project.write("w.yaml", tasks={"t": {"shell": "echo why >solver.log; exit 1", "outputs": "solver.log"}})
-    run = ("warrener", "run", "w.yaml", "--target", CLUSTER, "--batch-options", "--begin=now+1hour", "--detach")
+    run = ("warrener", "run", "w.yaml", "--target", CLUSTER, "--batch-options", "--hold", "--detach")
 
     def get_task() -> dict:
         return json.loads(project.run("warrener", "status", "last/t", "--json"))
 
     project.run(*run)
-    wait_until_sync(lambda: "queued in Slurm (BeginTime)" in project.run("warrener", "why", "last"), timeout_s=200)
+    wait_until_sync(lambda: "JobHeldUser" in project.run("warrener", "why", "last"), timeout_s=200)
     queued = get_task()
     project.kill_server()
     assert (queued["state"], queued["started_at"], queued["node"]) == ("queued", None, None)
     job = queued["job_id"]
-    slurm.run("scontrol", "update", f"jobid={job}", "starttime=now")
+    slurm.run("scontrol", "release", job)
     wait_until_sync(lambda: not slurm.run("squeue", "-h", "-j", job).strip(), timeout_s=200)
 
-    assert f"Job: {job} on n1" in project.run("warrener", "watch", "last", exit_code=1)
-    failed = get_task()
+    with project.start("warrener", "up") as up:
+        try:
+            assert any(line.startswith("  gateway") for line in up.stdout)
+            wait_until_sync(lambda: get_task()["state"] == "failed", timeout_s=200)
+            failed, status = get_task(), project.run("warrener", "status", "last")
+        finally:
+            up.terminate()
+        up.communicate()
+    assert f"{job} on n1" in status
     kept = Path(failed["partial_output_dir"])
     assert (failed["attempt"], kept.is_relative_to(project.remote_home)) == (1, True)
     assert (kept / "solver.log").read_text() == "why\n"
-    assert f"{kept} on HPC" in project.run("warrener", "status", "last")
+    assert f"{kept} on HPC" in status
 
 
 def test_local_and_cluster_tasks_share_files_and_the_cache(project: Project, slurm: SlurmServer) -> None:

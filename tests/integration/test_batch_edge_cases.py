@@ -507,6 +507,23 @@ class StaleControllerRunner(LocalBatchCommandRunner):
         return [row._replace(phase="running", native_state="RUNNING", reason="", termination_cause="") for row in rows]
 
 
+class OutOfMemoryRunner(LocalBatchCommandRunner):
+    """Reports ended jobs as out of memory, which Slurm can detect only with cgroups."""
+
+    async def run(self, command: BatchSystemCommand[Any]) -> Any:
+        rows = await super().run(command)
+        if command.argv[0] != "squeue" or isinstance(rows, JobStatusUnknown):
+            return rows
+        return [row._replace(termination_cause="memory") if row.phase == "ended" else row for row in rows]
+
+
+@pytest.mark.parametrize("runner", [LocalBatchCommandRunner, OutOfMemoryRunner])
+async def test_slurm_is_asked_whether_a_job_with_auto_memory_ran_out(slurm, make_target, job, runner) -> None:
+    target = make_target(runner=runner(slurm.env))
+    result = await wait_for_end(target, await start_job(target, job("false", has_auto_memory=True)))
+    assert (result.exit_code, result.error, result.out_of_memory) == (1, None, runner is OutOfMemoryRunner)
+
+
 async def test_externally_cancelled_attempt_stays_cancelled_after_worker_restart(
     slurm, make_target, job, tmp_path
 ) -> None:

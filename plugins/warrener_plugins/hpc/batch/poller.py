@@ -30,6 +30,7 @@ from warrener_plugins.hpc.batch.status_files import (
     AttemptStatusFiles,
     append_to_log,
     deliver_secrets,
+    is_stopped_by_signal,
     read_status_files,
     save_verdict,
     try_block_start,
@@ -382,7 +383,7 @@ class BatchJobPoller:
     def _evaluate_external_stop(
         self, attempt: TrackedBatchAttempt, status_files: AttemptStatusFiles, end: JobFinished
     ) -> JobStatus:
-        """Return the status of an attempt whose command was stopped by something other than its worker.
+        """Return the status of an attempt that was stopped from outside, or may have run out of memory.
 
         The attempt counts as running until the batch system reports the cause, or until `report_wait_s` has passed.
         """
@@ -394,6 +395,10 @@ class BatchJobPoller:
             self._queue.refresh_soon()
             self.mark_dirty(attempt)
             return JobActive("running")
+        if not is_stopped_by_signal(end):  # The command's own failure stands, whatever happened to its job afterwards.
+            return replace(
+                end, out_of_memory=end.out_of_memory or any(row.termination_cause == "memory" for row in rows)
+            )
         return self._exclude_failed_node(attempt, attribute_external_stop(end, rows), rows)
 
     async def _evaluate_unfinished(self, attempt: TrackedBatchAttempt, status_files: AttemptStatusFiles) -> JobStatus:

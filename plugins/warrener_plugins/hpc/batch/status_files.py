@@ -60,6 +60,8 @@ class AttemptStatusFiles(NamedTuple):
         stop_requested: Whether the attempt has been requested to stop.
         heartbeat_mtime: A timestamp that keeps changing while the runner is alive.
         verdict: The final state that a worker inferred from the batch system.
+        may_need_memory: Whether a job with `memory: auto` has failed. If the kernel killed only a child process, the
+            exit code does not show it, but the batch system knows.
     """
 
     end: JobFinished | None
@@ -69,13 +71,19 @@ class AttemptStatusFiles(NamedTuple):
     stop_requested: bool
     heartbeat_mtime: int
     verdict: JobFinished | JobLost | None
+    may_need_memory: bool = False
 
     @property
     def is_final(self) -> bool:
         """Whether both the result and its cause are known, so that the batch system need not be consulted."""
         if self.end is None or self.end.stop_reason is not None:
             return self.end is not None
-        return self.end.error != EXTERNAL_STOP_MESSAGE and self.end.exit_code not in _SIGNAL_EXIT_CODES
+        return not self.may_need_memory and not is_stopped_by_signal(self.end)
+
+
+def is_stopped_by_signal(end: JobFinished) -> bool:
+    """Return whether a command may have been stopped from outside, instead of exiting on its own."""
+    return end.error == EXTERNAL_STOP_MESSAGE or end.exit_code in _SIGNAL_EXIT_CODES
 
 
 def read_status_files(directory: Path) -> AttemptStatusFiles:
@@ -85,6 +93,7 @@ def read_status_files(directory: Path) -> AttemptStatusFiles:
         end, bool(owner), _parse_owner(owner),
         os.path.lexists(directory / "secrets"), os.path.lexists(directory / "stop"),
         disk.get_heartbeat_mtime(directory), _read_verdict(directory, end),
+        end is not None and end.exit_code != 0 and os.path.lexists(directory / disk.AUTO_MEMORY_FILE),
     )  # fmt: skip
 
 

@@ -593,6 +593,9 @@ def _explain_running(
     held = f"{task.node or task.worker}{job} since {format_since(task.started_at, now)}"
     progress_text = progress.message.rstrip(".") if progress else ""
     reason = progress_text if progress is not None and progress.is_waiting else ""
+    if task.is_cache_attempt:
+        checking = f"It has been checking the result cache on {held}"
+        return Explanation("Checking the cache", f"{checking}: {reason}." if reason else f"{checking}.")
     if task.state is TaskState.QUEUED:
         waiting = f"It has been waiting to start{job} since {format_since(task.dispatched_at, now)}"
         return Explanation("Queued at its target", f"{waiting}: {reason or f'{task.worker} is submitting it'}.")
