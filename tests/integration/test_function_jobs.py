@@ -171,7 +171,7 @@ async def test_exception_ends_the_log_with_the_users_frames(worker: JobExecutorH
 async def test_unsupported_result_is_rejected_and_a_missing_one_is_an_error(worker: JobExecutorHarness) -> None:
     error = await worker.expect_failure(make_call(worker, "unsupported"))
     assert error.cause is FailureCause.REJECTED
-    assert "etl.py:41: unsupported(): result['lock'][0] has the type module" in str(error)
+    assert "etl.py:48: unsupported(): result['lock'][0] has the type module" in str(error)
     with pytest.raises(TaskFailedError, match="exited before the function had returned"):
         await call(worker, "vanish")
 

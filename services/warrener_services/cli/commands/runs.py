@@ -296,8 +296,10 @@ def download(
 
     Example: warrener runs download last mapped/A.bam
     """
-    if output is None and (output := Path(Path(path).name)).exists():
-        raise InvalidRequestError(f"{output} exists; to replace it or to choose another path, use --output")
+    if output is None:
+        output = Path(Path(path).name)
+        if output.exists():
+            raise InvalidRequestError(f"{output} exists; to replace it or to choose another path, use --output")
     with open_client() as client:
         run_id = client.get_status(run, max_tasks=0).id
         try:
