@@ -56,7 +56,7 @@ class SshSession:
             for _ in range(3):
                 ours, theirs = socket.socketpair()
                 ends.append(child_ends.enter_context(theirs).fileno())
-                streams.append(await asyncio.open_unix_connection(sock=ours, limit=_BUFFER_BYTES))
+                streams.append(await _open_stream(ours))
                 undo.callback(streams[-1][1].close)
             process = await asyncio.create_subprocess_exec(
                 *argv, stdin=ends[0], stdout=ends[1], stderr=ends[2], start_new_session=True
@@ -138,6 +138,20 @@ class SshSession:
         elif line and not DEBUG_PREFIX.match(line):
             self._error_lines.append(line[:_MAX_LINE_CHARS])
             self.on_error_line(line[:_MAX_LINE_CHARS])
+
+
+class _OneWayProtocol(asyncio.StreamReaderProtocol):
+    """Closes a socket when its other end does, so that a session that ends by itself leaves nothing open."""
+
+    def eof_received(self) -> bool:
+        super().eof_received()
+        return False
+
+
+async def _open_stream(end: socket.socket) -> _Stream:
+    loop, reader = asyncio.get_running_loop(), asyncio.StreamReader(limit=_BUFFER_BYTES)
+    transport, protocol = await loop.create_unix_connection(lambda: _OneWayProtocol(reader), sock=end)
+    return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 
 
 def _abort(writer: asyncio.StreamWriter) -> None:
