@@ -28,6 +28,7 @@ OPEN_FUNCTIONS = {
     "mkstemp",
     "copyfile",
 }
+RUNNER_HELPERS = {"runner.read_bytes", "runner.read_text"}
 ALLOWED = {
     # These open a lock file, /proc and a newly created file.
     "agent_dir.py": {"lock", "kill_leftover_agent", "_write"},
@@ -51,8 +52,14 @@ ALLOWED = {
         "_write_end_event",  # This writes next to the attempt directories, in a directory whose name jobs do not know.
         "enter_cgroups",
     },
-    # These have the same reason as the runner, or open /proc.
-    "fork_server.py": {"", "run_attempt", "_try_spawn", "read_inherited_settings"},
+    "fork_server.py": {"run_attempt"},  # This has the same reason as the runner.
+    # These read the worker's own installed modules.
+    "conda.py": {"_read_installer"},
+    "container.py": {"_plan_conversion"},
+    "pip.py": {"_read_uv_launcher"},
+    # These run as separate build commands, which are killed when their task is stopped.
+    "conda_installer.py": {"fetch", "main"},
+    "image_digest.py": {"_find_login"},
 }
 PACKAGES = (
     warrener.environments,
@@ -72,7 +79,7 @@ def find_direct_opens(tree: ast.AST, function: str = "") -> set[str]:
     found = set()
     for node in ast.iter_child_nodes(tree):
         inside = node.name if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) else function
-        if isinstance(node, ast.Call):
+        if isinstance(node, ast.Call) and ast.unparse(node.func) not in RUNNER_HELPERS:
             called = node.func
             if (isinstance(called, ast.Attribute) and called.attr in OPEN_FUNCTIONS) or getattr(
                 called, "id", ""
