@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping
-from typing import NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple, TypeVar
 
-from pydantic import BaseModel, ConfigDict, ValidationError
+from pydantic import BaseModel, ConfigDict, StringConstraints, TypeAdapter, ValidationError
 
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import JsonPath, ValidationProblem, convert_validation_error
@@ -114,3 +114,32 @@ class SpecModel(BaseModel):
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
+
+
+NON_TEMPLATE_FIELDS = frozenset(
+    {
+        "function",
+        "once",
+        "time",
+        "application",
+        "target",
+        "options",
+        "files",
+        "cases",
+        "kwargs",
+        "temporary",
+    }
+)
+"""The fields that cannot be given as a template. In other fields, a template is validated once it is rendered."""
+
+
+TemplateText = Annotated[str, StringConstraints(pattern=r"\{\{")]
+"""A string that contains a template."""
+
+
+def allow_templates(schema: dict[str, Any]) -> None:
+    """Change the JSON Schema of a model so that a template can stand for the value of a field."""
+    for name, field in schema["properties"].items():
+        if name not in NON_TEMPLATE_FIELDS:
+            default = {"default": field.pop("default")} if "default" in field else {}
+            schema["properties"][name] = {"anyOf": [field, TypeAdapter(TemplateText).json_schema()], **default}

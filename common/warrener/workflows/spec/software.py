@@ -11,14 +11,22 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Annotated, Any, Final, Literal, Self
 
-from pydantic import AfterValidator, BeforeValidator, Field, StringConstraints, ValidationInfo, model_validator
+from pydantic import (
+    AfterValidator,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    StringConstraints,
+    ValidationInfo,
+    model_validator,
+)
 
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import describe_value
 from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentRequest
 from warrener.plugins import PluginError
 from warrener.targets.shell_setup import validate_module_name
-from warrener.workflows.spec.base import SpecModel
+from warrener.workflows.spec.base import SpecModel, allow_templates
 from warrener.workflows.templates import TEMPLATE_OPEN
 
 ENVIRONMENT_FIELDS: Final = ("container", "conda", "pip", "packages")
@@ -99,6 +107,8 @@ _VariableName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z_][A-Za-z0-9_
 class PipSpec(SpecModel):
     """Python packages."""
 
+    model_config = ConfigDict(json_schema_extra=allow_templates)
+
     packages: tuple[Annotated[str, AfterValidator(partial(_validate_requirement, "pip"))], ...] = Field(
         default=(), max_length=_MAX_PACKAGES
     )
@@ -121,6 +131,8 @@ class PipSpec(SpecModel):
 
 class CondaSpec(SpecModel):
     """Conda packages, with the fields of an `environment.yml`."""
+
+    model_config = ConfigDict(json_schema_extra=allow_templates)
 
     channels: tuple[_Text, ...] = Field(default=("conda-forge",), min_length=1, max_length=100)
     """The names or URLs of the channels, in order of priority."""

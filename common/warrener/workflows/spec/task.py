@@ -56,7 +56,7 @@ from warrener.scheduling.task_policy import (
     StartTimeoutBase,
     TaskPolicy,
 )
-from warrener.workflows.spec.base import SpecModel
+from warrener.workflows.spec.base import SpecModel, TemplateText
 from warrener.workflows.spec.control_flow import Dependency, DependencySpec, ForEachSpec, RepeatSpec
 from warrener.workflows.spec.data_fields import CacheField, TaskDataFieldsSpec
 from warrener.workflows.spec.external_jobs import EXTERNAL_FIELD, TOKEN_ARGUMENT, ExternalJobSpec
@@ -71,7 +71,6 @@ from warrener.workflows.spec.task_kinds import (
     ResourcesSpec,
     StageItemSpec,
     SwitchSpec,
-    TemplateText,
     drop_auto_memory,
 )
 from warrener.workflows.templates import TEMPLATE_OPEN

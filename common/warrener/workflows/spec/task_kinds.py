@@ -44,43 +44,15 @@ from warrener.messages.base import DigestText
 from warrener.scheduling.retries import PositiveDuration
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
 from warrener.transfers.base import DirectoryCapableTransfer, WritableTransfer, load_transfer_class
-from warrener.workflows.spec.base import SpecModel
+from warrener.workflows.spec.base import SpecModel, allow_templates
 from warrener.workflows.spec.software import SoftwareSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
-
-NON_TEMPLATE_FIELDS = frozenset(
-    {
-        "function",
-        "once",
-        "time",
-        "application",
-        "target",
-        "options",
-        "files",
-        "cases",
-        "kwargs",
-        "temporary",
-    }
-)
-"""The fields that cannot be given as a template. In other fields, a template is validated once it is rendered."""
-
-
-TemplateText = Annotated[str, StringConstraints(pattern=r"\{\{")]
-"""A string that contains a template."""
-
-
-def _allow_templates(schema: dict[str, Any]) -> None:
-    """Change the JSON Schema of a model so that a template can stand for the value of a field."""
-    for name, field in schema["properties"].items():
-        if name not in NON_TEMPLATE_FIELDS:
-            default = {"default": field.pop("default")} if "default" in field else {}
-            schema["properties"][name] = {"anyOf": [field, TypeAdapter(TemplateText).json_schema()], **default}
 
 
 class TaskKindSpec(SpecModel):
     """The base class for the section that says what a task does, such as `job` or `call`, and for its parts."""
 
-    model_config = ConfigDict(populate_by_name=True, json_schema_extra=_allow_templates)
+    model_config = ConfigDict(populate_by_name=True, json_schema_extra=allow_templates)
 
     def to_payload(self) -> dict[str, Json]:
         """Return the spec in the JSON form that is sent to a worker, omitting fields with default values."""
@@ -540,7 +512,7 @@ def _expand_shell(value: Any) -> Any:
 
 def _require_one_command(schema: dict[str, Any]) -> None:
     """Change the JSON Schema of a command so that it requires exactly one of the ways to write the command."""
-    _allow_templates(schema)
+    allow_templates(schema)
     del schema["required"]
     schema["oneOf"] = [{"required": [name]} for name in COMMAND_FIELDS if name in schema["properties"]]
 

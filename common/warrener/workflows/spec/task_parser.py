@@ -33,7 +33,13 @@ from warrener.scheduling.limits import merge_limit_uses
 from warrener.scheduling.retries import RetryPolicy, RetryResourceGrowth
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
-from warrener.workflows.spec.base import NameSyntaxRule, reject_unsupported_fields, validate_model, validate_name
+from warrener.workflows.spec.base import (
+    NON_TEMPLATE_FIELDS,
+    NameSyntaxRule,
+    reject_unsupported_fields,
+    validate_model,
+    validate_name,
+)
 from warrener.workflows.spec.control_flow import (
     Dependency,
     parse_dependencies,
@@ -63,7 +69,6 @@ from warrener.workflows.spec.task import (
 from warrener.workflows.spec.task_kinds import (
     COMMAND_FIELDS,
     KIND_SPECS,
-    NON_TEMPLATE_FIELDS,
     UNRENDERED_CONTEXT,
     ResourcesSpec,
     drop_auto_memory,
