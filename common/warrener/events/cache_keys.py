@@ -143,6 +143,8 @@ def compute_cache_key(
     else:
         key = _render_key(cache["key"], context, unresolved_spec.get("item", {}), eval_budget)
         values = {"key": key, "declared outputs": body.get("outputs")}
+        if "environment" in body:  # No template can put the installed packages into the key.
+            values["environment"] = _get_relevant_value("environment", body["environment"])
         if "function" in body and unresolved_spec["kind"] == TaskKind.JOB:
             values |= _group_fields(body)  # The key replaces only what the function cannot see, such as the time.
     values["cache version"] = cache["version"]
