@@ -110,9 +110,11 @@ async def test_removed_environment_is_rebuilt_and_a_resumed_run_keeps_its_versio
     assert "is not on this host" in run_in(first, script)
     new = await build(local, **spec)
     assert "is not on this host" in run_in(first, script)  # The directory now has other packages.
-    resumed = await build(local, **spec, pinned=first["packages"])
+    resumed = await build(local, **spec, pinned=first["packages"], pinned_digest=first["digest"])
     assert (run_in(resumed, script), run_in(new, script)) == ("1", "2")
     assert first["digest"] == resumed["digest"] != new["digest"]
+    with pytest.raises(TaskFailedError, match=r"cannot be restored: the target now has .*tool=+2.* --from "):
+        await build(local, **spec, pinned_digest=first["digest"])
 
 
 @pytest.mark.parametrize("algorithm", ["md5", "sha256"])

@@ -12,7 +12,7 @@ from pathlib import Path
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError, UnavailableError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES, RECREATE_SUFFIX, TaskKind
 from warrener.environments.agent import EnvironmentAgent
 from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder
 from warrener.environments.host import AgentCall, EnvironmentHost, build_failure
@@ -41,15 +41,13 @@ class EnvironmentTaskExecutor:
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
         spec, started_s = assignment.parse_spec(EnvironmentTaskSpec), time.monotonic()
-        built = await self._build_when_reachable(assignment, spec)
+        built = await (self._restore if spec.pinned_digest else self._build_when_reachable)(assignment, spec)
         if spec.to_request().manager != "modules":
             if not self._provider.is_remote:
                 (key,) = get_cache_keys(self.kind, assignment.dispatch.body)
                 await asyncio.to_thread(register_environment, assignment.site, key, built.path)
             summary = "reused" if built.reused else f"built in {time.monotonic() - started_s:.1f} s:"
             assignment.log("stdout", f"{summary} {built.path}\n")
-        if spec.pinned and (changed := sorted({*built.packages} - {*spec.pinned})):
-            assignment.log("stderr", f"warning: the run's earlier results were not made with {', '.join(changed)}\n")
         output = {
             "manager": spec.to_request().manager,
             "path": str(built.path),
@@ -60,6 +58,20 @@ class EnvironmentTaskExecutor:
         } | ({"modules": [*built.modules]} if built.modules else {})
         listed = output | {"packages": [*built.packages]}
         return listed if len(dump_json(listed)) <= MAX_OUTPUT_BYTES else output
+
+    async def _restore(self, assignment: AssignedAttempt, spec: EnvironmentTaskSpec) -> BuiltEnvironment:
+        """Provide the software with which the run's earlier results were made, or raise `TaskFailedError`."""
+        run, name = assignment.dispatch.run, assignment.dispatch.task_name.removesuffix(RECREATE_SUFFIX)
+        problem = "the software of the run's earlier results cannot be restored"
+        advice = f"To repeat those jobs with the current versions: warrener rerun {run} --from {name}"
+        try:
+            built = await self._build_when_reachable(assignment, spec)
+        except TaskFailedError as error:
+            raise TaskFailedError(error.cause, shorten_reason(f"{problem}: {error}\n{advice}")) from error
+        if built.digest != spec.pinned_digest:
+            found = ", ".join(sorted({*built.packages} - {*spec.pinned}) or built.modules) or "fewer packages"
+            raise TaskFailedError(FailureCause.ENV, shorten_reason(f"{problem}: the target now has {found}. {advice}"))
+        return built
 
     async def _build_when_reachable(self, assignment: AssignedAttempt, spec: EnvironmentTaskSpec) -> BuiltEnvironment:
         """Build the environment, and start again whenever the connection to the target is lost."""

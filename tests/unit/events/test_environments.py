@@ -124,9 +124,10 @@ def test_cleanup_and_finally_jobs_get_their_environment_after_a_cancellation(har
     assert harness.get_run(run).state == "cancelled"
 
 
-def test_cache_key_has_the_packages_but_neither_the_path_nor_the_request(harness: EventsHarness) -> None:
+@pytest.mark.parametrize("cache", [True, {"key": "k"}])
+def test_cache_key_has_the_packages_but_neither_the_path_nor_the_request(harness: EventsHarness, cache: Any) -> None:
     def count_jobs(request: str, **built: str) -> int:
-        harness.start_run({"a": JOB | {"pip": [request], "cache": True}})
+        harness.start_run({"a": JOB | {"pip": [request], "cache": cache}})
         finish(harness, "env", output=BUILT | built)
         return len(finish(harness, "job"))
 
@@ -173,16 +174,84 @@ def test_environment_that_disappears_during_a_run_is_rebuilt_once(
     assert harness.get_run(run).state == "succeeded"
 
 
-@pytest.mark.parametrize(
-    ("report", "message"),
-    [({"output": BUILT | {"digest": "other"}}, "no longer available"), ({"cause": "env", "message": "quota"}, "quota")],
-)
-def test_job_fails_if_its_packages_cannot_be_restored(
-    harness: EventsHarness, report: dict[str, Any], message: str
-) -> None:
+def test_job_fails_if_its_packages_cannot_be_restored(harness: EventsHarness) -> None:
     run = harness.start_run({"a": JOB})
     finish(harness, "env", output=BUILT)
     finish(harness, "job", cause="env")
-    finish(harness, "env", **report)
+    (build,) = finish(harness, "env", cause="env", message="quota")
+    assert build.body["pinned_digest"] == BUILT["digest"]
     assert list_active(harness, "job") == []
-    assert message in harness.get_task(run).message
+    assert "quota" in harness.get_task(run).message
+
+
+def finish_all(harness: EventsHarness, **built: str) -> list[str]:
+    """Let everything succeed, and return the names of the jobs."""
+    jobs = []
+    for _ in range(3):
+        finish(harness, "env", output=BUILT | built)
+        jobs += finish(harness, "job")
+    return sorted(job.task_name for job in jobs)
+
+
+@pytest.mark.parametrize("is_revised", [False, True])
+def test_cancelled_rebuild_does_not_discard_finished_jobs(harness: EventsHarness, *, is_revised: bool) -> None:
+    tasks = {"done": JOB, "each": JOB | {"for_each": [0, 1]}}
+    run = harness.start_run(tasks)
+    finish(harness, "env", output=BUILT)
+    finish(harness, "job", "each[1]", cause="exit", exit_code=1)
+    finish(harness, "job")
+    harness.send_command(run, "rerun")
+    harness.send_command(run, "cancel")
+    finish(harness, "env", cause="cancelled")
+    assert harness.get_run(run).state == "cancelled"
+    revised = {"workflow": "w", "tasks": tasks | {"each": tasks["each"] | {"pip": []}}}
+    harness.client.rerun(run, workflow=revised if is_revised else None)
+    assert finish_all(harness) == ["each[0]"] * is_revised + ["each[1]"]
+    assert harness.get_run(run).state == "succeeded"
+
+
+@pytest.mark.parametrize("fields", [{}, {"when": "params.v > 0"}, {"for_each": [0]}])
+def test_unstarted_jobs_get_the_software_of_a_changed_parameter(harness: EventsHarness, fields: dict[str, Any]) -> None:
+    job = JOB | {"pip": ["six=={{ params.v }}"], **fields}
+    run = harness.start_run({"a": job, "slow": call(), "b": job | {"needs": ["slow"]}}, top={"params": {"v": 1}})
+    finish(harness, "env", output=BUILT)
+    harness.send_command(run, "change", params={"v": 2})
+    assert "still uses" in harness.transact(lambda tx: tx.commands.list_audit_entries(run))[-1].problem
+    finish(harness, "job")
+    harness.send_command(run, "change", params={"v": 2})
+    finish(harness, "call")
+    (build,) = finish(harness, "env", output=BUILT | {"path": "/second"})
+    assert build.body == {"pip": {"packages": ["six==2"]}}
+    assert [(job.task_name[0], job.body["environment"]["path"]) for job in finish(harness, "job")] == [("b", "/second")]
+    assert harness.get_run(run).state == "succeeded"
+
+
+def test_software_is_pinned_only_while_the_run_keeps_results_of_it(harness: EventsHarness) -> None:
+    run = harness.start_run({"a": JOB, "b": JOB})
+    (builder,) = finish(harness, "env", output=BUILT)
+    finish(harness, "job", cause="exit", exit_code=1)
+    for named, digest in [([], None), ([], "d"), ([builder.task_name], None), (["b"], "d"), (["a", "b"], None)]:
+        harness.send_command(run, "rerun", tasks=named)
+        (build,) = finish(harness, "env", output=BUILT)
+        assert (build.body.get("pinned_digest"), "pinned" in build.body) == (digest, bool(digest))
+        finish(harness, "job", "a")
+        finish(harness, "job", cause="exit", exit_code=1)
+
+
+def test_job_can_be_rerun_in_an_active_run_after_a_failed_rebuild(harness: EventsHarness) -> None:
+    run = harness.start_run({"a": JOB, "slow": call()})
+    finish(harness, "env", output=BUILT)
+    finish(harness, "job", cause="env")
+    finish(harness, "env", cause="env")
+    assert list_active(harness, "job") == []
+    harness.send_command(run, "rerun", tasks=["a"])
+    finish(harness, "job", cause="env")
+    assert finish_all(harness) == ["a"]
+
+
+def test_environment_is_rebuilt_for_a_job_whose_memory_has_grown(harness: EventsHarness) -> None:
+    harness.start_run({"a": JOB | {"resources": {"memory": "auto"}}})
+    finish(harness, "env", output=BUILT)
+    finish(harness, "job", cause="oom")
+    assert finish(harness, "job", cause="env")
+    assert finish_all(harness) == ["a"]

@@ -284,6 +284,7 @@ _RESULT_NEUTRAL_FIELDS = {
     "deadline_s",
     "expected_duration_s",
     "retry",
+    "auto_memory",
     "on_lost",
     "on_site_lost",
     "group",

@@ -209,7 +209,7 @@ DIRECTORY_FIELDS = frozenset({"directory", "directory_inode", "needs_directory",
 """The fields of job and stage specs that say where the workflow's files are. They do not change what a task does."""
 
 LITERAL_FIELDS = {
-    TaskKind.ENV: {"target", "init", "pinned"},
+    TaskKind.ENV: {"target", "init", "pinned", "pinned_digest"},
     TaskKind.STAGE: {*DIRECTORY_FIELDS},
     TaskKind.JOB: {
         "files",
@@ -597,6 +597,8 @@ class EnvironmentTaskSpec(SoftwareSpec, TaskKindSpec):
     """The target's shell lines from the targets file."""
     pinned: SkipJsonSchema[tuple[str, ...]] = ()
     """The packages of the task's previous result, if its run is resumed."""
+    pinned_digest: SkipJsonSchema[str] = ""
+    """The digest of that result. The task fails unless it can provide the same software."""
 
 
 class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):

@@ -10,20 +10,26 @@ and a helper task installs the same packages again. The env task stays succeeded
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
-from warrener.core.json_utils import Json, dump_json, parse_json_object
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import GENERATED_TASK_PREFIX, RECREATE_SUFFIX, TaskKind, is_environment_task
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
+from warrener_services.scheduler.lifecycle.attempt_specs import count_memory_retries
 from warrener_services.scheduler.lifecycle.helper_tasks import add_helper
 from warrener_services.scheduler.tick.tick import Tick
 
 _RECHECK_DELAY = timedelta(seconds=1)
+
+
+def is_builder(row: TaskRow) -> bool:
+    """Return whether a task is a generated env task."""
+    return row.kind == TaskKind.ENV and row.parent is None and is_environment_task(row.name)
 
 
 def _get_environment_number(row: TaskRow) -> int | None:
@@ -49,16 +55,14 @@ def check_environment(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task has the environment that it needs. If not, make it wait, or fail it."""
     if (builder := load_environment_task(tick, row)) is None:
         return True
-    latest = _load_task(tick, builder, builder.wait_state.helper) or builder
+    helper = _load_task(tick, builder, builder.wait_state.helper)
+    latest = builder if helper is None or helper.state is TaskState.SKIPPED else helper  # A rerun skips a failed one.
     waiting, message = f"{builder.name} is building its environment", None
     if latest.state is TaskState.SUCCEEDED:
         if latest is builder or (latest.output == builder.output and tick.tasks.get_changed(builder.ref) is None):
             row.message = None if row.message == waiting else row.message
             return True
-        if len({parse_json_object(task.output).get("digest") for task in (latest, builder)}) > 1:
-            advice = f"use `warrener rerun {row.run} --from {builder.name}`"
-            message = f"its environment was removed, and the same packages are no longer available; {advice}"
-        elif latest.output != builder.output:  # Templates see the new path only after this tick is committed.
+        if latest.output != builder.output:  # Templates see the new path only after this tick is committed.
             tick.tasks.mark_dirty(builder)
             builder.output = latest.output
     elif latest.state in FINAL_TASK_STATES:
@@ -78,12 +82,13 @@ def rebuild_missing_environment(tick: Tick, row: TaskRow) -> bool:
     A job gets only one attempt beyond its retries, because its host may be unable to see the environment at all.
     """
     builder = load_environment_task(tick, row)
-    if builder is None or builder.state is not TaskState.SUCCEEDED or row.tries > row.policy.retry.count:
+    tries = row.tries - count_memory_retries(tick, row)
+    if builder is None or builder.state is not TaskState.SUCCEEDED or tries > row.policy.retry.count:
         return False
     helper = _load_task(tick, builder, builder.wait_state.helper)
     if tick.can_add_tasks and (helper is None or helper.state in FINAL_TASK_STATES):
         policy = builder.policy.model_copy(update={"is_finally": False, "is_cleanup": builder.policy.is_teardown})
-        spec, key = _build_pinned_spec(builder), builder.scheduling_key.planned
+        spec, key = _build_spec(builder, is_pinned=True), builder.scheduling_key.planned
         helper = add_helper(tick, builder, RECREATE_SUFFIX, spec, policy, key=key)
         helper.kind = TaskKind.ENV
         tick.make_ready(helper, TaskTransition.NEEDS_MET)
@@ -96,27 +101,52 @@ def prepare_environments_for_rerun(
     """Return the env tasks that must run again with these tasks.
 
     They are those that did not succeed, and those of a finished run, whose environments may have been removed since.
-    These must provide the same packages as before, because the run keeps results that were computed with them.
+    One must provide the same packages as before if the run keeps results that were computed with them.
     """
+    builders = [*filter(is_builder, rows.values())]
+    for row in builders:
+        if row.n in rerun and '"pinned_digest"' in row.spec:
+            tick.tasks.replace_spec(row, dump_json(_build_spec(row, is_pinned=False)), templated=row.templated)
     stale = {
-        n
-        for n, row in rows.items()
-        if row.kind == TaskKind.ENV and n not in rerun and row.state in FINAL_TASK_STATES
+        row.n
+        for row in builders
+        if row.n not in rerun and row.state in FINAL_TASK_STATES
         if run.is_finished or row.state is not TaskState.SUCCEEDED
     }
-    jobs = [rows[n] for n in rerun] if stale else []
+    if not stale:
+        return stale
+    jobs = [rows[n] for n in rerun]
     if any(job.policy.reads_temporary_files and not job.policy.is_finally for job in jobs):
         jobs += [row for row in rows.values() if row.policy.has_temporary_outputs]  # They may have to run again.
-    stale.intersection_update(map(_get_environment_number, jobs))
+    # A cancelled env task must not be the only reason for which the run ends as cancelled again.
+    cancelled = {n: row for n, row in rows.items() if row.state is TaskState.CANCELLED and n not in rerun}
+    stale &= _collect_builders(rows, jobs) | (cancelled.keys() - _collect_builders(rows, cancelled.values()))
+    pinned = _collect_builders(rows, (row for n, row in rows.items() if _keeps_work(row, is_rerun=n in rerun)))
     for row in map(rows.__getitem__, stale):
-        tick.tasks.replace_spec(row, dump_json(_build_pinned_spec(row)), templated=row.templated)
+        tick.tasks.replace_spec(row, dump_json(_build_spec(row, is_pinned=row.n in pinned)), templated=row.templated)
     return stale
 
 
-def _build_pinned_spec(builder: TaskRow) -> dict[str, Json]:
-    """Return the spec with which an env task provides the packages of its last result again."""
+def _collect_builders(rows: Mapping[int, TaskRow], jobs: Iterable[TaskRow]) -> set[int | None]:
+    """Return the numbers of the env tasks of some jobs and map items."""
+    return {_get_environment_number(rows[n]) for n in {job.n if job.parent is None else job.parent for job in jobs}}
+
+
+def _keeps_work(row: TaskRow, *, is_rerun: bool) -> bool:
+    """Return whether a job keeps its result, or may continue from where it has stopped."""
+    if row.state is TaskState.SUCCEEDED:
+        return not is_rerun
+    return row.has_executed and (row.policy.repeats or '"checkpoint"' in row.spec)
+
+
+def _build_spec(builder: TaskRow, *, is_pinned: bool) -> dict[str, Json]:
+    """Return the spec with which an env task runs again. If it is pinned, it must reproduce its last result."""
     spec = builder.parse_spec()
     spec.pop("when", None)  # It does not cover the jobs that have been added since.
-    if isinstance(output := json.loads(builder.output or "null"), dict) and "packages" in output:
-        (spec["template"] if builder.templated else spec)["pinned"] = output["packages"]
+    fields = spec["template"] if builder.templated else spec
+    if not is_pinned:
+        fields.pop("pinned", None)
+        fields.pop("pinned_digest", None)
+    elif isinstance(output := json.loads(builder.output or "null"), dict) and "digest" in output:
+        fields |= {"pinned": output.get("packages", []), "pinned_digest": output["digest"]}
     return spec

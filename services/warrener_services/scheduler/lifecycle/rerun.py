@@ -29,7 +29,7 @@ from warrener.scheduling.joins import ON_EACH, ON_STARTED, DependencyVerdict, Ed
 from warrener.workflows.planning.revision import group_generated_tasks
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets
-from warrener_services.scheduler.lifecycle.environments import prepare_environments_for_rerun
+from warrener_services.scheduler.lifecycle.environments import is_builder, prepare_environments_for_rerun
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.loops import reset_iterations
 from warrener_services.scheduler.lifecycle.map_item_readers import is_reader
@@ -91,7 +91,8 @@ class RunGraph:
         """The tasks from which a retry of the run starts: the unsuccessful ones without a failed dependency.
 
         A task with a failed dependency is rerun only if that dependency is rerun. If the dependency's failure was
-        allowed or handled, the task stays as it is, and so does any join downstream of it.
+        allowed or handled, the task stays as it is, and so does any join downstream of it. A generated env task is
+        reopened with the jobs that need it. As a root, it would also repeat those that have succeeded.
         """
         seen: dict[int, DependencyVerdict] = defaultdict(lambda: DependencyVerdict.NEUTRAL)
         for need, n, condition in self.needs:
@@ -103,7 +104,8 @@ class RunGraph:
         takes_any = {
             n for n in seen if DependencyVerdict.SATISFIED in seen[n] and self.rows[n].policy.join is JoinMode.ANY
         }
-        return self.unsuccessful - ({n for n in seen if DependencyVerdict.BROKEN in seen[n]} - takes_any)
+        roots = self.unsuccessful - ({n for n in seen if DependencyVerdict.BROKEN in seen[n]} - takes_any)
+        return {n for n in roots if not is_builder(self.rows[n])} or roots
 
     @property
     def irreproducible(self) -> set[int]:

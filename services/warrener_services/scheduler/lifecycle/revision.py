@@ -20,7 +20,8 @@ from typing import Any
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json, parse_json_object
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_states import SkipReason, TaskFlag, TaskState, TaskTransition
+from warrener.core.task_kinds import is_environment_task
+from warrener.core.task_states import FINAL_TASK_STATES, SkipReason, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.run_commands import RunAuditEntry
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -155,6 +156,7 @@ def revise_run(
         opened |= new_graph.collect_downstream(
             {*rerun, *(rows[name].n for name in changed_work & started if not overrides)}
         )
+    opened |= _find_builders_to_reopen(revision, new_graph, opened)
     if (torn_down := new_graph.torn_down - opened) and torn_down & (needed := new_graph.add_cleaned_up_tasks(opened)):
         opened = needed  # A new or changed task uses a resource that was already cleaned up.
     keeps_outcome = rerun is None
@@ -206,6 +208,25 @@ def revise_run(
     for row in removed:
         _skip_removed_task(tick, run, row)
     restore_queue_times(tick, ages)
+
+
+def _find_builders_to_reopen(revision: RunRevision, graph: RunGraph, opened: Collection[int]) -> set[int]:
+    """Return the generated env tasks that must run again, so that unstarted jobs get their new software.
+
+    Raises:
+        InvalidStateError: If a job that continues needs the old environment.
+    """
+    changed = (revision.after[name] for name in revision.changed_work & revision.before.keys())
+    builders = {task.n for task in changed if _builds_environment(task) and _has_started(graph.rows[task.n])}
+    for row in (graph.rows[n] for need, n, _ in graph.needs if need in builders and n not in opened):
+        if row.state not in FINAL_TASK_STATES and _has_started(row):
+            raise InvalidStateError(f"{row.name} still uses the software that would change; wait for it to finish")
+    return builders
+
+
+def _builds_environment(task: TaskPlan) -> bool:
+    """Return whether a task is a generated env task that the run's parameters have not switched off."""
+    return is_environment_task(task.name) and "when" not in task.spec
 
 
 def revise_unstarted(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> None:
@@ -373,6 +394,14 @@ def _plan_revision(tick: Tick, run: RunRow, graph: RunGraph, detail: Mapping[str
     changed_work = frozenset(
         name for name in changed if name not in before or has_work_changed(before[name], after[name])
     )
+    # A job's plan only refers to its env task, but the job changes with its software.
+    builders = {
+        after[name].n
+        for name in changed_work & before.keys()
+        if all(map(_builds_environment, (before[name], after[name])))
+    }
+    jobs = {name for name, task in after.items() if not builders.isdisjoint(task.needs)}
+    changed, changed_work = changed | jobs, changed_work | jobs
     try:  # Apply the targets file only after the comparison, or a change to that file would mark every job as changed.
         new = tick.prepare_plan(new)
     except InvalidWorkflowError as error:
