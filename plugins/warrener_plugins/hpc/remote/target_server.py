@@ -18,13 +18,15 @@ from typing import Any
 from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import JobFile
 from warrener.fs.remote_links import RemoteLink
+from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.written_files import WrittenFileTracker
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import JobHandle, JobPostponed
 from warrener.targets.host_checks import get_base_env
-from warrener.targets.local import LocalTarget
+from warrener.targets.local import FORK_SERVER_SCRIPT, LocalTarget
 from warrener.targets.output_reader import LocalOutputReader
+from warrener_plugins.hpc.batch import compute_node_script
 from warrener_plugins.hpc.batch.call_batcher import CallBatcher, run_in_one_thread
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
@@ -38,6 +40,12 @@ from warrener_plugins.hpc.remote.rpc_server import serve_rpc
 _FUNCTION_VARIABLE = "WARRENER_CALL_0"
 """Marks a job that calls a Python function. See `warrener.sdk.job`."""
 _PAGE_CHARACTERS = 4 * 1024 * 1024
+_JOB_SCRIPTS = (
+    FORK_SERVER_SCRIPT,
+    *map(FORK_SERVER_SCRIPT.with_name, ("runner.py", "container_runner.py")),
+    Path(str(compute_node_script.__file__)),
+)
+"""The helper's files that are read again whenever a job starts."""
 
 
 def main(options: dict[str, Any]) -> None:
@@ -69,6 +77,7 @@ class _TargetRpcHandler:
     ) -> None:
         self._target, self._lease_dir, self._files = target, lease_dir, files
         self._removals = CallBatcher(run_in_one_thread, concurrency=2)
+        self._scripts = {path: path.read_bytes() for path in _JOB_SCRIPTS}
         self._slow_pool = ThreadPoolExecutor(8)
         """The threads that may read whole files. They must not hold up polls and the worker's heartbeat."""
 
@@ -94,8 +103,19 @@ class _TargetRpcHandler:
             parsed_job = replace(parsed_job, argv=(sys.executable, *parsed_job.argv[1:]))
         if parsed_job.directory == self._create_tracker(codec.decode_ref(ref)).job_dir:
             await asyncio.to_thread(self._record_inputs, codec.decode_ref(ref))
+        await asyncio.to_thread(self._restore_scripts, self._target.get_attempt_dir(codec.decode_ref(ref)).parents[1])
         result = await self._target.start(codec.decode_ref(ref), parsed_job, metadata=metadata)
         return list(result) if isinstance(result, JobPostponed) else None
+
+    def _restore_scripts(self, root: Path) -> None:
+        """Write the scripts that a scratch purge has deleted. The bootstrap does so only when a worker connects."""
+        for path, text in self._scripts.items():
+            with suppress(OSError):  # The job's start reports the problem.
+                if not path.exists():
+                    root.mkdir(mode=0o700, exist_ok=True)
+                    path.parent.mkdir(parents=True, exist_ok=True)
+                    with open_directory(path.parent) as dir_fd:
+                        write_atomically(dir_fd, path.name, text)
 
     def _record_inputs(self, ref: AttemptRef) -> None:
         with suppress(OSError):  # Without the record, a failed job's inputs are kept too.
