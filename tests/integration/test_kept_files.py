@@ -240,3 +240,17 @@ async def test_staging_onto_a_full_disk_quotes_the_error(cluster: Cluster, small
     assert not cluster.list_links()
     await cluster.run(f"cp {cluster.data}/sample x", outputs=["x"])
     assert (cluster.run_dir / "x").read_bytes() == DATA
+
+
+async def test_job_starts_after_a_purge_of_the_connected_helper(cluster: Cluster) -> None:
+    await cluster.remote.executor.recover()
+    shutil.rmtree(cluster.root / "bin")
+    assert await cluster.run("echo started") == "started"
+
+
+async def test_job_without_inputs_is_warned_of_the_files_that_it_does_not_get(cluster: Cluster) -> None:
+    await cluster.run(f"head -c {MB} /dev/zero > a.txt", outputs=["a.txt"])
+    await cluster.run("echo other > b.csv; ls . *.csv")
+    assert "warning" not in cluster.remote.output["stderr"]
+    await cluster.run("ls *.txt | wc -l")
+    assert "warning: a.txt is not sent to the target" in cluster.remote.output["stderr"]

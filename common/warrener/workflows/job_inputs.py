@@ -13,6 +13,7 @@ This module also runs at the other site of a cross-site job, where it can import
 
 from __future__ import annotations
 
+import glob
 import os
 import re
 import stat
@@ -174,6 +175,17 @@ def list_job_words(spec: JobSpec) -> list[CommandWord]:
     commands = [command.argv for command in (spec, spec.before, spec.after) if command is not None]
     words = [word for argv in commands for word in list_command_words(argv, spec.env)]
     return [*words, *list_argument_words((*spec.args, *spec.env.values()))]
+
+
+def find_named_run_file(spec: JobSpec, run_dir: Path) -> str | None:
+    """Return a file that another task has put into the run directory and that a job's command appears to read."""
+    for name in dict.fromkeys(normalize_path(word.text) for word in list_job_words(spec) if word.use == "read"):
+        if name.strip(".") and not name.startswith("/") and ".." not in name.split("/"):
+            with suppress(OSError, ValueError):
+                for found in glob.iglob(name, root_dir=run_dir):  # noqa: PTH207 - it must find dangling links
+                    if not is_source_copy(run_dir, found):
+                        return found
+    return None
 
 
 def list_written_paths(words: Iterable[CommandWord]) -> set[str]:

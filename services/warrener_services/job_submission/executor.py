@@ -158,6 +158,15 @@ class JobExecutor:
                 await _await_uninterrupted(self._stager.roll_back(assignment.dispatch))
             raise
 
+    async def _stage_inputs(self, assignment: AssignedAttempt, spec: JobSpec) -> None:
+        await self._stager.stage_inputs(assignment.dispatch, get_staging_spec(spec), partial(report_wait, assignment))
+        if spec.function is not None:
+            await self._functions.stage(assignment.dispatch, spec, partial(report_wait, assignment))
+        if spec.declares_files:
+            crash_point("worker.inputs-staged")
+        elif warning := await self._stager.explain_unsent_files(assignment.dispatch, spec):
+            assignment.log("stderr", f"warning: {warning}\n")
+
     async def _execute_job(self, assignment: AssignedAttempt) -> Json:
         self._report_initial_status(assignment)
         assignment.failure_note = assignment.site.get_removal_hint(assignment.dispatch.run)
@@ -167,13 +176,7 @@ class JobExecutor:
         assignment.redact = redactor.redact_message
         spec = assignment.parse_spec(JobSpec)
         if assignment.ref not in self._handles:
-            await self._stager.stage_inputs(
-                assignment.dispatch, get_staging_spec(spec), partial(report_wait, assignment)
-            )
-            if spec.function is not None:
-                await self._functions.stage(assignment.dispatch, spec, partial(report_wait, assignment))
-            if spec.declares_files:
-                crash_point("worker.inputs-staged")
+            await self._stage_inputs(assignment, spec)
         if job.container is not None:
             job = await _shield_from_stop(assignment, run_in_thread(self._add_mounts, job, assignment.dispatch, spec))
         self._redactors[assignment.ref] = redactor

@@ -59,6 +59,7 @@ from warrener.workflows.job_inputs import (
     JobInput,
     build_source_query,
     explain_missing_files,
+    find_named_run_file,
     resolve_inputs,
 )
 from warrener.workflows.spec.task_kinds import JobSpec
@@ -157,6 +158,13 @@ class JobFileStager:
                 await self.download_kept(dispatch, ["."], report_wait)  # The job may read any file of its run.
             if spec.code is not None or spec.directory is not None:
                 await self._stage_shared_inputs(dispatch, spec, report_wait)
+
+    async def explain_unsent_files(self, dispatch: Dispatch, spec: JobSpec) -> str:
+        """Return a warning if a remote job lacks a file that it would see as a local job, or else nothing."""
+        if self.remote_site is None or spec.has_private_dir or spec.function is not None:
+            return ""
+        name = await run_in_thread(find_named_run_file, spec, self.get_run_dir(dispatch))
+        return f"{name} is not sent to the target; if this job reads it, add it to `inputs`" if name else ""
 
     async def download_kept(
         self, dispatch: Dispatch, names: Sequence[str], report_wait: WaitReporter = lambda _: None
