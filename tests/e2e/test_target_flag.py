@@ -264,6 +264,46 @@ def test_python_tasks_run_on_a_cluster_without_warrener(project: Project) -> Non
     assert "size 2000001" in project.run("python", "flow.py", WARRENER_TARGET_INIT="PATH=~:$PATH")
 
 
+SOURCES_FLOW = """
+import os
+from pathlib import Path
+from warrener import task, workflow
+
+@task
+def read(path: Path, others: dict) -> Path:
+    assert not os.path.exists("unnamed.txt")
+    paths = [path, Path(others["text"]), *others["directory"].glob("*.txt")]
+    Path("large").write_text("".join(path.read_text() for path in paths).ljust(1_000_000))
+    with path.open("a") as file:
+        file.write("changed")
+    return Path("large")
+
+@task
+def strip(large: Path, forget: bool) -> Path:
+    Path("small").write_text(Path("unnamed.txt" if forget else large).read_text().strip())
+    return Path("small")
+
+@workflow
+def flow(path: Path = Path("a.txt"), forget: bool = False) -> Path:
+    return strip(read(path, {"text": "b.txt", "directory": Path("more")}), forget)
+
+if __name__ == "__main__":
+    path = flow.options(target="slurm+ssh://HPC").run()
+    print("got", path.read_text(), path)
+"""
+
+
+def test_remote_function_gets_the_source_files_that_its_arguments_name(project: Project) -> None:
+    (project.directory / "flow.py").write_text(SOURCES_FLOW)
+    (project.directory / "more").mkdir()
+    for name in ("a.txt", "b.txt", "more/c.txt", "unnamed.txt", "large"):  # An earlier local run has left `large`.
+        (project.directory / name).write_text(Path(name).stem)
+    assert f"got abc {project.directory}/.warrener/" in project.run("python", "flow.py")
+    assert project.read_lines("a.txt") == ["a"]
+    output = project.run("warrener", "run", "flow.py", "--target", CLUSTER, "-p", "forget=true", exit_code=1)
+    assert "unnamed.txt exists in the workflow's directory, but is not an input of this job" in output
+
+
 def test_unusable_target_is_reported_before_a_run_starts(project: Project) -> None:
     project.write("w.yaml", tasks={"t": {"shell": "true"}})
     for flags, message in {

@@ -50,7 +50,7 @@ from warrener.workflows.command_words import list_stderr_targets
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.cache_attempts import CacheProber, ResultCacheFileHandler
 from warrener_services.job_submission.file_stager import JobFileStager
-from warrener_services.job_submission.functions import FunctionJobs, get_staging_spec
+from warrener_services.job_submission.functions import FunctionJobs, get_source_spec, get_staging_spec
 from warrener_services.job_submission.job_builder import build_job, extract_setup_error
 from warrener_services.job_submission.logs import FullLogStore, JobLogFollower
 from warrener_services.job_submission.outcome import (
@@ -295,6 +295,9 @@ class JobExecutor:
                     text = "\n".join([str(error), *(await _shield_from_stop(assignment, listing))[:100]])
                 hint = self._stager.explain_failure(assignment.dispatch, get_staging_spec(spec), text)
                 assignment.failure_note = await _shield_from_stop(assignment, hint)
+            elif not assignment.failure_note and self._functions.get_source_dir(assignment.dispatch, spec):
+                hint = self._stager.explain_failure(assignment.dispatch, get_source_spec(spec), str(error))
+                assignment.failure_note = await _shield_from_stop(assignment, hint)
             await _shield_from_stop(assignment, self._stager.check_inputs(assignment.ref))
             raise
         assignment.timeout_start_s = float("inf")
@@ -406,6 +409,8 @@ class JobExecutor:
             spec = assignment.parse_spec(JobSpec)
             building = self._build_job(dispatch, spec, directory)
             job = await (building if existing is None else _shield_from_stop(assignment, building))
+            if source_dir := self._functions.get_source_dir(dispatch, spec):
+                return replace(job, source_dir=source_dir)
             return self._stager.locate_job(job, dispatch.ref, get_staging_spec(spec))
         except TaskFailedError:
             if existing is not None:

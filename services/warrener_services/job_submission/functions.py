@@ -9,6 +9,9 @@ A function job is an ordinary job whose command is `warrener.sdk.job`. It needs 
 A job at the run's site uses them in place, and writes its large results directly to `.values`. A job on a remote target
 or at another site gets copies of the files that it needs in `.function/` of its attempt's directory. It writes its
 results to `.values/` there, from where they are transferred to the run directory.
+
+A function that declares no files runs in the workflow's directory, which a remote target does not have. There, it runs
+in the run directory instead, with copies of the source files that its arguments name, just as a command does.
 """
 
 from __future__ import annotations
@@ -35,16 +38,25 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
-from warrener.sdk.encoding import CONTENT_FILE, VALUES_DIR, SerializationError, get_digest, iter_references
+from warrener.sdk.encoding import (
+    CONTENT_FILE,
+    VALUE,
+    VALUES_DIR,
+    SerializationError,
+    get_digest,
+    get_tag,
+    iter_references,
+)
 from warrener.sdk.job import BOOTSTRAP, CALL_ENV_PREFIX
 from warrener.sdk.storage import ValueStore, copy_tree, find_nested_references, iter_all_references
 from warrener.targets.base import ContainerMount
-from warrener.workflows.job_inputs import JobInput
+from warrener.workflows.job_inputs import JobInput, resolve_inputs
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.file_stager import JobFileStager
 
 CODE_DIR = ".code"
 _COPIES_DIR = ".function"
+_SOURCES_DIR = f"{_COPIES_DIR}/sources"
 _NEW_VALUES = f"{VALUES_DIR}/*"
 _ENV_VALUE_CHARS = 100_000
 """Linux limits one environment variable to 128 KiB."""
@@ -128,10 +140,23 @@ class FunctionJobs:
         try:
             if self._stager.remote_site is None:
                 return str(self._stager.access.resolve_workflow_directory(spec.directory, spec.directory_inode)), ""
-            reason = "the target has its own file system"
+            reason = "the target has its own file system; it gets only the files that its arguments name"
         except TaskFailedError as error:
             reason = str(error)
         return None, f"and not in the workflow's directory, because {reason}"
+
+    def get_source_dir(self, dispatch: Dispatch, spec: JobSpec) -> str:
+        """Return where a function's source files wait on a remote target until it starts, or "" if it gets none."""
+        if spec.function is None or spec.has_private_dir or spec.directory is None or self._stager.remote_site is None:
+            return ""
+        return str(self._stager.get_work_dir(dispatch.ref) / _SOURCES_DIR)
+
+    def _list_sources(self, spec: JobSpec) -> list[JobInput]:
+        """List the source files that a function's arguments name, under their names on a remote target. This blocks."""
+        return [
+            source._replace(file=source.file._replace(name=f"{_SOURCES_DIR}/{source.file.name}"))
+            for source in resolve_inputs(get_source_spec(spec), None, self._stager.access)
+        ]
 
     def _is_remote(self, dispatch: Dispatch) -> bool:
         """Return whether a job cannot see its run directory."""
@@ -164,7 +189,9 @@ class FunctionJobs:
                 await self._stager.download_kept(dispatch, [*paths, "*"] if is_in_run else paths, report_wait)
             if self._stager.remote_site is not None:
                 inputs = await run_in_thread(_list_copies, run_dir, [*names, *(f"{VALUES_DIR}/{d}" for d in digests)])
-                await self._stager.upload_inputs(dispatch, inputs, report_wait)
+                if self.get_source_dir(dispatch, spec):
+                    inputs += await run_in_thread(self._list_sources, spec)
+                await self._stager.upload_inputs(dispatch, inputs, report_wait, outputs=[_SOURCES_DIR])
 
     async def _fetch_values(
         self, dispatch: Dispatch, spec: JobSpec, code_dir: Path, report_wait: WaitReporter
@@ -245,6 +272,23 @@ def get_staging_spec(spec: JobSpec) -> JobSpec:
     named = tuple(dict.fromkeys(name for text in texts for name in _RETURNED_FILE_PATTERN.findall(text)))
     update = {"inputs": (*spec.inputs, *named), "produced": (*spec.produced, *named)}
     return spec.model_copy(update=update) if named else spec
+
+
+def get_source_spec(spec: JobSpec) -> JobSpec:
+    """Return a function job as if it were a command, whose words are the strings and paths in its arguments."""
+    words = tuple(_iter_argument_texts([*spec.kwargs.values()]))
+    return spec.model_copy(update={"args": words, "code": None, "needs_directory": False})
+
+
+def _iter_argument_texts(node: Json) -> Iterator[str]:
+    """Yield the strings and paths in an encoded value, except for those of stored values and returned files."""
+    if isinstance(node, str):
+        yield node
+    elif isinstance(node, list):
+        for item in node:
+            yield from _iter_argument_texts(item)
+    elif isinstance(node, dict) and (tag := get_tag(node)) != "stored":
+        yield from _iter_argument_texts([*node.values()] if tag is None else node.get(VALUE))
 
 
 def list_value_paths(run_dir: Path, references: Json) -> list[str]:

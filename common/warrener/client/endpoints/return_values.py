@@ -110,9 +110,7 @@ async def _decode_with_files(client: RunReader, run: str, node: Json, package: C
     directory, kept = Path(tempfile.mkdtemp(prefix="warrener-result-")), set[str]()
     try:
         await run_blocking(partial(_extract_constants, package, directory))
-        local = None
-        with suppress(NotFoundError):
-            local = await client.locate_file(run, VALUES_DIR)
+        local = await _locate_values(client, run, node)
         store = ValueStore(directory, [local] if local else [])
         references = iter_all_references(node, partial(_open_value, store))
         while (reference := await run_blocking(lambda: next(references, None))) is not None:
@@ -125,6 +123,21 @@ async def _decode_with_files(client: RunReader, run: str, node: Json, package: C
         return await run_blocking(partial(Decoder(store, may_import=False).decode_definition, node))
     finally:
         _remove_values(directory, kept)
+
+
+async def _locate_values(client: RunReader, run: str, node: Json) -> Path | None:
+    """Return the directory of a run's stored values, if the values in `node` can be read there."""
+    with suppress(NotFoundError):
+        if local := await client.locate_file(run, VALUES_DIR):
+            return local
+        # Some values have stayed on a remote target, but the result may not need them.
+        for reference in iter_references(node):
+            value = await client.locate_file(run, f"{VALUES_DIR}/{get_digest(reference)}")
+            if value is None or reference.get("nested"):
+                return None
+            local = value.parent
+        return local
+    return None
 
 
 def _extract_constants(package: CodePackage | None, directory: Path) -> None:
