@@ -256,12 +256,25 @@ _FOREIGN_FIELD_HINTS = {
     "limits": "write limits: [NAME] in the task, next to job:",
     **dict.fromkeys(("vars", "variables", "inputs", "parameters", "arguments", "with"), "write params: {NAME: VALUE}"),
     **dict.fromkeys(("time_limit", "walltime", "max_time", "timeout_s", "time"), "write timeout: 10m"),
-    **dict.fromkeys(("docker", "singularity", "apptainer"), "containers are not supported yet"),
+    **dict.fromkeys(("docker", "singularity", "apptainer"), "write container: IMAGE"),
+    "envmodules": "write modules: [NAME/VERSION]",
     **dict.fromkeys(("requirements", "dependencies_file", "pip_install"), "write pip: [PACKAGE==VERSION]"),
     "name": "names are written as workflow: NAME and tasks: {NAME: …}",
     "id": "names are written as workflow: NAME and tasks: {NAME: …}",
 }
 """Field names from other workflow systems, each with a hint about Warrener's equivalent."""
+
+
+_FOREIGN_RESOURCE_HINTS = {
+    "threads": "write cpus: 4",
+    **dict.fromkeys(("mem_mb", "mem_gb"), "write memory with a unit, as in memory: 4GiB"),
+    **{
+        prefix + option: f"write options: {{{option}: NAME}} next to resources"
+        for option in ("partition", "account", "qos", "constraint")
+        for prefix in ("", "slurm_")
+    },
+}
+"""The same for the fields of `resources`."""
 
 
 def convert_validation_error(
@@ -276,7 +289,8 @@ def convert_validation_error(
         if detail["type"] == "too_short" and detail["input"]:
             continue  # The invalid items are reported separately.
         if detail["type"] == "extra_forbidden":
-            foreign_hint = None if "resources" in location[:-1] else _FOREIGN_FIELD_HINTS.get(str(location[-1]))
+            hints = _FOREIGN_RESOURCE_HINTS if "resources" in location[:-1] else _FOREIGN_FIELD_HINTS
+            foreign_hint = hints.get(str(location[-1]))
             known = [*_list_model_fields(model, location[:-1]), *(() if location[:-1] else other_fields)]
             hint = (
                 f"; {foreign_hint}"

@@ -393,6 +393,8 @@ def _list_outputs(task: TaskPlan) -> Sequence[str]:
 
 def _describe_missing(name: str, directory: str | None, *, suggest: bool) -> str:
     problem = f"no file matches {name}" if "*" in name else f"{name} does not exist"
+    if name.startswith("~/"):
+        return f"{problem}, because ~ is not expanded; write the absolute path on the host where the job runs"
     if is_external_path(name) and (directory or name.startswith("/")):
         return problem + (suggest_path(Path(directory or "/"), name) if suggest else "")
     if directory is None:

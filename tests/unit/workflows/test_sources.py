@@ -127,6 +127,11 @@ def test_missing_input_of_glob_item_is_reported_without_suggesting_that_of_anoth
     assert problem.endswith("tasks.align.inputs[1]: data/A.mate does not exist in DIR, and no task produces it")
 
 
+def test_input_in_home_directory_is_reported_with_the_remedy(project: Path) -> None:
+    (problem,) = find_problems(project, {"t": {"shell": "true", "inputs": "~/hg38.fa"}})
+    assert "~ is not expanded; write the absolute path" in problem
+
+
 READER = {"shell": "true", "inputs": ["new.txt"]}
 
 

@@ -146,6 +146,9 @@ class TaskKindSpecParser:
             self.problems.append(ValidationProblem((*path, "resources"), message))
             return spec, task
         resources = dict(spec["resources"])
+        if (number := str(resources.get("time")).strip()).replace(".", "").isdecimal():
+            message = f"{number} needs a unit, because Slurm would read it as minutes; write {number}m or {number}s"
+            self.problems.append(ValidationProblem((*path, "resources", "time"), message))
         time = ResourcesSpec.model_validate({"time": resources.pop("time", None)}).time
         others = {name: value for name, value in spec.items() if name != "resources"}
         spec = others | ({"resources": resources} if resources else {})

@@ -40,6 +40,10 @@ def test_sizes_are_parsed_with_units():
         ({"disk": "9999999TB"}, "disk: must be at most 1024 TiB"),
         ({"cpus": 0}, "cpus: must be at least 0.01, not 0"),
         ({"gpus": 1.5}, "gpus: expected a whole number, got the number 1.5"),
+        ({"time": 30}, "time: 30 needs a unit"),
+        ({"time": "30"}, "write 30m or 30s"),
+        ({"mem_mb": 400}, "as in memory: 4GiB"),
+        ({"slurm_partition": "long"}, "write options: {partition: NAME}"),
         ({"cpu": 1}, "cpu: unknown field 'cpu'; did you mean 'cpus'?"),
         ({"time": "{{ run.id }}"}, "time: this sets the task's timeout, which cannot be a template"),
         ("{{ run.id }}", "resources: expected a mapping such as {cpus: 4, memory: 8GiB}"),
@@ -48,6 +52,11 @@ def test_sizes_are_parsed_with_units():
 def test_invalid_resource_error_suggests_fix(resources, description):
     (problem,) = problems(resources)
     assert description in problem
+
+
+def test_default_time_needs_a_unit():
+    with pytest.raises(InvalidWorkflowError, match="30 needs a unit"):
+        WorkflowDefinition.parse({"defaults": {"resources": {"time": 30}}, **task({"cpus": 1})})
 
 
 def test_values_may_be_templates():
