@@ -301,7 +301,18 @@ def test_remote_function_gets_the_source_files_that_its_arguments_name(project: 
     assert f"got abc {project.directory}/.warrener/" in project.run("python", "flow.py")
     assert project.read_lines("a.txt") == ["a"]
     output = project.run("warrener", "run", "flow.py", "--target", CLUSTER, "-p", "forget=true", exit_code=1)
+    assert f" of flow on {CLUSTER}.\n" in output
     assert "unnamed.txt exists in the workflow's directory, but is not an input of this job" in output
+
+
+def test_target_is_checked_by_its_url(project: Project) -> None:
+    output = project.run("warrener", "admin", "targets", "check", f"{CLUSTER}:{project.remote_home}/jobs", "--job")
+    assert f"{project.remote_home}/jobs" in output
+
+
+def test_batch_options_without_a_target_do_not_run_jobs_locally(project: Project) -> None:
+    project.write("w.yaml", tasks={"t": {"shell": "true"}})
+    assert "needs --target" in project.run("warrener", "run", "w.yaml", "--batch-options=-plong", exit_code=2)
 
 
 def test_unusable_target_is_reported_before_a_run_starts(project: Project) -> None:

@@ -37,6 +37,7 @@ class Connection:
         state_dir: The state directory of an embedded server or of `warrener up`, or `None` for a configured gateway.
         target: The name of the target for new runs, or `None` to let the server decide.
         is_target_chosen: Whether the user has asked for that target, with a flag or a setting.
+        target_description: The address and the batch options behind `target`, for messages, if they are known.
     """
 
     client: Client
@@ -45,6 +46,7 @@ class Connection:
     _session: LocalServerSession | None
     target: str | None = None
     is_target_chosen: bool = False
+    target_description: str = ""
 
     def keep_running(self) -> None:
         """Make an embedded server keep running after this connection is closed, until its runs have finished."""
@@ -107,11 +109,12 @@ def connect(
             session.get_gateway()
             is_chosen = bool(target or configuration.get("target"))
             name = _choose_own_target(session, settings, slots, is_chosen=is_chosen, read_only=read_only)
-            if batch_options and name is None:
+            if batch_options and not is_chosen:
                 raise InvalidSettingsError("--batch-options needs --target, even if `warrener up` has a target")
             if keep_running:
                 session.keep_running()
-            yield Connection(client, session.is_embedded, session.state_dir, session, name, is_chosen)
+            description = settings.target + (f" with {settings.batch_options}" if settings.batch_options else "")
+            yield Connection(client, session.is_embedded, session.state_dir, session, name, is_chosen, description)
     finally:
         if session is not None:
             session.close(wait=not _is_second_interrupt(sys.exception()))

@@ -172,6 +172,7 @@ class RunStarter:
         options: Mapping[str, Any],
         *,
         is_target_chosen: bool = False,
+        target_description: str = "",
     ) -> None:
         """Create a starter.
 
@@ -181,8 +182,9 @@ class RunStarter:
             state_dir: The local directory in which the lock files are kept.
             options: Further arguments for `Client.submit`.
             is_target_chosen: Whether the user has asked for the `target` in `options`.
+            target_description: What messages call that target, instead of its name.
         """
-        self._is_target_chosen = is_target_chosen
+        self._is_target_chosen, self._target_description = is_target_chosen, target_description
         self._follower, self._client, self._workflow, self._options = follower, follower.client, workflow, options
         self._owner = options.get("owner") or get_default_owner()
         self._place = _digest(self._owner, workflow.directory.resolve())
@@ -270,6 +272,10 @@ class RunStarter:
             reason = "another command is following it" if follower is Follower.LIVE else "it was started separately"
             notify(f"Run {run.id} continues, because {reason}. To stop it: warrener cancel {run.id}")
 
+    def _describe_target(self, name: str | None) -> str:
+        description = self._target_description if name == self._options.get("target") else ""
+        return "" if name in (None, LOCAL_TARGET) else f" on {description or name}"
+
     def _is_interrupted(self, run: RunView) -> bool:
         return is_interrupted(self._client.get_status(run.id, max_tasks=0))
 
@@ -312,7 +318,7 @@ class RunStarter:
         if run.state == RunState.SUCCEEDED:
             self._follower.notify(f"Run {run.id} has finished since its command was interrupted.")
         elif takes_over:
-            self._follower.notify(f"Resuming run {run.id} of {run.workflow}{_describe_target(run.target)}.")
+            self._follower.notify(f"Resuming run {run.id} of {run.workflow}{self._describe_target(run.target)}.")
         else:
             self._follower.notify(f"Run {run.id} of {run.workflow} is already doing the same work.")
         if (takes_over or jobs is not None) and run.max_parallel != (jobs or MAX_PARALLEL):
@@ -337,7 +343,9 @@ class RunStarter:
         run = self._run = submit_workflow(self._client, self._workflow, **options)
         if run.new:
             name = self._workflow.definition.name
-            self._follower.notify(f"Started run {run.id} of {name}{_describe_target(self._options.get('target'))}.")
+            self._follower.notify(
+                f"Started run {run.id} of {name}{self._describe_target(self._options.get('target'))}."
+            )
             for warning in run.note.splitlines():
                 self._follower.notify(f"warning: {warning}")
             if ids := [other.id for other in others if other.workflow == name]:
@@ -366,10 +374,6 @@ class RunStarter:
             self._client.get_run(run.id).wait()
         for key in keys:
             self._locks.remove(key)
-
-
-def _describe_target(name: str | None) -> str:
-    return "" if name in (None, LOCAL_TARGET) else f" on {name}"
 
 
 def _describe_change(sources: _SourceFiles, run: RunView) -> str:

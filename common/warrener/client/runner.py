@@ -193,7 +193,14 @@ def _create_starter(
     if connection.is_embedded:
         _reject_other_targets(workflow, connection.target)
     state_dir, options = connection.state_dir or Settings.read().state, options | {"target": connection.target}
-    return RunStarter(follower, workflow, state_dir, options, is_target_chosen=connection.is_target_chosen)
+    return RunStarter(
+        follower,
+        workflow,
+        state_dir,
+        options,
+        is_target_chosen=connection.is_target_chosen,
+        target_description=connection.target_description,
+    )
 
 
 def _reject_other_targets(workflow: LoadedWorkflow, run_target: str | None) -> None:

@@ -201,7 +201,10 @@ def login(
 
 @targets.command("check")
 def check(
-    name: OwnTargetArgument = None,
+    name: Annotated[
+        str | None,
+        typer.Argument(metavar="NAME", help="A name, or a URL as for --target. Default: the target in the settings."),
+    ] = None,
     *,
     job: Annotated[bool, typer.Option("--job", help="Also run a short test job.")] = False,
     wait: Annotated[str, typer.Option(metavar="DURATION", help="How long the test job may stay queued.")] = "10m",
@@ -213,13 +216,16 @@ def check(
 
     Example: warrener admin targets check --job
     """
+    from warrener.client.embedded import apply_target_flags
     from warrener_services.cli.doctor.runner import report_findings
     from warrener_services.cli.doctor.targets import check_target
 
     within_s = parse_duration_option("--wait", wait).total_seconds()
     for number in (signal.SIGHUP, signal.SIGTERM):  # Treat these like Ctrl-C, which cancels the test job.
         signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
-    found = check_target(_load_target_settings(name), job_timeout_s=within_s if job else None)
+    is_url = "://" in (name or "")
+    settings = apply_target_flags(_load_target_settings(None), name, None) if is_url else _load_target_settings(name)
+    found = check_target(settings, job_timeout_s=within_s if job else None)
     raise typer.Exit(1 if report_findings(found, as_json=as_json) else 0)
 
 
