@@ -95,7 +95,7 @@ def uses_by(call: ast.Call, module: ModuleType) -> Iterator[PatternUse]:
     if function in OF_RE and isinstance(call.args[0], ast.Constant):
         yield PatternUse(place, re.compile(str(call.args[0].value)), function.removeprefix("re."))
     for keyword in call.keywords:
-        if keyword.arg == "pattern":
+        if keyword.arg == "pattern" and ast.unparse(keyword.value) != "pattern":  # A forwarded argument is a glob.
             value = eval(compile(ast.Expression(keyword.value), place, "eval"), vars(module))
             yield PatternUse(place, re.compile(value), "search")
 
