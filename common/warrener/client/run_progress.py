@@ -562,7 +562,7 @@ class ProgressPrinter:
             is_queued = task is not None and (task.state in _UNSTARTED_STATES[:2] or task.items is not None)
             key = (name, task.attempt if task else 0, _get_target_reason(task))
             if name in stuck:  # A person has to act, and the cause may become known only later.
-                key = (*key[:2], re.sub(r"\([^)]*\)|\S*\d\S*", "", reason))
+                key = (*key[:2], re.sub(r"\([^()]*\)|(?<!\S)[^\s\d]*\d\S*", "", reason))
             if key not in self._explained and (name in stuck or not (is_busy and is_queued)):
                 self._explained.add(key)
                 yield f"{name or f'Run {run.id}'} is waiting: {reason}"

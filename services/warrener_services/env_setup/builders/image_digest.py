@@ -51,7 +51,7 @@ def _answer_challenge(challenge: str, registry: str) -> str:
     login = _find_login(registry)
     if not challenge.lower().startswith("bearer"):
         return login
-    fields = dict(re.findall(r'(\w+)="([^"]*)"', challenge))
+    fields = dict(re.findall(r'\b(\w+)="([^"]*)"', challenge))
     realm = fields.pop("realm")
     if not realm.startswith("https://") and not (realm.startswith("http://") and _is_loopback(f"//{registry}")):
         raise ValueError(f"the registry's token service {realm} does not use HTTPS")
