@@ -64,7 +64,7 @@ class AttemptToSubmit:
     @property
     def job_name(self) -> str:
         """The name for the batch system, `WORKFLOW.TASK.RUN`. All items of a map have the same one."""
-        name = re.sub(r"[^A-Za-z0-9_.-]+", "_", re.sub(r"\[.*?\]", "", self.name))[:_MAX_NAME_CHARS]
+        name = re.sub(r"[^A-Za-z0-9_.-]+", "_", re.sub(r"\[[^][]*\]", "", self.name))[:_MAX_NAME_CHARS]
         return f"{name or 'warrener'}.{self.run}"
 
 
