@@ -204,3 +204,14 @@ async def test_remote_environment_is_removed_only_after_its_runs_have_finished(r
             await asyncio.to_thread(cleaner.remove, removals)
         assert path.exists() is (ago_s is None)
     assert not (await build(remote))["reused"]
+
+
+@pytest.mark.parametrize("manager", ["pip", "conda"])
+async def test_credentials_from_variables_reach_neither_log_nor_error(local, monkeypatch, manager) -> None:
+    monkeypatch.setenv("KEY", "s3cr3t-value")
+    monkeypatch.setenv("UV_HTTP_RETRIES", "0")
+    url, lines = "http://me:${KEY}@127.0.0.1:9/${KEY}/x", []
+    fields = {"text": f"-i {url}\ntool"} if manager == "pip" else {"channels": [url], "dependencies": ["tool"]}
+    with pytest.raises(TaskFailedError, match=r"127\.0\.0\.1:9") as failed:
+        await EnvironmentTaskExecutor(local).execute(assignment(local.site, {manager: fields}, lines))
+    assert "s3cr3t" not in f"{failed.value} {lines}"

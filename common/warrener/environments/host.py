@@ -12,6 +12,7 @@ from typing import Any, Literal, NamedTuple, Self
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId
+from warrener.core.redaction import redact_urls
 
 BuildLogCallback = Callable[[Literal["stdout", "stderr"], str], None]
 """Receives the build output line by line. It must be fast and must never block."""
@@ -20,6 +21,7 @@ AgentCall = Callable[..., Awaitable[Any]]
 
 _MAX_OUTPUT_CHARS = 1 << 22
 _QUOTED_CHARS = 1200
+_MIN_HIDDEN_CHARS = 6
 _ADVICE = (
     (
         r"quota exceeded|no space left on device",
@@ -68,6 +70,7 @@ class EnvironmentHost:
         environ: The variables that commands get, including those from the target's `init` lines and the job's modules.
         is_remote: Whether the worker's own files and programs are unavailable there.
         run_id: The run for which environments are built.
+        hidden_variables: The variables that the request refers to. Logs and errors show their names, not their values.
     """
 
     call: AgentCall
@@ -77,6 +80,7 @@ class EnvironmentHost:
     environ: Mapping[str, str]
     is_remote: bool = False
     run_id: RunId | None = None
+    hidden_variables: Sequence[str] = ()
 
     @classmethod
     async def connect(
@@ -125,13 +129,20 @@ class EnvironmentHost:
             for stream, text in update["output"]:
                 output[stream] = (output[stream] + text)[-_MAX_OUTPUT_CHARS:]
                 for line in text.splitlines() if log else ():
-                    self.log(stream, line + "\n")
+                    self.log(stream, self._redact(line) + "\n")
             code = update["code"]
         if check and code != 0:
             ended = f"was killed by signal {-code}" if code < 0 else f"ended with exit code {code}"
             advice = "Check whether the host limits the memory or CPU time of processes." if code < 0 else advice
-            raise build_failure(f"{tool or Path(argv[0]).name} {ended}", output["stderr"] or output["stdout"], advice)
+            quoted = self._redact(output["stderr"] or output["stdout"])
+            raise build_failure(f"{tool or Path(argv[0]).name} {ended}", quoted, advice)
         return EnvironmentCommandResult(code, **output)
+
+    def _redact(self, text: str) -> str:
+        for name in self.hidden_variables:
+            if len(value := self.environ.get(name, "")) >= _MIN_HIDDEN_CHARS:
+                text = text.replace(value, f"${{{name}}}")
+        return redact_urls(text)
 
 
 @dataclass(frozen=True, slots=True)

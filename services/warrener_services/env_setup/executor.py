@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -84,6 +85,7 @@ class EnvironmentTaskExecutor:
                         call, assignment.log, is_remote=self._provider.is_remote, run_id=assignment.dispatch.run
                     )
                     assignment.progress = None
+                    host.hidden_variables = sorted({*re.findall(r"\$\{?(\w+)", repr(request))})
                     if builder is None:
                         return await _resolve_modules(host, spec)
                     await _apply_shell_setup(host, spec)

@@ -36,7 +36,13 @@ SOFTWARE_FIELDS: Final = (*ENVIRONMENT_FIELDS, "modules")
 _PYTHON_MINOR_VERSIONS = range(7, 31)
 _MAX_FILE_CHARS = 480 * 1024
 _MAX_PACKAGES = 10_000
-_PASSWORD_PATTERN = re.compile(r"://[^/\s:@]*:(?!\$\{)[^/\s@]+@")
+_PASSWORD_PATTERN = re.compile(
+    r"""://(?: [^/\s:]*+ : (?!\$\{|x-oauth-basic@) [^/\s@]++ @
+             | [\w-]{20,}+ (?::[^/\s@$]*+)? @          # a token in place of the user
+             | [^/\s]++ /t/ [\w-]{20,}+ /              # the token of a conda channel
+    )""",
+    re.VERBOSE,
+)
 _LOCAL_LINE_PATTERN = re.compile(
     r"^[ \t]*(?:\.|-[erc]|--editable|--requirement|--constraint|(?:-f|--find-links)[ =]++(?![/$]|\w+:)).*", re.MULTILINE
 )
@@ -53,7 +59,10 @@ def _is_unrendered(value: str, info: ValidationInfo) -> bool:
 
 def _reject_password(text: str) -> str:
     if _PASSWORD_PATTERN.search(text):
-        raise ValueError("a URL has a password, which would be stored with the run; put it in ~/.netrc on the target")
+        raise ValueError(
+            "a URL has a password or a token, which would be stored with the run; put it in ~/.netrc on the target, "
+            "or write ${NAME} for a variable that is set there"
+        )
     return text
 
 
