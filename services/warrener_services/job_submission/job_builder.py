@@ -36,7 +36,9 @@ CHECKPOINTS_DIR = ".checkpoints"
 def _wrap_command(spec: JobSpec, argv: Sequence[str]) -> Sequence[str]:
     """Return one of a job's commands with the shell setup that it needs."""
     argv = add_shell_fallback(argv)
-    return argv if spec.is_in_container else _add_host_setup(spec, activate_environment(spec.environment, argv))
+    if spec.is_in_container:
+        return argv
+    return _add_host_setup(spec, activate_environment(spec.environment, argv, spec.env.get("PYTHONPATH", "")))
 
 
 def _add_host_setup(spec: JobSpec, argv: Sequence[str]) -> Sequence[str]:
@@ -46,8 +48,13 @@ def _add_host_setup(spec: JobSpec, argv: Sequence[str]) -> Sequence[str]:
     return wrap_with_setup(argv, setup.init, (*setup.modules, *modules))
 
 
-def activate_environment(environment: EnvironmentTaskOutput | None, argv: Sequence[str]) -> Sequence[str]:
-    """Return a command that executes `argv` in an environment. It fails instead of using the host's own software."""
+def activate_environment(
+    environment: EnvironmentTaskOutput | None, argv: Sequence[str], python_path: str = ""
+) -> Sequence[str]:
+    """Return a command that executes `argv` in an environment. It fails instead of using the host's own software.
+
+    Its packages come before what modules and profiles have put on `PYTHONPATH`, but after the task's `python_path`.
+    """
     if environment is None or environment.manager in ("container", "modules"):
         return argv
     path = shlex.quote(environment.path)
@@ -55,12 +62,16 @@ def activate_environment(environment: EnvironmentTaskOutput | None, argv: Sequen
         f"{SETUP_ERROR_PREFIX}{MISSING_ENVIRONMENT_MESSAGE}: {environment.path}; unless it was removed, check that the "
         "env_setup worker has the job's target, and that this host shares that directory and its Python"
     )
+    own, own_first = shlex.quote(python_path), shlex.quote(python_path and f"{python_path}:")
     lines = [
         f'warrener_command=("$@") warrener_markers=({path}/{COMPLETE_MARKER}*); set --',
         f"[ -e {path}/{shlex.quote(environment.details.get('stamp', ''))} ] &&",
         f'[ -e "$warrener_markers" ] && [ -x {shlex.quote(environment.python or environment.path)} ] ||',
         f"  {{ echo {shlex.quote(message)} >&2; exit {SETUP_FAILED_EXIT_CODE}; }}",
         f'export PATH={path}/bin:"$PATH" PYTHONNOUSERSITE=1; unset PYTHONHOME VIRTUAL_ENV',
+        f"warrener_packages=({path}/lib/python3*/site-packages)",
+        f'[ "$PYTHONPATH" = {own} ] || [ ! -d "$warrener_packages" ] ||',
+        f"  PYTHONPATH={own_first}$warrener_packages:$PYTHONPATH",
         f"[ ! -e {path}/{ACTIVATION_SCRIPT} ] || . {path}/{ACTIVATION_SCRIPT} >&2",
         'exec -- "${warrener_command[@]}"',
     ]
