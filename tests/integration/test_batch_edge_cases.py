@@ -518,9 +518,9 @@ class OutOfMemoryRunner(LocalBatchCommandRunner):
 
 
 @pytest.mark.parametrize("runner", [LocalBatchCommandRunner, OutOfMemoryRunner])
-async def test_slurm_is_asked_whether_a_job_with_auto_memory_ran_out(slurm, make_target, job, runner) -> None:
+async def test_slurm_is_asked_whether_a_failed_job_ran_out_of_memory(slurm, make_target, job, runner) -> None:
     target = make_target(runner=runner(slurm.env))
-    result = await wait_for_end(target, await start_job(target, job("false", has_auto_memory=True)))
+    result = await wait_for_end(target, await start_job(target, job("false")))
     assert (result.exit_code, result.error, result.out_of_memory) == (1, None, runner is OutOfMemoryRunner)
 
 

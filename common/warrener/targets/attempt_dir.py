@@ -56,8 +56,6 @@ from warrener.targets.runner import write_all
 CHECKPOINT_ENV_VAR = "WARRENER_CHECKPOINT"
 _OUTPUT_FILE = "output.json"
 PROGRESS_FILE = "progress"
-AUTO_MEMORY_FILE = "auto-memory"
-"""Marks an attempt that gets more memory if it runs out, so that the cause of any failure matters."""
 _UNSTARTED_FILE = "unstarted"
 _ATTEMPT_DIR_PATTERN = re.compile(r"([0-9a-z]{16})-(\d{1,9})-(\d{1,9})")
 _SMALL_BYTES = 64 * 1024
@@ -208,8 +206,6 @@ def create_attempt_dir(
             # Not synced, because a reboot invalidates the lease anyway.
             _create_file(dir_fd, "lease", _encode_lease(job.lease_until_s))
             _create_file(dir_fd, _UNSTARTED_FILE, b"")
-            if job.has_auto_memory:
-                _create_file(dir_fd, AUTO_MEMORY_FILE, b"")
             # Everything is in one file, because each sync is slow.
             _create_file(dir_fd, "spec", spec_bytes, sync=sync)
             if sync:

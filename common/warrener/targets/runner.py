@@ -196,6 +196,17 @@ class ResourceUsageMonitor:
         self._peak_bytes = self._read_bytes = self._written_bytes = 0
         self._cpu_s = 0.0
         self._oom_kills = 0
+        self._batch_groups: list[str] = []
+
+    def include_batch_job(self) -> None:
+        """Also measure the cgroup in which Slurm keeps all steps of this job on this node, if there is one."""
+        job, is_in_step, _ = find_memory_cgroup(os.getpid()).rpartition("/step_batch")
+        self._batch_groups = [job] if is_in_step else []
+
+    def inspect_batch_output(self, chunk: bytes) -> None:
+        """Notice that a step has run out of memory. It may be on another node, and Slurm calls the job just FAILED."""
+        if b"srun: error: " in chunk and b": Out Of Memory\n" in chunk:
+            self._oom_kills += 1
 
     def add_process(self, used: resource.struct_rusage) -> None:
         """Count the usage of a process that has exited, which includes that of the children that it waited for."""
@@ -213,14 +224,16 @@ class ResourceUsageMonitor:
 
     def sample(self, now: float) -> None:
         """Sample the memory usage if a sample is due."""
-        if self._groups and now >= self._next:
+        if (self._groups or self._batch_groups) and now >= self._next:
             # The page cache is not counted, because the kernel keeps files in memory as long as there is space.
-            self._peak_bytes = max(self._peak_bytes, self._sum_counters("memory.stat", (b"anon", b"rss", b"shmem")))
+            used_bytes = self._sum_counters("memory.stat", (b"total_rss", b"total_shmem"))  # These are of cgroup v1.
+            used_bytes = used_bytes or self._sum_counters("memory.stat", (b"anon", b"shmem"))
+            self._peak_bytes = max(self._peak_bytes, used_bytes)
             self._next = now + max(MIN_SAMPLE_INTERVAL_S, (now - self._started) / 10)
 
     def get_next_sample_delay_s(self, now: float) -> float:
         """Return the time until the next sample is due."""
-        return max(0.0, self._next - now) if self._groups else MAX_POLL_S
+        return max(0.0, self._next - now) if self._groups or self._batch_groups else MAX_POLL_S
 
     def check_out_of_memory(self) -> bool:
         """Return whether the OOM killer has killed a process in the cgroups."""
@@ -244,9 +257,8 @@ class ResourceUsageMonitor:
 
     def _sum_counters(self, name: str, keys: tuple[bytes, ...]) -> int:
         """Sum the values of the given keys in the named file of every cgroup."""
-        lines = [
-            line.split() for group in self._groups for line in read_bytes(f"{group}/{name}", SMALL_BYTES).split(b"\n")
-        ]
+        groups = self._groups or self._batch_groups
+        lines = [line.split() for group in groups for line in read_bytes(f"{group}/{name}", SMALL_BYTES).split(b"\n")]
         return sum(int(line[1]) for line in lines if len(line) == 2 and line[0] in keys)  # noqa: PLR2004
 
 
@@ -361,6 +373,7 @@ class JobRunner:
         beyond the timeout, so the command is stopped early enough for its last checkpoint and its `after` command.
         """
         self._is_batch_job, self._env = True, {**os.environb, **self._env}
+        self._usage.include_batch_job()
         if is_time_reduced and self._timeout_s is not None:
             after_s = min(self._after_timeout_s or 0.0, self._timeout_s / 10)
             self._timeout_s -= min(self._checkpoint_grace_s + self._grace_s + after_s, self._timeout_s / 2)
@@ -543,6 +556,8 @@ class JobRunner:
     def _record(self, stream: int, chunk: bytes) -> None:
         assert self._recorder is not None
         self._recorder.append(stream, chunk)
+        if self._is_batch_job:
+            self._usage.inspect_batch_output(chunk)
 
     def _drain(self, pipe: int) -> None:
         """Log the output that is left in a pipe after a command has exited, without waiting for the pipe to close."""
@@ -817,6 +832,18 @@ def read_bytes(name: str, maximum: int) -> bytes:
 def read_text(name: str) -> str:
     """Return the text of a small file, or an empty string if it is missing."""
     return read_bytes(name, SMALL_BYTES).decode("utf-8", "replace").strip()
+
+
+def find_memory_cgroup(pid: int) -> str:
+    """Return the directory of a process's memory cgroup, or an empty string."""
+    try:
+        for line in read_text(f"/proc/{pid}/cgroup").splitlines():
+            _, controller, path = line.split(":", 2)
+            if controller in ("", "memory") and os.access(f"/sys/fs/cgroup/{controller}{path}/memory.stat", os.R_OK):
+                return f"/sys/fs/cgroup/{controller}{path}"
+    except OSError:
+        pass  # The process has just exited.
+    return ""
 
 
 def create_file(name: str) -> int:

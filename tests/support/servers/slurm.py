@@ -119,7 +119,6 @@ AuthType=auth/munge
 AuthInfo=socket={munge_dir}/socket,cred_expire={requeue_s}
 CommunicationParameters=NoCtldInAddrAny,NoInAddrAny
 ProctrackType=proctrack/linuxproc
-TaskPlugin=task/none
 JobAcctGatherType=jobacct_gather/none
 SelectType=select/cons_tres
 SelectTypeParameters=CR_Core_Memory
@@ -229,7 +228,7 @@ class SlurmServer:
             (self.directory / "gres.conf").write_text("".join(f"Name=gpu File={device}\n" for device in devices))
         (self.directory / "slurm.conf").write_text(text)
         version = run_command([str(_find_binary("slurmctld")), "-V"], description="slurmctld -V").split()[-1]
-        if int(version.split(".")[0]) >= _FIRST_CGROUP_CONF_VERSION:
+        if int(version.split(".")[0]) >= _FIRST_CGROUP_CONF_VERSION and "task/cgroup" not in text:
             (self.directory / "cgroup.conf").write_text("CgroupPlugin=disabled\n")
 
     def _start_munge(self) -> None:

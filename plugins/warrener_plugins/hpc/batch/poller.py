@@ -30,10 +30,10 @@ from warrener_plugins.hpc.batch.status_files import (
     AttemptStatusFiles,
     append_to_log,
     deliver_secrets,
-    is_stopped_by_signal,
     read_status_files,
     save_verdict,
     try_block_start,
+    was_signalled,
 )
 from warrener_plugins.hpc.batch.submitter import BatchJobCounts, BatchSystemTimings
 
@@ -94,7 +94,7 @@ def find_failed_node(rows: Sequence[BatchJobStatus], node: str) -> str:
 
 
 def attribute_external_stop(end: JobFinished, rows: Sequence[BatchJobStatus]) -> JobFinished | JobLost:
-    """Return the final state of an attempt that was stopped from outside, with the cause from the batch system.
+    """Return the final state of an attempt that may have been stopped from outside, with the batch system's cause.
 
     The runner cannot know who sent the signal: the job itself, a user, or the cluster preempting the job. The batch
     system's status tells them apart.
@@ -383,7 +383,7 @@ class BatchJobPoller:
     def _evaluate_external_stop(
         self, attempt: TrackedBatchAttempt, status_files: AttemptStatusFiles, end: JobFinished
     ) -> JobStatus:
-        """Return the status of an attempt that was stopped from outside, or may have run out of memory.
+        """Return the status of an attempt whose command has failed, or was stopped by something other than its worker.
 
         The attempt counts as running until the batch system reports the cause, or until `report_wait_s` has passed.
         """
@@ -391,14 +391,13 @@ class BatchJobPoller:
         since_s = attempt.missing_since_s = now_s if attempt.missing_since_s is None else attempt.missing_since_s
         rows = self._get_job_statuses(status_files, ())
         is_known = self._queue.polled_s > since_s and all(row.phase not in STARTED_PHASES for row in rows)
-        if not is_known and now_s - since_s < self._timeouts.report_wait_s:
+        may_wait = now_s - since_s < self._timeouts.report_wait_s
+        if not is_known and not was_signalled(end) and (self._queue.error or not may_wait):
+            return end
+        if not is_known and may_wait:
             self._queue.refresh_soon()
             self.mark_dirty(attempt)
             return JobActive("running")
-        if not is_stopped_by_signal(end):  # The command's own failure stands, whatever happened to its job afterwards.
-            return replace(
-                end, out_of_memory=end.out_of_memory or any(row.termination_cause == "memory" for row in rows)
-            )
         return self._exclude_failed_node(attempt, attribute_external_stop(end, rows), rows)
 
     async def _evaluate_unfinished(self, attempt: TrackedBatchAttempt, status_files: AttemptStatusFiles) -> JobStatus:

@@ -60,8 +60,6 @@ class AttemptStatusFiles(NamedTuple):
         stop_requested: Whether the attempt has been requested to stop.
         heartbeat_mtime: A timestamp that keeps changing while the runner is alive.
         verdict: The final state that a worker inferred from the batch system.
-        may_need_memory: Whether a job with `memory: auto` has failed. If the kernel killed only a child process, the
-            exit code does not show it, but the batch system knows.
     """
 
     end: JobFinished | None
@@ -71,18 +69,20 @@ class AttemptStatusFiles(NamedTuple):
     stop_requested: bool
     heartbeat_mtime: int
     verdict: JobFinished | JobLost | None
-    may_need_memory: bool = False
 
     @property
     def is_final(self) -> bool:
-        """Whether both the result and its cause are known, so that the batch system need not be consulted."""
+        """Whether both the result and its cause are known, so that the batch system need not be consulted.
+
+        No exit code of a failed command rules out that the batch system has killed one of its processes or steps.
+        """
         if self.end is None or self.end.stop_reason is not None:
             return self.end is not None
-        return not self.may_need_memory and not is_stopped_by_signal(self.end)
+        return not was_signalled(self.end) and (self.end.exit_code == 0 or self.end.error is not None)
 
 
-def is_stopped_by_signal(end: JobFinished) -> bool:
-    """Return whether a command may have been stopped from outside, instead of exiting on its own."""
+def was_signalled(end: JobFinished) -> bool:
+    """Return whether an exit report shows that the command or its runner was terminated from outside."""
     return end.error == EXTERNAL_STOP_MESSAGE or end.exit_code in _SIGNAL_EXIT_CODES
 
 
@@ -93,7 +93,6 @@ def read_status_files(directory: Path) -> AttemptStatusFiles:
         end, bool(owner), _parse_owner(owner),
         os.path.lexists(directory / "secrets"), os.path.lexists(directory / "stop"),
         disk.get_heartbeat_mtime(directory), _read_verdict(directory, end),
-        end is not None and end.exit_code != 0 and os.path.lexists(directory / disk.AUTO_MEMORY_FILE),
     )  # fmt: skip
 
 
