@@ -86,8 +86,8 @@ DEFAULT_RESOURCES = JobResources()
 class ContainerMount(NamedTuple):
     """A file or directory that a container sees at `path`.
 
-    `source` is its path on the host. If that is empty, the container gets an empty directory for the time of one step.
-    A read-only mount at its own path may contain `*`.
+    `source` is its path on the host. A writable mount without one is an empty directory for the time of one step.
+    A read-only mount without one is an input that the runner looks up on its host, and its path may contain `*`.
     """
 
     path: str

@@ -92,8 +92,8 @@ class ContainerUsageMonitor(runner.ResourceUsageMonitor):
         """Start to measure the container of a shell, and return whether the engine has given it a memory cgroup."""
         self._shell, self._started = shell, time.monotonic()
         self._next = self._started
-        group = find_memory_cgroup(shell)
-        if not re.search(r"[0-9a-f]{64}", group) or group == find_memory_cgroup(os.getpid()):
+        group = runner.find_memory_cgroup(shell)
+        if not re.search(r"[0-9a-f]{64}", group) or group == runner.find_memory_cgroup(os.getpid()):
             return False
         self._groups = [group]
         return True
@@ -347,6 +347,8 @@ class ContainerJobRunner(runner.JobRunner):
         set_subreaper(enabled=self._engine.is_apptainer)
         try:
             gpus = os.fsdecode(self._env.get(GPU_VARIABLES[0], b""))
+            if self._is_batch_job and (allocated := self._env.get(b"SLURM_JOB_GPUS")):  # Options can request them too.
+                self._engine.container["gpus"] = allocated.count(b",") + 1
             mounts = prepare_mounts(self._list_mounts(), container.temp_dir)
             container.exit_file = next(EXIT_FILE.replace(path, to) for path, to, _ in mounts if path == TEMP_DIRS[1])
             self._client_argv = self._engine.build_run_command(container.name, mounts, gpus)
@@ -365,9 +367,8 @@ class ContainerJobRunner(runner.JobRunner):
             # An earlier container may have put a link into the run directory, to get at other files of the host.
             if Path(source).is_relative_to(run_dir) and not Path(source).resolve().is_relative_to(run_dir.resolve()):
                 raise OSError(f"{source} is a symbolic link that leaves the run directory")
-            if "*" in source and path == source and not is_writable:
-                pattern = "*".join(map(glob.escape, source.split("*")))
-                mounts += [(match, match, False) for match in glob.glob(pattern)]  # noqa: PTH207
+            if not source and not is_writable:
+                mounts += [(found, origin, False) for found, origin in expand_input(path).items()]
             else:
                 mounts.append((path, source, is_writable))
         return mounts
@@ -525,6 +526,24 @@ class ContainerJobRunner(runner.JobRunner):
             self._start_error = container.engine_output.decode(errors="replace").strip() or f"exit code {client_code}"
 
 
+def expand_input(pattern: str) -> dict[str, str]:
+    """Return the mounts, as sources by path, that make an input readable, including the symlinks in its directories."""
+    matches = glob.glob("*".join(map(glob.escape, pattern.split("*"))))  # noqa: PTH207
+    mounts = {match: os.path.realpath(match) for match in matches}
+    pending = [(Path(path), Path(source)) for path, source in mounts.items()]
+    for path, source in pending:
+        if source.is_symlink():
+            place, origin = Path(os.path.normpath(path.parent / source.readlink())), Path(os.path.realpath(source))
+            if not (origin.is_file() or origin.is_dir()) or origin in source.parents:
+                continue
+            if not any(str(one) in mounts for one in (place, *place.parents)):
+                mounts[str(place)] = str(origin)
+                pending.append((place, origin))
+        elif source.is_dir():
+            pending += [(path / child.name, child) for child in source.iterdir()]
+    return mounts
+
+
 def prepare_mounts(mounts: Sequence[tuple[str, str, bool]], temp_dir: str) -> list[tuple[str, str, bool]]:
     """Return mounts with parents first and without redundant ones, and create the directories that they need.
 
@@ -536,11 +555,14 @@ def prepare_mounts(mounts: Sequence[tuple[str, str, bool]], temp_dir: str) -> li
         OSError: If a directory cannot be created.
     """
     wanted: dict[Path, tuple[str, bool]] = {}
+    # Within its mounted directory, a symlink would lead nowhere.
+    with_links = {Path(name).parent for name, _, _ in mounts if Path(name).is_symlink()}
     for name, source, is_writable in mounts:
         path = Path(name)
-        is_merged = len(mounts) > MAX_MOUNTS and name == source and path.is_file() and path.parent not in wanted
+        is_merged = len(mounts) > MAX_MOUNTS and path.is_file() and path.parent not in wanted
+        is_merged = is_merged and path.parent not in with_links and source in (name, str(path.resolve()))
         if is_merged and len(path.parents) > 2:  # noqa: PLR2004 - top-level directories belong to the image
-            wanted[path.parent] = (str(path.parent), is_writable)
+            wanted[path.parent] = (str(Path(source).parent), is_writable)
         elif is_writable or Path(source).exists():
             wanted.setdefault(path, (source, is_writable))
     prepared: dict[Path, tuple[Path, bool]] = {}
@@ -576,16 +598,6 @@ def explain_start_error(program: str, output: str) -> str:
     default = f"check that {program} can run this image on the job's host"
     remedy = next((text for pattern, text in remedies.items() if re.search(pattern, output)), default)
     return f"{program} cannot start the container; {remedy}:\n{output}"
-
-
-def find_memory_cgroup(pid: int) -> str:
-    """Return the directory of a process's memory cgroup, or an empty string."""
-    with suppress(OSError):
-        for line in runner.read_text(f"/proc/{pid}/cgroup").splitlines():
-            _, controller, path = line.split(":", 2)
-            if controller in ("", "memory") and Path(f"/sys/fs/cgroup/{controller}{path}/memory.stat").exists():
-                return f"/sys/fs/cgroup/{controller}{path}"
-    return ""
 
 
 def read_process_counter(pid: int, file: str, name: str) -> int:

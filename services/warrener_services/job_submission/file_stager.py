@@ -137,7 +137,7 @@ class JobFileStager:
     def list_mounts(self, ref: AttemptRef, spec: JobSpec, job_dir: Path) -> list[ContainerMount]:
         """Return the mounts through which a container reads the staged inputs that were not copied. This blocks."""
         if self.remote_site is not None:
-            return [ContainerMount(name, name) for name in spec.inputs if name.startswith("/")]
+            return [ContainerMount(name, "") for name in spec.inputs if name.startswith("/")]
         with _translate_os_errors("cannot list the job's inputs"):
             return list_input_mounts(spec, self._get_local_work_dir(ref).directory, job_dir)
 

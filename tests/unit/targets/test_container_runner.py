@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.targets.container_runner import MAX_MOUNTS, Container, Engine, prepare_mounts
+from warrener.targets.container_runner import MAX_MOUNTS, Container, Engine, expand_input, prepare_mounts
 
 
 def make_engine(name: str, gpus: int = 0) -> Engine:
@@ -52,3 +52,16 @@ def test_very_many_files_are_mounted_through_their_directory(tmp_path, count, ex
     for file in files:
         file.touch()
     assert len(prepare_mounts([(str(file), str(file), False) for file in files], "/unused")) == expected
+
+
+def test_links_in_an_input_lead_to_their_files_and_to_nothing_else(tmp_path):
+    for name in ("input", "archive", "deep"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "file").touch()
+    for name, to in {
+        "input/own": "file", "input/broken": "../missing", "input/loop": "loop", "input/up": "..",
+        "input/directory": "../archive", "archive/back": "../input", "archive/chain": "../hop", "hop": "deep/file",
+    }.items():  # fmt: skip
+        (tmp_path / name).symlink_to(to)
+    expected = {"input": "input", "archive": "archive", "hop": "deep/file"}
+    assert expand_input(f"{tmp_path}/in*") == {f"{tmp_path}/{key}": f"{tmp_path}/{to}" for key, to in expected.items()}
