@@ -18,10 +18,12 @@ from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, has_slurm, make_batch_target
 from tests.support.slurm_centre import run_centre
 from tests.support.waiting import wait_until
+from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError
 from warrener.core.shell_and_paths import build_script_command
 from warrener.targets.base import AfterCommand, CheckpointConfig, Job, JobHandle, JobLost, JobPostponed, JobResources
 from warrener.targets.host_checks import HostCommandResult
+from warrener.worker.targets import create_provider
 from warrener_plugins.hpc.batch.base import BatchSystemCommand
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.testing.targets import REF, read_output, start_job, wait_for_end
@@ -105,6 +107,23 @@ async def test_job_gets_variables_of_hand_written_script(user, monkeypatch) -> N
     assert worker.output["stdout"] == "loaded x\n/opt/lib /var/tmp 1 0 short\n"
 
 
+async def test_worker_of_a_fleet_keeps_its_credentials_from_jobs(slurm, tmp_path, monkeypatch) -> None:
+    secrets = dict.fromkeys(("AWS_SECRET_ACCESS_KEY", "PGPASSWORD", "SSH_AUTH_SOCK"), "s3cr3t")
+    for name, value in {**slurm.env, **secrets, "DATABASE": "postgres://me:s3cr3t@db", "SCRATCH": "/big"}.items():
+        monkeypatch.setenv(name, value)
+    target = await create_provider(Settings(site_root=tmp_path, target="slurm")).create_target()
+    await wait_for_end(target, job := await start_job(target, Job(["env"], tmp_path), REF))
+    output = (await read_output(target, job))["stdout"]
+    assert ("SCRATCH=/big" in output, "s3cr3t" in output) == (True, False)
+
+
+async def test_export_option_does_not_remove_the_libraries_of_python(user, monkeypatch) -> None:
+    for name in ("LD_LIBRARY_PATH", "OTHER"):
+        monkeypatch.setenv(name, "/opt/lib")
+    user.restart("--export=NONE")
+    assert await user.get_output(await user.start("echo $LD_LIBRARY_PATH ${OTHER-unset}")) == "/opt/lib unset"
+
+
 async def test_job_can_call_srun_if_worker_runs_in_another_job(user, monkeypatch) -> None:
     for name in ("SLURM_JOB_ID", "SLURM_NTASKS", "SLURM_MEM_PER_NODE", "CUDA_VISIBLE_DEVICES"):
         monkeypatch.setenv(name, "99")
@@ -150,6 +169,17 @@ async def test_jobs_on_another_cluster_are_followed_after_settings_change(slurm,
     slurm.run("scontrol", "-M", "second", "release", held.job_id)
     assert await user.get_output(runs) == "second"
     assert "PD" not in slurm.run("squeue", "-M", "second")
+
+
+async def test_slurm_may_choose_among_clusters(slurm, user) -> None:
+    user.restart("-M", "second,trial")
+    held = await user.start("true", options={"begin": "now+1hour"})
+    await user.wait_for_status(held, "(BeginTime) on the cluster ")
+    job = await user.start("echo $SLURM_CLUSTER_NAME", n=1, options={"partition": "short"})
+    assert await user.get_output(job) == "trial"
+    await user.target.kill(held, "cancelled")
+    assert (await wait_for_end(user.target, held)).never_started
+    assert "PD" not in slurm.run("squeue", "-M", "all")
 
 
 async def test_only_limits_that_waiting_resolves_postpone_job(user) -> None:
@@ -203,7 +233,9 @@ async def test_suspended_time_does_not_count(slurm, user) -> None:
 
 @pytest.mark.parametrize("partition", ["main", "requeue", "grace"])
 async def test_preempted_job_is_lost_even_if_it_handles_the_signal(slurm, user, partition: str) -> None:
-    script = f"srun bash -c '{WAITS}'" if partition == "grace" else "trap 'exit 0' TERM; touch started; sleep 99 & wait"
+    script = "trap 'exit 0' TERM; touch started; sleep 99 & wait"
+    if partition == "grace":  # Only steps get the first signal.
+        script = f"srun bash -c '{WAITS}' || exit 1"
     job = await user.start(script, options={"partition": partition, "exclusive": ""})
     await wait_until((user.directory / "started").exists)
     slurm.run("sbatch", "--partition=urgent", "--exclusive", "--output=/dev/null", "--wrap=true")

@@ -99,6 +99,7 @@ class WorkerSettings(CommonSettings):
     The embedded server enables this by default, and so does
     `warrener up` unless it listens on a TCP port. Jobs on SSH hosts never inherit variables from the worker.
     Slurm jobs inherit the environment on the login node unless this is explicitly false for a worker on that node.
+    They inherit variables that look like credentials from such a worker only if it is true.
     """
     orphan_after: PositiveDuration | Literal["never"] = timedelta(days=7)
     """How long jobs on another host or in a batch system keep running while no worker monitors them.

@@ -150,6 +150,12 @@ def redact_for_sharing(text: str) -> str:
     return redact_urls(redact_secrets(text))
 
 
+def is_credential_variable(name: str, value: str) -> bool:
+    """Return whether the name or the value of an environment variable suggests that it grants access to something."""
+    words = {"KEY", "PASS", "PWD", "AUTH", "PAT", "DSN"}.intersection(name.upper().split("_"))
+    return bool(words or _SECRET_PARAM_PATTERN.search(name)) or redact_secrets(value) != value
+
+
 def redact_param(name: str, text: str) -> str:
     """Redact the text of a parameter's value, or all of it if its name suggests a secret. A reference is not secret."""
     if is_secret_reference(text):

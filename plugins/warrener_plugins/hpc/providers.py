@@ -116,7 +116,7 @@ class SlurmTargetProvider(_HpcTargetProvider):
     async def create_target(self) -> Target:
         system = SlurmBatchSystem(self._batch_options)
         inherit_all = self.settings.inherit_env or "inherit_env" not in self.settings.model_fields_set
-        runner = LocalBatchCommandRunner(inherit_all=inherit_all)
+        runner = LocalBatchCommandRunner(inherit_all=inherit_all, inherit_credentials=self.settings.inherit_env)
         return BatchTarget(self.site.attempts_dir, system, runner, lease_dir=self._lease_dir)
 
     def get_failover_store(self, target: Target) -> FailoverStore:

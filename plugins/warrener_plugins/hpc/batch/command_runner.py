@@ -11,6 +11,7 @@ from typing import Final, Protocol, TypeVar
 
 import structlog
 
+from warrener.core.redaction import is_credential_variable
 from warrener.targets.host_checks import HostCommandResult, get_base_env, run_command
 from warrener_plugins.hpc.batch.base import BatchSystemCommand
 from warrener_plugins.hpc.batch.slurm import build_slurm_env
@@ -40,11 +41,19 @@ class LocalBatchCommandRunner:
     Args:
         env: Additional environment variables.
         inherit_all: If false, commands and their jobs inherit only what Slurm and environment modules need.
+        inherit_credentials: If false, they do not inherit other variables that appear to be credentials.
     """
 
-    def __init__(self, env: Mapping[str, str] | None = None, *, inherit_all: bool = True) -> None:
+    def __init__(
+        self, env: Mapping[str, str] | None = None, *, inherit_all: bool = True, inherit_credentials: bool = True
+    ) -> None:
         found = get_base_env(inherit_all=True)
-        kept = {name: value for name, value in found.items() if inherit_all or _CLUSTER_ENV_PATTERN.fullmatch(name)}
+        kept = {
+            name: value
+            for name, value in found.items()
+            if _CLUSTER_ENV_PATTERN.fullmatch(name)
+            or (inherit_all and (inherit_credentials or not is_credential_variable(name, value)))
+        }
         self._env = build_slurm_env(kept | dict(env or {}))
 
     async def run(self, command: BatchSystemCommand[T]) -> T:

@@ -242,7 +242,11 @@ class SlurmBatchSystem:
         cluster = ";$SLURM_CLUSTER_NAME" if self.get_clusters(batch.resource_options) else ""
         member = f'"$SLURM_ARRAY_TASK_ID" "${{SLURM_ARRAY_JOB_ID}}_$SLURM_ARRAY_TASK_ID{cluster}"'
         # Other shells than Bash drop exported functions, such as `module`.
-        script = f'#!/bin/bash\nexec {batch.command} {member} 2>>{shlex.quote(directory)}/"$SLURM_ARRAY_TASK_ID.log"\n'
+        script = "#!/bin/bash\n"
+        if _get_option(options, "--export") and (libraries := os.environ.get("LD_LIBRARY_PATH")):
+            # A Python from a module cannot start without this variable.
+            script += f"export LD_LIBRARY_PATH=${{LD_LIBRARY_PATH:+$LD_LIBRARY_PATH:}}{shlex.quote(libraries)}\n"
+        script += f'exec {batch.command} {member} 2>>{shlex.quote(directory)}/"$SLURM_ARRAY_TASK_ID.log"\n'
         return BatchSystemCommand(
             ("sbatch", "--parsable", *options),
             _parse_submit_result,
