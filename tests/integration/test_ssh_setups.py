@@ -100,6 +100,7 @@ SETUPS = {
         script=r"""echo 'seq 3000; seq 9 >&2; printf "\377"' >$REMOTE/.bashrc; echo 'read it' >>$REMOTE/.profile""",
         server={"Subsystem": "sftp /usr/lib/openssh/sftp-server", "Banner": "/etc/os-release"},
     ),
+    "shell options and a missing TMPDIR": Setup(script="echo 'set -uC; export SHELLOPTS TMPDIR=/no' >$REMOTE/.bashrc"),
     "profile starts another shell": Setup(script="echo exec sh >>$REMOTE/.profile"),
     "tcsh": Setup(script="echo 'set path = (~/tools $path)' >$REMOTE/.login", shell="tcsh"),
     "fish": Setup(

@@ -15,7 +15,7 @@ TARGETS_DIR = "targets"
 TARGET_FORMS = "local, slurm, ssh://HOST or slurm+ssh://HOST, where HOST can also be USER@HOST:PORT/DIRECTORY"
 _PATTERN = re.compile(
     r"(?P<type>[a-z][a-z0-9+.-]*)"
-    r"(://((?P<user>\w[\w.@-]*)@)?(?P<host>\w[\w.-]*|\[[0-9A-Fa-f:]+\])?"
+    r"(://((?P<user>\w[\w.@-]*)@)?(?P<host>\w[\w.+-]*|\[[0-9A-Fa-f:]+\])?"
     r"(:(?P<port>[0-9]{1,5})|:(?=/))?(?P<path>/.*)?)?",  # HOST:/DIRECTORY is the form of scp and rsync.
     re.ASCII,
 )

@@ -8,7 +8,7 @@ from warrener.config.target_address import TargetAddress, parse_target_address
 
 @given(
     user=st.sampled_from(["", "Ada_L", "ada@example.org"]),
-    host=st.sampled_from(["HPC", "login.example.org", "::1"]),
+    host=st.sampled_from(["HPC", "bastion+hpc", "login.example.org", "::1"]),
     port=st.none() | st.integers(1, 65535),
     start=st.sampled_from(["/scratch/", "~/"]),
     name=st.text("a 20%?#:@~é'", min_size=1),

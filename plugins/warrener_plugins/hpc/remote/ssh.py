@@ -37,13 +37,15 @@ _COMMAND: Final = """exec sh -c 'read -r it; exec "$(command -v bash || echo sh)
 """Runs the script on the first line of the input. Every login shell, also csh and fish, passes this on unchanged."""
 
 # Some profiles reset PATH, so the directories that only the shell's other startup files add are put back.
+# Those files may also export shell options, or a TMPDIR that is full or exists only on the compute nodes.
 _LOGIN_ENVIRONMENT_SCRIPT: Final = r"""
-if [ -n "$BASH" ] && wr_file=$(mktemp); then
+set +euC
+if [ -n "$BASH" ] && wr_file=$(TMPDIR=/tmp mktemp 2>/dev/null || mktemp); then
     wr_path=$PATH wr_save='exec "$WARRENER_BASH" -c "$WARRENER_SAVE"'
     case $SHELL in *csh) set -- -l;; *) set -- -l -c "$wr_save";; esac
     set -- "${SHELL:-sh}" "$@"
     command -v timeout >/dev/null && set -- timeout -s KILL 30 "$@"
-    wr_it='exec >"$WARRENER_FILE"; unset WARRENER_BASH WARRENER_FILE WARRENER_SAVE PWD OLDPWD; export -p; declare -fx'
+    wr_it='exec >|"$WARRENER_FILE"; unset WARRENER_BASH WARRENER_FILE WARRENER_SAVE PWD OLDPWD; export -p; declare -fx'
     echo "$wr_save" | WARRENER_BASH=$BASH WARRENER_FILE=$wr_file WARRENER_SAVE=$wr_it "$@" >/dev/null 2>&1
     [ -s "$wr_file" ] || echo "the login shell failed or hung, so its environment is not used" >&2
     . "$wr_file" 2>/dev/null
