@@ -69,7 +69,7 @@ def _serialize_seconds(value: timedelta) -> float:
     return int(seconds) if seconds.is_integer() else seconds
 
 
-_DURATION_SCHEMA = {
+DURATION_SCHEMA = {
     "type": ["number", "string"],
     "minimum": 0,
     "pattern": r"^\s*(\d+(\.\d+)?\s*|(\d+(\.\d+)?\s*(ms|s|m|h|d)\s*)+)$",
@@ -78,7 +78,7 @@ _DURATION_SCHEMA = {
 Duration = Annotated[
     timedelta,
     BeforeValidator(parse_duration),
-    WithJsonSchema(_DURATION_SCHEMA, mode="validation"),
+    WithJsonSchema(DURATION_SCHEMA, mode="validation"),
     PlainSerializer(_serialize_seconds, return_type=float),
 ]
 """A duration field. It accepts seconds or text such as `30s`, `5m`, `2h`, `1d` and `500ms`, and serializes to seconds.

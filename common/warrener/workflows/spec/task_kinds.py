@@ -41,7 +41,7 @@ from warrener.core.task_queues import is_target_name
 from warrener.core.validation_messages import describe_value, format_name, has_scheme, suggest_name
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint, OneOrMany
 from warrener.messages.base import DigestText
-from warrener.scheduling.retries import PositiveDuration
+from warrener.scheduling.retries import DURATION_SCHEMA, PositiveDuration
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
 from warrener.transfers.base import DirectoryCapableTransfer, WritableTransfer, load_transfer_class
 from warrener.workflows.spec.base import SpecModel, allow_templates
@@ -162,6 +162,25 @@ def _reject_template(value: Any) -> Any:
     return value
 
 
+_SLURM_TIME_REGEX = r"^(\d{1,4}-\d{1,2}(:[0-5]?\d){0,2}|\d{1,6}(:[0-5]?\d){1,2})$"
+
+
+def _convert_slurm_time(value: Any) -> Any:
+    """Add units to a time in a format of `sbatch --time`: `M:S`, `H:M:S`, `D-H`, `D-H:M` or `D-H:M:S`."""
+    if not isinstance(value, str) or not re.fullmatch(_SLURM_TIME_REGEX, value):
+        return value
+    numbers = re.split("[-:]", value)
+    units = "dhms" if "-" in value else "hms"[-len(numbers) :]
+    return "".join(number + unit for number, unit in zip(numbers, units, strict=False))
+
+
+_TIME_SCHEMA = DURATION_SCHEMA | {"pattern": f"{DURATION_SCHEMA['pattern']}|{_SLURM_TIME_REGEX}"}
+_TimeLimit = Annotated[
+    PositiveDuration,
+    BeforeValidator(_convert_slurm_time),
+    BeforeValidator(_reject_template),
+    WithJsonSchema(_TIME_SCHEMA, mode="validation"),
+]
 _SIZE_SCHEMA = {"type": ["string", "integer"], "pattern": SIZE_REGEX, "minimum": MIN_RESOURCE_BYTES}
 _MEMORY_SCHEMA = {"anyOf": [_SIZE_SCHEMA, {"enum": [AUTO_MEMORY]}]}
 ByteSize = Annotated[
@@ -188,7 +207,7 @@ class ResourcesSpec(TaskKindSpec):
     """The number of cluster nodes. `memory`, `gpus` and `disk` apply per node."""
     tasks: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
     """The number of processes that `srun` or `mpirun` starts, each with `cpus` cores. The default is one per node."""
-    time: Annotated[PositiveDuration, BeforeValidator(_reject_template)] | None = None
+    time: _TimeLimit | None = None
     """The batch system term for the task's `timeout`. Set only one of the two."""
 
     @model_validator(mode="after")

@@ -6,6 +6,7 @@ import pytest
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.targets.base import JobResources
+from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes, TaskPlan
 from warrener.workflows.spec.task_kinds import ResourcesSpec
@@ -82,3 +83,12 @@ def test_conflicting_time_and_timeout_are_rejected():
 def test_task_spec_has_resources_without_time():
     assert planned(task({"memory": "1GiB", "time": "2h"})).spec["resources"] == {"memory": 1024**3}
     assert "resources" not in planned(task({"time": "2h"})).spec
+
+
+@pytest.mark.parametrize(
+    ("text", "minutes"),
+    [('"01:00:00"', 60), ("12:00:00", 720), ("90:30", 90.5), ("2-00:00:00", 2880), ("1-2", 1560), ("1-0:30", 1470)],
+)
+def test_time_may_be_written_as_for_sbatch(text, minutes):
+    workflow = load_workflow(f"workflow: w\ntasks: {{t: {{argv: [a], resources: {{time: {text} }} }} }}", "w.yaml")
+    assert planned(workflow.definition).policy.timeout_s == minutes * 60
