@@ -26,7 +26,8 @@ from warrener.client.workflow_files import LoadedWorkflow
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
-from warrener.core.task_queues import LOCAL_TARGET, get_queue_target
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_queues import LOCAL_TARGET
 from warrener.workflows.planning.plan import RunAttributes
 
 
@@ -204,10 +205,11 @@ def _create_starter(
 
 
 def _reject_other_targets(workflow: LoadedWorkflow, run_target: str | None) -> None:
-    """Raise `InvalidWorkflowError` if a job would wait forever, because no worker can join an embedded server."""
+    """Raise `InvalidWorkflowError` if a task would wait forever, because no worker can join an embedded server."""
     for definition in (workflow.definition, *workflow.definition.children.values()):
         for task in definition.task_templates:
-            if (name := get_queue_target(task.scheduling_key.task_queue)) not in (None, LOCAL_TARGET, run_target):
+            kind, _, name = task.scheduling_key.task_queue.partition(".")
+            if kind in (TaskKind.JOB, TaskKind.ENV) and name not in ("", LOCAL_TARGET, run_target):
                 message = (
                     f"tasks.{task.name}.target: there is no target '{name}'. Remove this field to use the target of "
                     f'--target, or set `target` and `target_name = "{name}"` in warrener.toml'

@@ -29,7 +29,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import cached_property, partial
@@ -41,7 +41,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.sizes import format_binary_size
-from warrener.core.task_kinds import TaskKind
+from warrener.core.task_kinds import TaskKind, is_environment_task
 from warrener.core.task_queues import (
     LOCAL_TARGET,
     get_job_queue,
@@ -411,6 +411,8 @@ def apply_targets(plan: RunPlan, targets_config: TargetsConfig, *, defer_errors:
     tasks = tuple(applier.apply(task) if task.kind is TaskKind.JOB else task for task in plan.tasks)
     if not defer_errors and any(target.accounts for target in targets_config.targets.values()):
         tasks = tuple(_route_to_account(task, plan.run.owner, targets_config, applier.problems) for task in tasks)
+    if not defer_errors:
+        applier.problems += _validate_env_targets(tasks, targets_config)
     tasks = tuple(_apply_to_env_task(task, plan.run.owner, targets_config) for task in tasks)
     size = plan.size_bytes + sum(
         len(task.spec_json) - len(old.spec_json) for task, old in zip(tasks, plan.tasks, strict=True)
@@ -450,6 +452,21 @@ def _validate_own_jobs(
             problems: list[ValidationProblem] = []
             _resolve_target_settings(task, targets_config, run_target, problems)
             yield from problems
+    yield from _validate_env_targets(definition.task_templates, targets_config)
+
+
+def _validate_env_targets(tasks: Iterable[TaskPlan], targets_config: TargetsConfig) -> Iterator[ValidationProblem]:
+    """Check the targets of the env tasks that the user wrote. Those of generated ones are checked with their jobs."""
+    for task in tasks:
+        if task.kind is TaskKind.ENV and not is_environment_task(task.name):
+            name = task.spec.get("template", task.spec).get("target") or LOCAL_TARGET
+            if targets_config.get_target(name) is None:
+                yield _describe_unknown_target(task, name, targets_config)
+
+
+def _describe_unknown_target(task: TaskPlan, name: str, targets_config: TargetsConfig) -> ValidationProblem:
+    message = f"there is no target '{format_name(name)}' in this installation"
+    return ValidationProblem((*task.spec_path, "target"), message, name, [*targets_config.targets, LOCAL_TARGET])
 
 
 def _route_to_run_target(tasks: tuple[TaskPlan, ...], name: str) -> tuple[TaskPlan, ...]:
@@ -577,8 +594,7 @@ def _resolve_target_settings(
         )
     target = targets_config.get_target(name)
     if target is None:
-        message = f"there is no target '{format_name(name)}' in this installation"
-        problems.append(ValidationProblem((*path, "target"), message, name, [*targets_config.targets, LOCAL_TARGET]))
+        problems.append(_describe_unknown_target(task, name, targets_config))
         return TargetJobSettings(name)
     if installations and name not in installations:
         message = (

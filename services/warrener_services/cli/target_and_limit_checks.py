@@ -51,5 +51,10 @@ def _find_undefined_limits(definition: WorkflowDefinition, bounds: Mapping[str, 
 def _uses_targets_config(definition: WorkflowDefinition) -> bool:
     """Return whether any job in the workflow or its child workflows refers to something in the targets file."""
     workflows = (definition, *definition.children.values())
-    jobs = (task.spec for workflow in workflows for task in workflow.task_templates if task.kind is TaskKind.JOB)
+    jobs = (
+        task.spec
+        for workflow in workflows
+        for task in workflow.task_templates
+        if task.kind in (TaskKind.JOB, TaskKind.ENV)
+    )
     return any(name in job for job in jobs for name in _TARGET_FIELDS)

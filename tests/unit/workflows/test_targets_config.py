@@ -5,7 +5,15 @@ from __future__ import annotations
 import pytest
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, diff_configs, parse_targets_config
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.targets_config import (
+    EMPTY_TARGETS_CONFIG,
+    apply_targets,
+    diff_configs,
+    parse_targets_config,
+    validate_jobs,
+)
 
 HPC = {
     "defaults": {"memory": "2GiB", "time": "1h"},
@@ -131,3 +139,12 @@ def test_diff_shows_change_at_end_of_long_value() -> None:
     (line,) = diff_configs(before, after)
     old, new = line.split(" → ")
     assert (old[-6:], new[-6:]) == ('"ada"]', '"eve"]')
+
+
+@pytest.mark.parametrize("task", [{"env": {"pip": [], "target": "hcp"}}, {"argv": ["a"], "pip": [], "target": "hcp"}])
+def test_unknown_target_of_an_environment_is_reported_once(task):
+    definition = WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": task}})
+    config = parse_targets_config({"targets": {"hpc": {}}})
+    with pytest.raises(InvalidWorkflowError, match="there is no target 'hcp'") as caught:
+        apply_targets(definition.plan({}, run=RunAttributes("0123456789abcdef", "me")), config)
+    assert len(caught.value.problems) == len([*validate_jobs(definition, config)]) == 1
