@@ -52,7 +52,7 @@ def test_gateway_experiment_runs_on_the_cluster(user: Project, slurm: SlurmServe
     assert not [*user.directory.glob(".warrener/site/envs/*/lib/*/site-packages/matplotlib")]
     assert "seattle-weather.analyze" in slurm.run("squeue", "-h", "-t", "all", "-o", "%j")
     again = user.run(*command)
-    assert again.count("| reused ") == 2
+    assert "| built in" not in again
     assert "1 cached" in again
 
 

@@ -308,6 +308,7 @@ def test_remote_function_gets_the_source_files_that_its_arguments_name(project: 
 def test_target_is_checked_by_its_url(project: Project) -> None:
     output = project.run("warrener", "admin", "targets", "check", f"{CLUSTER}:{project.remote_home}/jobs", "--job")
     assert f"{project.remote_home}/jobs" in output
+    assert "no worker job-hpc-" in output
 
 
 def test_batch_options_without_a_target_do_not_run_jobs_locally(project: Project) -> None:
@@ -327,6 +328,7 @@ def test_unusable_target_is_reported_before_a_run_starts(project: Project) -> No
         assert message in project.run("warrener", "run", "w.yaml", "--target", *flags, exit_code=2)
     without_slurm = ("env", "PATH=/nowhere", get_ordinary_account().python, "-m", "warrener_services.cli")
     assert "sbatch cannot be started" in project.run(*without_slurm, "up", "--target", "slurm", exit_code=2)
-    project.write("w.yaml", tasks={"t": {"shell": "true", "target": "hpc"}})
-    assert "there is no target 'hpc'" in project.run("warrener", "run", "w.yaml", exit_code=2)
+    for task in ({"shell": "true", "target": "hpc"}, {"env": {"pip": [], "target": "hpc"}}):
+        project.write("w.yaml", tasks={"t": task})
+        assert "there is no target 'hpc'" in project.run("warrener", "run", "w.yaml", exit_code=2)
     assert "no runs" in project.run("warrener", "runs").lower()

@@ -42,8 +42,7 @@ async def test_env_task_returns_usable_environment(tmp_path: Path) -> None:
     assert outputs[0]["packages"][1:] == ["six==1.16.0"]
     subprocess.run([outputs[0]["python"], "-c", "import six"], check=True)
     assert Path(outputs[0]["path"]).parent == site.environments_dir
-    assert "built in" in "".join(printed)
-    assert printed[-1].startswith("reused ")
+    assert [text for text in printed if text.startswith("built in")] == printed[-1:]
 
 
 async def test_damaged_environment_is_kept_for_its_runs_and_new_one_is_built(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import partial
 from itertools import islice
 from typing import Literal, NamedTuple, TextIO, TypeVar
@@ -27,7 +27,7 @@ from warrener.core.control_characters import strip_control_characters
 from warrener.core.durations import format_elapsed
 from warrener.core.errors import NotFoundError, UnavailableError
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, is_environment_task
 from warrener.core.task_states import FINAL_TASK_STATES, MONITORED_STATES, TaskState
 
 T = TypeVar("T")
@@ -46,6 +46,7 @@ _POLL_S = 1.0
 _MIN_PAUSE_S, _PAUSE_PER_LISTED_TASK_S = 0.1, 0.003
 """An update takes about 0.3 ms of CPU time per listed task. The pause keeps that to a tenth of one core."""
 _EXPLAIN_AFTER_S, _EXPLAIN_EVERY_S = 3.0, 5.0
+_SLOW_BUILD_S = 10.0
 _MAX_EXPLAINED = 5
 _COUNTS_EVERY_S = 10.0
 """How often plain output repeats the counts of a map or a large run, if they have changed."""
@@ -485,6 +486,14 @@ class _WaitExplainer:
 # Plain lines
 
 
+def _is_routine_build(task: TaskView) -> bool:
+    """Return whether a task is a generated env task that has neither failed nor taken long, as when it reuses one."""
+    if not is_environment_task(task.name) or task.state in (TaskState.FAILED, TaskState.EXPIRED):
+        return False
+    ended_at = task.finished_at or datetime.now(UTC)
+    return (ended_at - (task.started_at or ended_at)).total_seconds() < _SLOW_BUILD_S
+
+
 class ProgressPrinter:
     """A progress callback that prints plain lines, for logs, pipes and notebooks."""
 
@@ -516,6 +525,8 @@ class ProgressPrinter:
             output[line.task.partition("/")[0].partition("[")[0]].append(f"{line.task} | {line.text}")
         # Several tasks may have run since the previous update, so each task's output goes between its own lines.
         for task in sorted(tasks, key=lambda task: (task.finished_at is None, task.finished_at or task.n, task.n)):
+            if _is_routine_build(task) and task.name not in output and task.name not in self._states:
+                continue
             has_ended = task.state in FINAL_TASK_STATES
             yield from output.pop(task.name, ()) if has_ended else ()
             yield from self._describe_task(run, task) if run is not None else ()

@@ -47,8 +47,8 @@ class EnvironmentTaskExecutor:
             if not self._provider.is_remote:
                 (key,) = get_cache_keys(self.kind, assignment.dispatch.body)
                 await asyncio.to_thread(register_environment, assignment.site, key, built.path)
-            summary = "reused" if built.reused else f"built in {time.monotonic() - started_s:.1f} s:"
-            assignment.log("stdout", f"{summary} {built.path}\n")
+            if not built.reused:
+                assignment.log("stdout", f"built in {time.monotonic() - started_s:.1f} s: {built.path}\n")
         output = {
             "manager": spec.to_request().manager,
             "path": str(built.path),

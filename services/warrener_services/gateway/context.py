@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -84,6 +84,8 @@ class LocalServer(Protocol):
     """The names of the targets for which the process runs workers when they are needed."""
     default_target: str | None
     """The target of runs that choose none."""
+    list_starting_targets: Callable[[], Collection[str]]
+    """Returns the targets whose workers the process is starting."""
 
     @property
     def has_scheduler(self) -> bool:
@@ -249,7 +251,8 @@ class GatewayContext:
         """Return a function that takes a transaction and creates a `PlacementExplainer` for the current time."""
         policy, now = (await self.get_admin_files()).scheduling, self.clock.now()
         demands = self.demands.list(now)
-        return lambda tx: PlacementExplainer(tx, policy, now, demands)
+        starting = () if self.local_server is None else self.local_server.list_starting_targets()
+        return lambda tx: PlacementExplainer(tx, policy, now, demands, starting_targets=starting)
 
     def invalidate_admin_files(self) -> None:
         """Make the next submission reload the targets file and the scheduling policy."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import sys
 from bisect import bisect_left, insort
 from collections.abc import Collection, Mapping, Sequence
@@ -79,6 +80,8 @@ from warrener_services.gateway.cache_probes import CacheProbeClient, NoWorkerErr
 from warrener_services.gateway.context import GatewayContext
 
 _ANY_FILE = "*"
+_TARGET_DIGEST = re.compile(r"-[0-9a-f]{8}$")
+"""The part of a generated target name that changes with the batch options, which do not affect environments."""
 _NO_WORKER_REASON = "no job worker responded, and only a worker can read its files; see `warrener workers`"
 
 
@@ -235,17 +238,23 @@ class _RunPredictor:
 
     def _find_built_environment(self, task: TaskPlan, tx: Transaction) -> str | None:
         """Return the output that an env task had in a recent run. Its environment is assumed to exist still."""
+        queue = task.scheduling_key.task_queue
+        on_same_host: str | None = None
         for run in tx.runs.search(RunFilter(workflow=self._definition.name))[0]:
             numbers = tx.tasks.get_numbers_by_name(run.id, [task.name]).values()
             for row in tx.tasks.load([TaskRef(run.id, n) for n in numbers]).values():
-                spec = {name: value for name, value in row.parse_spec().items() if name != "pinned"}
-                is_same_place = (run.project, row.task_queue) == (
-                    self._dry_run.root.project,
-                    task.scheduling_key.task_queue,
-                )
-                if row.state is TaskState.SUCCEEDED and is_same_place and spec == task.spec:
+                spec = {name: value for name, value in row.parse_spec().items() if not name.startswith("pinned")}
+                if (
+                    row.state is not TaskState.SUCCEEDED
+                    or run.project != self._dry_run.root.project
+                    or spec != task.spec
+                ):
+                    continue
+                if row.task_queue == queue:
                     return row.output
-        return None
+                if _TARGET_DIGEST.sub("", row.task_queue) == _TARGET_DIGEST.sub("", queue):
+                    on_same_host = on_same_host or row.output
+        return on_same_host
 
     def _list_producers(self, task: TaskPlan, index: int | None) -> list[_Prediction]:
         """Return the predictions for the tasks and items whose deleted temporary outputs a task or item may read."""

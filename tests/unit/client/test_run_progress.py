@@ -203,3 +203,11 @@ def test_failure_says_how_many_attempts_there_were(retries: int, start: str) -> 
         harness.finish_attempts(cause="exit", message="no")
         harness.advance_and_settle(seconds=40)
     assert summarize_run(harness.client, run).failure.format_lines()[0].startswith(start)
+
+
+def test_environment_is_mentioned_only_if_it_is_built_or_fails() -> None:
+    name = "warrener.pip-0123456789"
+    done, failed = (make_run(make_task(name, state, finished_at=NOW)) for state in ("succeeded", "failed"))
+    assert print_updates(RunProgress(done)) == []
+    assert print_updates(RunProgress(done, output=[OutputLine(name, "x")])) == [f"{name} | x", f"{name} succeeded"]
+    assert print_updates(RunProgress(failed)) == [f"{name} failed"]

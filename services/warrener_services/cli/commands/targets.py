@@ -219,13 +219,14 @@ def check(
     from warrener.client.embedded import apply_target_flags
     from warrener_services.cli.doctor.runner import report_findings
     from warrener_services.cli.doctor.targets import check_target
+    from warrener_services.cli.launch.target_workers import apply_worker_name
 
     within_s = parse_duration_option("--wait", wait).total_seconds()
     for number in (signal.SIGHUP, signal.SIGTERM):  # Treat these like Ctrl-C, which cancels the test job.
         signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
     is_url = "://" in (name or "")
     settings = apply_target_flags(_load_target_settings(None), name, None) if is_url else _load_target_settings(name)
-    found = check_target(settings, job_timeout_s=within_s if job else None)
+    found = check_target(apply_worker_name(settings, is_own=is_url), job_timeout_s=within_s if job else None)
     raise typer.Exit(1 if report_findings(found, as_json=as_json) else 0)
 
 

@@ -15,6 +15,7 @@ from warrener.client.job_locations import format_job, format_kept_files
 from warrener.client.map_progress import format_map_progress
 from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.durations import format_duration, format_elapsed
+from warrener.core.errors import FailureCause
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.sizes import format_binary_size, format_size
@@ -266,10 +267,10 @@ def _suggest_retry(run: RunDetailView, failed: TaskView) -> list[str]:
 def _suggest_log_command(run: RunDetailView, failed: Sequence[TaskView]) -> str:
     """Suggest the `logs` command for the first failed task that can have a log.
 
-    A map, the task that reads its items, and a task that runs a child workflow have no logs of their own.
+    A map, the task that reads its items, a task that runs a child workflow, and a rejected job have no logs.
     """
     for task in failed:
-        if task.worker and not task.name.endswith("[]"):
+        if task.worker and task.cause != FailureCause.REJECTED and not task.name.endswith("[]"):
             return f"Show the log: warrener logs {run.id} {quote(task.name)}"
     return f"Show details: warrener status {quote(f'{run.id}/{failed[0].name}')}"
 

@@ -46,6 +46,7 @@ class ControlServer:
         self._target_requests: asyncio.Queue[tuple[ControlConnection, dict[str, Any]]] = asyncio.Queue()
         self.targets: frozenset[str] = frozenset()
         self.default_target: str | None = None
+        self.list_starting_targets: Callable[[], Collection[str]] = tuple
         claim.listener.setblocking(False)
 
     @property
@@ -176,6 +177,8 @@ class ControlServer:
                 client.send(target=name)
 
         self.targets |= workers.names
+        if self.has_scheduler:
+            self.list_starting_targets = workers.list_starting
         async with asyncio.TaskGroup() as replies:
             while True:
                 replies.create_task(reply(*await self._target_requests.get()))

@@ -71,6 +71,25 @@ def get_target_name(settings: Settings) -> str:
     return f"{label}-{hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:8]}"
 
 
+def _get_worker_name(settings: Settings) -> str:
+    # The name omits this host's, because a laptop's name changes, and a cluster has several login nodes.
+    return f"job-{get_target_name(settings)[:40]}-{_get_project_id(settings)}"
+
+
+def apply_worker_name(settings: Settings, *, is_own: bool) -> Settings:
+    """Return a target's settings with the name of its job worker, if a single user's server runs that worker.
+
+    Args:
+        settings: The target's settings.
+        is_own: Whether the target is meant for such a server even if none has registered it yet.
+    """
+    name = _get_worker_name(settings) if is_own else None
+    if (directory := settings.state / TARGETS_DIR).is_dir():
+        with suppress(OSError, ValueError, KeyError):
+            name = json.loads((directory / f"{get_target_name(settings)}.json").read_bytes())["worker"]
+    return settings if name is None else settings.model_copy(update={"worker": name})
+
+
 def _get_project_id(settings: Settings) -> str:
     from warrener.worker.host.site_inventory import get_site_fingerprint
 
@@ -81,6 +100,7 @@ def _get_project_id(settings: Settings) -> str:
 class _RunningTarget:
     task: asyncio.Task[None] = field(init=False)
     executor: JobExecutor | None = None
+    has_failed: bool = False
     started_s: float = field(default_factory=time.monotonic)
 
 
@@ -101,6 +121,11 @@ class TargetWorkers:
         for path in self._directory.glob("*.busy"):
             if time.time() - path.stat().st_mtime < _BUSY_EXPIRY_S:
                 self._wanted.add(path.stem)
+
+    def list_starting(self) -> set[str]:
+        """Return the targets whose workers start on demand, or have just started and may not have reported yet."""
+        cutoff_s = time.monotonic() - _CHECK_TIMEOUT_S
+        return self.names - {name for name, one in self._running.items() if one.has_failed or one.started_s < cutoff_s}
 
     async def is_stopping_jobs(self) -> bool:
         """Return whether a target may have jobs of finished runs. Its worker stops them once it has connected."""
@@ -235,6 +260,7 @@ class TargetWorkers:
                 try:
                     await self._run_workers(name, target)
                 except Exception as error:  # noqa: BLE001 - a plug-in can raise anything
+                    target.has_failed = True
                     log.warning("the workers of a target have failed", target=name, error=describe_error(error))
                 raise_if_cancelled()
                 await asyncio.sleep(_RESTART_DELAY_S)
@@ -322,7 +348,5 @@ async def _check_target(settings: Settings) -> dict[str, Any]:
     for finding in findings:
         if finding.status is DoctorCheckStatus.FAULT:
             raise InvalidSettingsError(f"{prefix}: {finding.message.rstrip('.')}; {finding.remedy}")
-    # The name omits this host's, because a laptop's name changes, and a cluster has several login nodes.
-    worker = f"job-{get_target_name(settings)[:40]}-{_get_project_id(settings)}"
     slots = settings.slots if "slots" in settings.model_fields_set else provider.default_slots
-    return {"target": provider.settings.target, "slots": slots, "worker": worker}
+    return {"target": provider.settings.target, "slots": slots, "worker": _get_worker_name(settings)}

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import cache, cached_property
 
@@ -17,6 +17,7 @@ from warrener.api.base import MAX_PAGE_SIZE
 from warrener.core.field_types import MAX_DURATION_S
 from warrener.core.ids import TaskRef, WorkerName
 from warrener.core.site_location import SiteLocation
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
 from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
@@ -117,9 +118,12 @@ class PlacementExplainer:
         policy: SchedulingPolicy,
         now: datetime,
         demands: Sequence[tuple[SchedulerDemand, datetime]] = (),
+        *,
+        starting_targets: Collection[str] = (),
     ) -> None:
         """Create an explainer. `demands` are the latest reports of the schedulers, each with its time of arrival."""
         self.tx, self.policy, self.now, self._demands = tx, policy, now, demands
+        self._starting_targets = starting_targets
         self.list_nodes = cache(self._list_nodes)
         self.describe_candidates = cache(self._describe_candidates)
         self.get_mean_durations_s = cache(self._load_mean_durations_s)
@@ -175,11 +179,24 @@ class PlacementExplainer:
     def _disconnected_workers(self) -> Sequence[WorkerView]:
         return [worker for worker in self.workers if worker.state == "disconnected"]
 
+    def is_worker_starting(self, task: TaskRow) -> bool:
+        """Return whether a ready task waits for a worker that this server is starting."""
+        return (
+            task.state is TaskState.READY
+            and task.kind in (TaskKind.JOB, TaskKind.ENV)
+            and task.task_queue.partition(".")[2] in self._starting_targets
+            and not any(
+                worker.state == "up" or worker.suspension
+                for worker in self.workers
+                if task.task_queue in worker.task_queues
+            )
+        )
+
     def is_stuck(self, task: TaskRow, run: RunRow) -> bool:
         """Return whether a task's target is unreachable, or the task is ready but no running worker could take it."""
         if self.find_disconnected_worker(task) is not None:
             return True
-        if task.state is not TaskState.READY:
+        if task.state is not TaskState.READY or self.is_worker_starting(task):
             return False
         up = [node for node in self.list_nodes(task.task_queue) if self.is_up(node)]
         return not up or bool(

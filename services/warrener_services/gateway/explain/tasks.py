@@ -12,9 +12,10 @@ from datetime import datetime, timedelta
 
 from warrener.api.admin import LimitView, WorkerView
 from warrener.api.tasks import TaskExplanationView, TaskPage, TaskView
+from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import SERVICE_BY_KIND, SITE_BOUND_KINDS, TaskKind
+from warrener.core.task_kinds import SERVICE_BY_KIND, SITE_BOUND_KINDS, TaskKind, is_environment_task
 from warrener.core.task_queues import ACCOUNT_SEPARATOR, SITE_BOUND_QUEUES, get_queue_target
 from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState
 from warrener.db.rows.runs import RunRow
@@ -279,7 +280,8 @@ def _explain_first_failure(run: RunRow, tasks: Iterable[TaskRow]) -> str:
     if not causes:
         return f"see `warrener status {run.id}` for the cause"
     first = min(causes, key=lambda task: (task.finished_at or NEVER, task.n))
-    command = f"warrener logs {shlex.quote(f'{run.id}/{first.name}')}"
+    verb = "status" if first.cause == FailureCause.REJECTED else "logs"
+    command = f"warrener {verb} {shlex.quote(f'{run.id}/{first.name}')}"
     return f"task {first.name} failed first{_format_reason(first)}; see `{command}`"
 
 
@@ -559,6 +561,7 @@ def _format_ready_since(task: TaskRow, now: datetime) -> str:
 
 def _format_start_deadline(task: TaskRow, now: datetime) -> str:
     has_grace = task.policy.start_timeout_s is not None and not task.attempt
+    has_grace &= not is_environment_task(task.name)  # Its timer also serves its jobs.
     return f" (it expires at {format_time(task.due_at, now)})" if has_grace and task.due_at else ""
 
 
@@ -621,6 +624,8 @@ def _format_timeout(task: TaskRow, attempts: Sequence[EndedAttemptRow]) -> str:
 
 def _explain_target_outage(explainer: PlacementExplainer, task: TaskRow) -> Explanation | None:
     if task.fault is not None or (worker := explainer.find_disconnected_worker(task)) is None:
+        if task.fault is None and explainer.is_worker_starting(task):
+            return Explanation("Its worker is starting", "It is ready, and the worker for its target is starting.")
         return None
     outlook = {
         TaskState.READY: "The task starts when the worker has reconnected",

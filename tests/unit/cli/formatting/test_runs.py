@@ -130,3 +130,8 @@ def test_small_frame_is_shown_as_table(capsys: pytest.CaptureFixture[str]) -> No
     frame = pytest.importorskip("pandas").DataFrame({"cat": ["fruit", "veg"], "revenue": [130.0, 24.0]})
     print_task(TaskDetailView(**TASK.model_dump(), run=RUN.id, output=Encoder(ConstantStore()).encode(frame)))
     assert capsys.readouterr().out.endswith("output\n       cat  revenue\n  0  fruit    130.0\n  1    veg     24.0\n")
+
+
+def test_no_log_is_suggested_for_rejected_job(capsys: pytest.CaptureFixture[str]) -> None:
+    print_run(RUN.model_copy(update={"tasks": [TASK.model_copy(update={"cause": "rejected"})]}))
+    assert "Show details: warrener status" in capsys.readouterr().out
