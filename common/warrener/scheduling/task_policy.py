@@ -101,6 +101,8 @@ class TaskPolicy(BaseModel):
     """The maximum run time of one attempt."""
     lease_s: float | None = None
     """The maximum time that an attempt may go without a heartbeat."""
+    job_requires: tuple[tuple[str, ...], ...] = ()
+    """For a generated env task, the distinct `requires` of the jobs that must run at the site that it chooses."""
     start_timeout_s: Seconds | None = None
     """The start timeout, counted from `start_timeout_from`. The task expires if it has not started by then."""
     start_timeout_from: StartTimeoutBase = "ready"

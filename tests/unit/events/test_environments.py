@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from tests.support.cache_harness import CacheHarness
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import FakeWorker, call, make_job_worker
 from warrener.core.task_kinds import TaskKind
 from warrener.messages.dispatches import Dispatch
+from warrener.messages.heartbeats import HostAttributes
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.joins import JoinMode
 
@@ -255,3 +261,101 @@ def test_environment_is_rebuilt_for_a_job_whose_memory_has_grown(harness: Events
     finish(harness, "job", cause="oom")
     assert finish(harness, "job", cause="env")
     assert finish_all(harness) == ["a"]
+
+
+UNNEEDED = [
+    ({"needs": ["first"]}, {"cause": "error"}, "failed"),
+    ({"needs": ["first"], "for_each": [0]}, {"cause": "error"}, "failed"),
+    ({"needs": [{"task": "first", "on": "failed"}]}, {}, "succeeded"),
+    ({"needs": ["first"], "when": "tasks.first.output"}, {"output": False}, "succeeded"),
+]
+
+
+@pytest.mark.parametrize("build", ["ready", "dispatched", "running"])
+@pytest.mark.parametrize(("fields", "report", "state"), UNNEEDED)
+def test_run_does_not_wait_for_a_build_that_no_job_needs(
+    events_harness: EventsHarness, build: str, fields: dict[str, Any], report: dict[str, Any], state: str
+) -> None:
+    harness, builder = events_harness, FakeWorker("builder", TaskKind.ENV)
+    harness.add_workers(make_job_worker("jobs"), *[builder] * (build != "ready"))
+    run = harness.start_run({"first": call(), "a": JOB | fields, "off": JOB | {"when": False}})
+    grants = [harness.grant(builder, one) for one in list_active(harness, "env") if build == "running"]
+    finish(harness, "call", **report)
+    assert (harness.get_run(run).state, len(builder.stops)) == (state, len(grants))
+    harness.add_workers(builder)
+    harness.send_command(run, "rerun", tasks=["first"])
+    finish(harness, "call", **({"output": True} if report else {"cause": "error"}))
+    assert len(finish_all(harness)) == 1
+
+
+def test_build_continues_for_a_remaining_job_and_restarts_for_a_generated_one(harness: EventsHarness) -> None:
+    tasks = {"bad": call(), "a": JOB | {"needs": ["bad"]}, "b": JOB, "c": JOB | {"needs": ["bad"], "pip": []}}
+    harness.start_run(tasks | {"more": call(generates_tasks=True)})
+    finish(harness, "call", "bad", cause="error")
+    assert len(list_active(harness, "env")) == 1
+    finish(harness, "call", output={"tasks": {"new": JOB | {"pip": []}}})
+    assert len(finish_all(harness)) == 2
+
+
+def test_start_timeout_limits_the_wait_for_a_build_that_does_not_start(events_harness: EventsHarness) -> None:
+    harness, job = events_harness, JOB | {"start_timeout": "10s"}
+    run = harness.start_run({"a": job, "first": call(), "b": job | {"needs": ["first"]}})
+    for name in "ab":
+        harness.advance_and_settle(seconds=8)
+        assert harness.get_states(run)[name] == "waiting"
+        harness.crash()
+        for _ in range(8):
+            harness.advance_and_settle(seconds=1)
+        assert harness.get_states(run)[name] == "expired"
+        finish(harness, "call")
+    assert harness.get_run(run).state == "failed"
+
+
+@pytest.mark.parametrize("site", ["east", "west"])
+@pytest.mark.parametrize("requires", ["site == '{}'", "rack == '{}'"])
+@pytest.mark.parametrize("has_software", [True, False])
+def test_build_pins_its_run_where_the_jobs_can_run(
+    events_harness: EventsHarness, monkeypatch: pytest.MonkeyPatch, site: str, requires: str, *, has_software: bool
+) -> None:
+    harness = events_harness
+    for name in ("east", "west"):
+        for kind, labels in ((TaskKind.JOB, {"rack": name}), (TaskKind.ENV, {})):
+            worker, host = FakeWorker(f"{kind}-{name}", kind, site=name), HostAttributes(cores=8, labels=labels)
+            monkeypatch.setattr(worker, "heartbeat", partial(worker.heartbeat, attributes=host, digest=host.digest))
+            harness.add_workers(worker)
+    job = JOB | {"requires": requires.format(site), "pip": has_software and JOB["pip"], "needs": ["a"]}
+    run = harness.start_run({"a": JOB, "b": job})
+    (build,) = list_active(harness, "env")
+    assert harness.get_task(run, build.n).worker == f"env-{site}"
+
+
+@pytest.fixture
+def own_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CacheHarness:
+    """Return a single user's server that has two sets of batch options for Slurm, and is starting workers for `hpc`."""
+    server: Any = SimpleNamespace(
+        targets={"slurm", "slurm-0123abcd", "hpc"}, default_target=None, list_starting_targets=lambda: ["hpc"]
+    )
+    harness = CacheHarness(tmp_path)
+    gateway = replace(harness.gateway, local_server=server)
+    monkeypatch.setattr(CacheHarness, "gateway", gateway)
+    return harness
+
+
+@pytest.mark.parametrize(("target", "is_starting"), [("hpc", True), ("slurm", False)])
+def test_user_is_not_told_to_start_a_starting_worker(
+    own_server: CacheHarness, target: str, *, is_starting: bool
+) -> None:
+    run = own_server.start_run({"a": {"argv": ["true"], "target": target}})
+    view = own_server.client.explain_task(run, "a")
+    assert ("warrener serve" in view.explanation, view.is_stuck) == (not is_starting, not is_starting)
+
+
+def test_dry_run_finds_the_environment_after_a_change_of_batch_options(own_server: CacheHarness) -> None:
+    harness, tasks = own_server, {"a": JOB | {"cache": True}}
+    builder = FakeWorker("builder", TaskKind.ENV)
+    builder.apps = ["slurm"]
+    harness.add_workers(builder)
+    harness.client.submit({"workflow": "w", "tasks": tasks}, owner="me", target="slurm")
+    assert finish(harness, "env", output=BUILT)
+    same, changed, other = (harness.dry_run(tasks, target=name)["a"] for name in ("slurm", "slurm-0123abcd", "hpc"))
+    assert same == changed != other

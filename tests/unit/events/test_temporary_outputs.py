@@ -21,6 +21,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.messages.dispatches import Dispatch
+from warrener.messages.reports import AttemptOutcome
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.planning.run_admission import build_definition_row
@@ -348,3 +349,23 @@ def test_random_pipelines_and_edits_give_the_results_of_a_fresh_run(index: int, 
         assert_fresh(harness, tasks)
     assert harness.begin(tasks).complete(rng) == []
     assert_fresh(harness, tasks)
+
+
+def test_recreating_job_rebuilds_a_purged_environment(harness: Pipelines, monkeypatch: pytest.MonkeyPatch) -> None:
+    harness.add_workers(builder := FakeWorker("builder", TaskKind.ENV))
+    paths, execute = iter(["/first", "/purged", "/rebuilt"]), harness.execute
+
+    def execute_or_build(attempts: list[Dispatch]) -> None:
+        (attempt,), worker = attempts, harness.job_worker
+        if attempt.task_kind == "env":
+            output = {"path": next(paths), "digest": "d"}
+            harness.deliver(builder.report(harness.grant(builder, attempt), AttemptOutcome.SUCCEEDED, output=output))
+        elif "argv" in attempt.body and attempt.body.get("environment", {}).get("path") == "/purged":
+            harness.deliver(worker.report(harness.grant(worker, attempt), AttemptOutcome.FAILED, cause="env"))
+        else:
+            execute(attempts)
+
+    monkeypatch.setattr(harness, "execute", execute_or_build)
+    harness.begin({"make": step(["data/A"], "t", temporary=True, pip=["six"]), "use": step(["t"], "out")}).complete()
+    assert harness.rerun("use").complete() == ["make", "use"]
+    assert (harness.state, [*paths]) == ("succeeded", [])

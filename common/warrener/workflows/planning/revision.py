@@ -299,6 +299,7 @@ _RESULT_NEUTRAL_FIELDS = {
     "spread",
     "together",
     "start_timeout_from",
+    "job_requires",
     "deadline_at",
 }
 _MAP_LIMIT_FIELDS = ("max_parallel", "tolerate", "on_failure")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import json
 import re
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -21,11 +22,13 @@ from warrener.core.validation_messages import JsonPath, ValidationProblem
 from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
+from warrener.workflows.spec.placement import MAX_PLACEMENT_RULES
 from warrener.workflows.spec.software import SOFTWARE_FIELDS, lacks_python, merge_software
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression, compile_template, iter_strings
 from warrener.workflows.templates.filters import TemplateError
+from warrener.workflows.templates.requirement_expressions import parse_requirement
 
 _MAX_CONDITIONS = 5
 _OLD_PYTHON_PATTERN = re.compile(r'(?:"python": "|[":]python[ =]+|/python-)(?:2|3\.[0-8])(?!\d)')
@@ -71,7 +74,11 @@ def add_environment_tasks(
             problems.extend(invalid)
             request.clear()  # Otherwise its templates would be reported again, for using unknown names.
     end = len(result) - bool(result and result[-1].name == PUBLISH_TASK_NAME)  # That task must remain the last one.
-    result[end:end] = [_build_task(name, *entry) for name, entry in requests.items()]
+    requires = defaultdict[str, set[tuple[str, ...]]](set)
+    for task in tasks:
+        if task.policy.requires and not task.scheduling_key.site:
+            requires[task.scheduling_key.task_queue].add(task.policy.requires)
+    result[end:end] = [_build_task(name, *entry, requires) for name, entry in requests.items()]
     return tuple(result)
 
 
@@ -126,10 +133,21 @@ def _varies_within_run(text: str, *, is_expression: bool) -> bool:
     return is_expression
 
 
-def _build_task(name: str, request: dict[str, Json], path: JsonPath, jobs: Sequence[TaskSpec]) -> TaskSpec:
+def _build_task(
+    name: str,
+    request: dict[str, Json],
+    path: JsonPath,
+    jobs: Sequence[TaskSpec],
+    requires: Mapping[str, set[tuple[str, ...]]],
+) -> TaskSpec:
+    """Return the env task of some jobs. `requires` has the requirements of all jobs without a site, by task queue."""
     first = max(jobs, key=lambda job: job.priority)
     retry = max((job.policy.retry for job in jobs), key=lambda retry: retry.count)
+    common = set(first.policy.requires).intersection(*(job.policy.requires for job in jobs))
     policy = TaskPolicy(
+        # The site is the only attribute that an env worker is sure to share with the job workers.
+        requires=tuple(text for text in sorted(common) if parse_requirement(text).names == {"site"}),
+        job_requires=tuple(sorted(requires.get(first.scheduling_key.task_queue, ()))[:MAX_PLACEMENT_RULES]),
         allow_failure=True,
         retry=RetryPolicy().model_copy(update={"count": retry.count, "delay": retry.delay}),
         **{

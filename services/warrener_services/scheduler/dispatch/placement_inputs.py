@@ -11,6 +11,7 @@ from typing import Any
 
 from warrener.core.ids import TaskRef
 from warrener.core.site_location import SiteLocation
+from warrener.core.task_queues import get_job_queue
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import get_worker_resources
@@ -24,7 +25,9 @@ from warrener.scheduling.placement.costs import (
 )
 from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.task_policy import PlacementAffinity
+from warrener.workflows.templates.requirement_expressions import parse_requirement
 from warrener.workflows.worker_matching import build_candidate, build_dedication_selectors
+from warrener_services.scheduler.lifecycle.site_pinning import get_required_location
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick
@@ -53,7 +56,7 @@ def get_dedication_keys(state: SchedulerState, row: TaskRow) -> frozenset[str]:
 
 
 def iter_affinity_costs(tick: Tick, row: TaskRow) -> Iterator[AffinityCost]:
-    """Yield the placement costs that depend on where other tasks run: crash isolation, `spread` and `together`."""
+    """Yield the placement costs that depend on where other tasks run, such as those of `spread` and `together`."""
     policy = row.policy
     if tick.state.crashes.is_suspect(row.ref):
         yield AffinityCost("host", tuple((host, None) for host in sorted(_list_suspect_hosts(tick.state))))
@@ -68,6 +71,24 @@ def iter_affinity_costs(tick: Tick, row: TaskRow) -> Iterator[AffinityCost]:
         )
     if (together := policy.together) is not None and (anchor := _find_affinity_anchor(tick, row, together)) is not None:
         yield AffinityCost(together.by, ((anchor, 0),), None if together.required else together.weight * 1000)
+    if policy.job_requires and get_required_location(tick, row) is None:
+        yield AffinityCost("site", tuple((site, 0) for site in _list_build_sites(tick, row)), None)
+
+
+def _list_build_sites(tick: Tick, row: TaskRow) -> list[str]:
+    """Return those of an env task's possible sites whose job workers meet the most of its run's `requires`."""
+    fleet, job_queue = tick.state.fleet, get_job_queue(row.task_queue.partition(".")[2] or None)
+    builders, workers = (
+        [worker for worker in fleet.list_available(queue, tick.now) if fleet.is_alive(worker.name, tick.now)]
+        for queue in (row.task_queue, job_queue)
+    )
+    met = Counter[str]()
+    for texts in row.policy.job_requires:
+        rules = [*map(parse_requirement, texts)]
+        met.update({worker.site for worker in workers if all(rule.matches(worker.attributes) for rule in rules)})
+    sites = {worker.site for worker in builders if explain_worker_mismatch(worker, row) is None}
+    most = max((met[site] for site in sites), default=0)
+    return sorted(site for site in sites if met[site] == most)
 
 
 def _list_suspect_hosts(state: SchedulerState) -> set[str]:

@@ -23,17 +23,20 @@ from warrener_services.scheduler.handlers.reports import fail_attempt
 from warrener_services.scheduler.handlers.worker_failures import is_holder_dead, record_silence, record_worker_crash
 from warrener_services.scheduler.lifecycle.attempt_specs import check_next_spec
 from warrener_services.scheduler.lifecycle.child_runs import on_parent_due
+from warrener_services.scheduler.lifecycle.environments import is_builder
 from warrener_services.scheduler.lifecycle.requeue import requeue
 from warrener_services.scheduler.lifecycle.site_pinning import check_site_conflict
 from warrener_services.scheduler.lifecycle.start_timeout import (
     cap_to_start_deadline,
     expire_if_late,
     get_start_deadline,
+    limit_wait_for_build,
 )
-from warrener_services.scheduler.lifecycle.successors import approve_task, start_task
-from warrener_services.scheduler.tick.tick import Tick
+from warrener_services.scheduler.lifecycle.successors import approve_task, review_build, start_task
+from warrener_services.scheduler.tick.tick import BUILD_REVIEW_DELAY, Tick
 
 _HELD_MESSAGES = {"hold": "the task is held because of `on_lost: hold`", "retry": "its job continues on its target"}
+_MAX_BUILD_REVIEW_DELAY = timedelta(seconds=30)
 _RECHECK_DELAY = timedelta(seconds=5)
 _RECALL_AFTER = timedelta(seconds=2)
 """The time within which a worker claims a dispatch if it has capacity for it."""
@@ -90,6 +93,19 @@ def _handle_due_ready(tick: Tick, row: TaskRow) -> None:
         tick.transition(row, TaskTransition.FAIL, cause=FailureCause.REJECTED, message=fault)
         return
     _enforce_start_timeout(tick, row)
+    if row.state is TaskState.READY and is_builder(row):
+        _handle_unstarted_build(tick, row)
+
+
+def _handle_unstarted_build(tick: Tick, builder: TaskRow) -> None:
+    """Check the jobs of an env task that no worker has taken. They have no timers while they wait for it."""
+    jobs = review_build(tick, builder)
+    if builder.state is TaskState.READY:
+        deadlines = [limit_wait_for_build(tick, job, builder) for job in jobs]
+        delay = min((tick.now - (builder.ready_at or tick.now)) / 2, _MAX_BUILD_REVIEW_DELAY)
+        due_at = min([tick.now + delay, *filter(None, [builder.due_at, *deadlines])])
+        builder.due_at = max(due_at, tick.now + BUILD_REVIEW_DELAY)
+        tick.state.schedule_poll(builder.due_at)
 
 
 def expire_overdue(tick: Tick) -> bool:

@@ -1,7 +1,8 @@
 """Connects jobs to the generated tasks that build their environments. See `workflows.spec.environment_tasks`.
 
 An edge makes most jobs wait for their env task. It cannot hold back a job with `join: any`, or a map item that is
-retried, so every job also checks that task just before it starts.
+retried, so every job also checks that task just before it starts. The edge does not hold back a job that will not
+run, and the task is skipped once all of its jobs have ended (`successors.review_build`).
 
 An environment can disappear during a run, for example in a scratch purge. The job that notices gets another attempt,
 and a helper task installs the same packages again. The env task stays succeeded, because queued jobs read its output.
@@ -17,11 +18,12 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import GENERATED_TASK_PREFIX, RECREATE_SUFFIX, TaskKind, is_environment_task
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
+from warrener.core.task_states import FINAL_TASK_STATES, LEASED_STATES, SkipReason, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.attempt_specs import count_memory_retries
 from warrener_services.scheduler.lifecycle.helper_tasks import add_helper
+from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 
 _RECHECK_DELAY = timedelta(seconds=1)
@@ -40,7 +42,37 @@ def _get_environment_number(row: TaskRow) -> int | None:
 
 def load_environment_task(tick: Tick, row: TaskRow) -> TaskRow | None:
     """Return the task that builds a job's environment, if it has one."""
+    if row.kind == TaskKind.JOB and TaskFlag.TEMPORARY_HELPER in row.flags:
+        row = _load_task(tick, row, row.parent) or row
     return _load_task(tick, row, _get_environment_number(row))
+
+
+def list_unfinished_builders(tick: Tick, rows: Iterable[TaskRow]) -> list[TaskRow]:
+    """Return the unfinished env tasks on which these tasks have an edge."""
+    jobs = {
+        (row.run, _get_environment_number(row)): row
+        for row in rows
+        if row.kind == TaskKind.JOB and row.parent is None and row.templated and find_row_fault(row) is None
+    }
+    builders = (_load_task(tick, row, n) for (_, n), row in jobs.items())
+    return [row for row in builders if row and row.state not in FINAL_TASK_STATES and find_row_fault(row) is None]
+
+
+def skip_build(tick: Tick, builder: TaskRow) -> None:
+    """Skip an env task that no job needs, and stop its attempt.
+
+    The worker need not confirm this, because builds lock their directory, and an interrupted one is never used.
+    """
+    message = "no job needs this environment"
+    if builder.state is TaskState.READY:
+        tick.transition(builder, TaskTransition.HOLD, due_at=None)
+    elif builder.state is TaskState.DISPATCHED or builder.state in LEASED_STATES:
+        if builder.instance_id is not None:
+            tick.outbox.stop(builder, "cancelled")
+        tick.record_attempt(builder, TaskTransition.CONFIRM_CANCEL, FailureCause.CANCELLED, message)
+        tick.schedule_attempt(builder, TaskTransition.REPEAT, tick.now)
+    if builder.state is TaskState.WAITING and not builder.unmet_needs:
+        tick.transition(builder, TaskTransition.SKIP, cause=SkipReason.NEED, message=message)
 
 
 def _load_task(tick: Tick, sibling: TaskRow, n: int | None) -> TaskRow | None:

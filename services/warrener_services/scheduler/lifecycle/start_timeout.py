@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
+from warrener.core.ids import TaskRef
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflows.worker_matching import list_pause_selectors
@@ -46,6 +47,26 @@ def expire_if_late(tick: Tick, row: TaskRow, need: str | None = None) -> bool:
         worker=None,
     )
     return True
+
+
+def limit_wait_for_build(tick: Tick, job: TaskRow, builder: TaskRow) -> datetime | None:
+    """Apply the start timeout of a job that waits only for a ready env task, and return when to check it again."""
+    if job.policy.start_timeout_s is None or job.state is not TaskState.WAITING or job.unmet_needs > 1:
+        return None
+
+    def get_deadline(since: datetime) -> datetime | None:
+        ready_at = since + timedelta(seconds=job.policy.delay_s or 0)
+        return tick.runs.get_start_deadline(job, _get_timeout_origin(tick, job, ready_at))
+
+    since = builder.ready_at or tick.now
+    if (deadline := get_deadline(since)) is not None and deadline <= tick.now:  # Most checks need no query.
+        needs = tick.tx.tasks.load([TaskRef(job.run, n) for n, _ in tick.tx.tasks.list_needs(job.ref)]).values()
+        deadline = get_deadline(max([since, *(tick.tasks.get_current(need).finished_at or since for need in needs)]))
+    if deadline is None or tick.now < deadline:
+        return deadline
+    reason = f"no worker started {builder.name}, which builds its environment, within its start timeout"
+    tick.transition(job, TaskTransition.EXPIRE, cause=None, message=f"{reason} of {job.policy.start_timeout_s:g} s")
+    return None
 
 
 def _has_started(tick: Tick, row: TaskRow) -> bool:

@@ -10,7 +10,14 @@ from typing import Any
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import DeferredWaitType, SkipReason, TaskFlag, TaskState, TaskTransition
+from warrener.core.task_states import (
+    FINAL_TASK_STATES,
+    DeferredWaitType,
+    SkipReason,
+    TaskFlag,
+    TaskState,
+    TaskTransition,
+)
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.joins import (
     CORRUPT_CONDITION,
@@ -33,7 +40,7 @@ from warrener.workflows.planning.unresolved_spec import (
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.child_runs import cancel_child, start_child_run
-from warrener_services.scheduler.lifecycle.environments import check_environment
+from warrener_services.scheduler.lifecycle.environments import check_environment, list_unfinished_builders, skip_build
 from warrener_services.scheduler.lifecycle.maps import (
     advance_maps,
     close_map,
@@ -44,7 +51,11 @@ from warrener_services.scheduler.lifecycle.maps import (
 )
 from warrener_services.scheduler.lifecycle.pausing import release_throttled_tasks
 from warrener_services.scheduler.lifecycle.stale_outputs import mark_ended_task
-from warrener_services.scheduler.lifecycle.temporary_outputs import check_temporary_inputs, update_temporary_outputs
+from warrener_services.scheduler.lifecycle.temporary_outputs import (
+    check_helper_environment,
+    check_temporary_inputs,
+    update_temporary_outputs,
+)
 from warrener_services.scheduler.lifecycle.waits import assign_defer_token, check_awaits, check_cache, is_blocked
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_recovery_alert
@@ -55,6 +66,7 @@ _CLEANUP_RECHECK = timedelta(seconds=1)
 
 def propagate_to_successors(tick: Tick) -> None:
     """Apply the result of each task that finished in this tick to its successors, until no more tasks change."""
+    not_run: list[TaskRow] = []
     while True:
         release_throttled_tasks(tick, start_task)
         advance_maps(tick)
@@ -64,7 +76,12 @@ def propagate_to_successors(tick: Tick) -> None:
         _start_chained_maps(tick)
         frontier = tick.tasks.take_unpropagated()
         if not frontier and not tick.maps.opened:
-            return
+            if not (builders := list_unfinished_builders(tick, not_run)):
+                return
+            for builder in builders:
+                review_build(tick, builder)
+            not_run = []
+        not_run += (row for row in frontier if row.state not in (TaskState.SUCCEEDED, TaskState.CANCELLED))
         for row in frontier:
             _record_task_end(tick, row)
         update_temporary_outputs(tick, frontier)
@@ -82,6 +99,50 @@ def propagate_to_successors(tick: Tick) -> None:
                 continue  # This edge was already applied when the map got its items.
             if row is not loaded or not tick.fail_if_corrupt(row):
                 apply_upstream_result(tick, need, condition, row)
+
+
+def review_build(tick: Tick, builder: TaskRow) -> list[TaskRow]:
+    """Skip an unfinished, generated env task if no job needs it any more, and return its jobs."""
+    if builder.run in tick.state.runs.expansions or not tick.can_add_tasks:
+        return []  # Some of its jobs may not be stored yet.
+    jobs = [tick.tasks.get_current(row) for _, _, row in _iter_successors(tick, {builder.ref: builder})]
+    for job in jobs:
+        if find_row_fault(job) is not None:
+            return []
+        _release_if_unneeded(tick, job)
+        may_be_recreated = job.state is TaskState.SUCCEEDED and job.policy.has_temporary_outputs
+        if job.state not in FINAL_TASK_STATES or may_be_recreated:
+            break
+    else:
+        skip_build(tick, builder)
+    return jobs
+
+
+def _release_if_unneeded(tick: Tick, row: TaskRow) -> None:
+    """Decide the join of a job that waits only for its environment, if the job is not going to run."""
+    if row.unmet_needs != 1 or not row.templated or not is_joining(row):
+        return
+    seen = DependencyVerdict(row.join_verdicts or 0)
+    decision, _ = evaluate_join(row.policy.join, seen, DependencyVerdict.NEUTRAL, 0)
+    if (decision is JoinDecision.RUN and '"when"' not in row.spec) or not list_unfinished_builders(tick, [row]):
+        return
+    if decision is not JoinDecision.RUN or not _is_known_to_run(tick, row):
+        tick.tasks.mark_dirty(row)
+        row.unmet_needs = 0
+        _apply_join_decision(tick, row, decision)
+
+
+def _is_known_to_run(tick: Tick, row: TaskRow) -> bool:
+    """Return whether a task's `when` is true. If it cannot be evaluated now, that is left to `start_task`."""
+    if tick.cost.is_over_budget or not tick.cpu.allows(row):
+        return False
+    with tick.cpu.step(row):
+        try:
+            spec = parse_unresolved_spec(row)
+            results = tick.get_upstream_results(row.run, spec)
+            return evaluate_when(spec, results, eval_budget=tick.cost.new_evaluation_budget())
+        except TaskFailedError:
+            return False
 
 
 def _start_chained_maps(tick: Tick) -> None:
@@ -199,11 +260,17 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: EdgeCondition | 
     row.join_verdicts = int(seen) or None
     if verdict in (DependencyVerdict.VOID, DependencyVerdict.NOT_PRODUCED, DependencyVerdict.BROKEN):
         _record_blocking_reason(row, need, condition, verdict)
+    _apply_join_decision(tick, row, decision)
+    if decision is None:
+        _release_if_unneeded(tick, row)
+    elif row.ref in tick.tasks.overdue:
+        tick.tasks.overdue[row.ref] = row, need.name
+
+
+def _apply_join_decision(tick: Tick, row: TaskRow, decision: JoinDecision | None) -> None:
     if decision is JoinDecision.RUN:
         row.unmet_needs, row.cause, row.message = 0, None, None
         start_task(tick, row)
-        if row.ref in tick.tasks.overdue:
-            tick.tasks.overdue[row.ref] = row, need.name
     elif decision is not None:
         tick.transition(row, TaskTransition.SKIP if decision is JoinDecision.SKIP else TaskTransition.UPSTREAM_FAIL)
 
@@ -295,6 +362,7 @@ def _evaluate_and_start(tick: Tick, row: TaskRow) -> None:
     if (
         check_delay_and_approval(tick, row)
         and (not row.templated or check_cache(tick, row))
+        and check_helper_environment(tick, row)
         and check_temporary_inputs(tick, row)
     ):
         _enqueue_task(tick, row)

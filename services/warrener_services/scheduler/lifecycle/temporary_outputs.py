@@ -38,7 +38,7 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec, resolve_spec
-from warrener_services.scheduler.lifecycle.environments import load_environment_task
+from warrener_services.scheduler.lifecycle.environments import check_environment, load_environment_task
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.helper_tasks import add_helper
 from warrener_services.scheduler.lifecycle.maps import get_map_row
@@ -62,6 +62,17 @@ _RECREATE_POLICY = {
 def is_helper(row: TaskRow) -> bool:
     """Return whether a task only deletes, checks or recreates the temporary outputs or environment of its parent."""
     return TaskFlag.TEMPORARY_HELPER in row.flags and row.parent is not None  # A corrupt row may have any flags.
+
+
+def check_helper_environment(tick: Tick, row: TaskRow) -> bool:
+    """Make a recreating helper wait while its environment is rebuilt, and return whether a task may proceed."""
+    if not row.tries or not is_helper(row) or (builder := load_environment_task(tick, row)) is None:
+        return True
+    if not check_environment(tick, row):
+        return False
+    spec = row.parse_spec() | {"environment": json.loads(builder.output or "null")}  # Its path may have changed.
+    tick.tasks.replace_spec(row, dump_json(spec), templated=False)
+    return True
 
 
 def check_temporary_inputs(tick: Tick, row: TaskRow) -> bool:

@@ -70,7 +70,9 @@ def _build_key_from_policy(
     has_deadline: bool,  # noqa: FBT001 - the arguments form the cache key
 ) -> SchedulingKey:
     """Return the part of a scheduling key that many tasks share. `run="*"` is a placeholder for the task's run."""
-    placement = policy.model_dump_json(include={"requires", "spread", "together"}, exclude_defaults=True)
+    placement = policy.model_dump_json(
+        include={"requires", "job_requires", "spread", "together"}, exclude_defaults=True
+    )
     requirements_digest = "" if placement == "{}" else hashlib.blake2b(placement.encode(), digest_size=8).hexdigest()
     return previous.planned._replace(
         priority=priority,

@@ -17,6 +17,7 @@ from typing import Any
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, WorkerName, get_run_shard
+from warrener.core.task_kinds import TaskKind, is_environment_task
 from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskState, TaskTransition, apply_transition
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
@@ -53,6 +54,8 @@ MAX_CHANGED_TASKS = 5_000
 """A tick that has created or changed this many tasks postpones further work, because all other runs wait for it."""
 MAX_PLANNING_COST = 500_000_000
 """A tick also postpones further work when its planning cost reaches this value, which is about half a second."""
+BUILD_REVIEW_DELAY = timedelta(seconds=1)
+"""How long a generated env task is ready before the jobs that wait for it are checked."""
 _ATTEMPT_FIELDS = dict.fromkeys(
     (
         "worker",
@@ -210,6 +213,9 @@ class Tick:
             self.transition(row, TaskTransition.HOLD, due_at=None)
         elif row.due_at is not None and row.due_at < self.now:
             self.tasks.overdue[row.ref] = row, None
+        elif row.kind == TaskKind.ENV and is_environment_task(row.name):
+            row.due_at = self.now + BUILD_REVIEW_DELAY
+            self.state.schedule_poll(row.due_at)
 
     def _assign_queue_time(self, row: TaskRow) -> datetime:
         arrivals = self.state.attempts.queue_loads[row.task_queue].arrivals
