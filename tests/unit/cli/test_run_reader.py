@@ -17,7 +17,7 @@ METHODS = [method for name, method in inspect.getmembers(RunQueryApi) if not nam
 
 
 def make_example(schema: dict[str, Any], definitions: dict[str, Any]) -> Any:
-    """Return a value in which every field is set. All text looks like a timestamp."""
+    """Return a value in which every field is set. All free text looks like a timestamp."""
     match schema:
         case {"$ref": reference}:
             return make_example(definitions[reference.rpartition("/")[2]], definitions)
@@ -25,6 +25,8 @@ def make_example(schema: dict[str, Any], definitions: dict[str, Any]) -> Any:
             return make_example(first, definitions)
         case {"enum": [first, *_]}:
             return first
+        case {"pattern": _}:
+            return "name"
         case {"properties": fields}:
             return {name: make_example(field, definitions) for name, field in fields.items()}
         case {"items": item} | {"additionalProperties": dict() as item}:
