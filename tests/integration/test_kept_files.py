@@ -30,6 +30,7 @@ from warrener.worker.targets import create_provider
 from warrener_plugins.hpc.remote.run_dir_server import RunDirectoryRpcHandler
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.data_staging.transfers.registry import TransferRegistry
+from warrener_services.job_submission.executor import LOG_POLL_INTERVAL_S, MAX_REMOTE_POLL_INTERVAL_S
 from warrener_services.job_submission.factory import open_executor
 
 MB = 1_000_000
@@ -248,9 +249,59 @@ async def test_job_starts_after_a_purge_of_the_connected_helper(cluster: Cluster
     assert await cluster.run("echo started") == "started"
 
 
-async def test_job_without_inputs_is_warned_of_the_files_that_it_does_not_get(cluster: Cluster) -> None:
-    await cluster.run(f"head -c {MB} /dev/zero > a.txt", outputs=["a.txt"])
-    await cluster.run("echo other > b.csv; ls . *.csv")
-    assert "warning" not in cluster.remote.output["stderr"]
-    await cluster.run("ls *.txt | wc -l")
-    assert "warning: a.txt is not sent to the target" in cluster.remote.output["stderr"]
+async def test_jobs_without_declared_files_share_the_run_directory_across_hosts(cluster: Cluster) -> None:
+    sample = cluster.data / "sample"
+    await cluster.run("echo b > b.txt; mkdir empty d; touch d/x; ln -s b.txt link", is_local=True)
+    await cluster.run(f"cp {sample} a.txt", outputs=["a.txt"])
+    script = "echo *; cp a.txt big; echo c >> link; rm -r d; echo true > d; ln -s /etc out"
+    assert await cluster.run(script) == "a.txt b.txt d empty link"
+    assert "not shared between hosts: out" in cluster.remote.output["stderr"]
+    assert await cluster.run(f"cmp big {sample} && cat b.txt", inputs=["big", "b.txt"]) == "b\nc"
+    assert cluster.proxy.forwarded_bytes < MB
+
+    await cluster.worker.aclose()
+    await cluster.start_worker()
+    with pytest.raises(TaskFailedError):
+        await cluster.run("rm out; chmod +x d; exit 1")
+    await cluster.run(f"./d && cmp big {sample} && rm a.txt && echo new > b.txt", is_local=True)
+    next(cluster.root.glob("runs/**/big")).unlink()  # A purge must not spread.
+    assert await cluster.run("echo * $(cat link)") == "b.txt big d empty link new"
+    await cluster.run("find . -type f -delete")  # Nor must a purge while a job runs.
+    assert await cluster.run("cat b.txt") == "new"
+    await asyncio.gather(*(cluster.run(f"echo {n} >> all") for n in range(6)))
+    assert sorted((cluster.run_dir / "all").read_text().split()) == [*"012345"]
+    with pytest.raises(TaskFailedError, match="all was changed both on"):
+        await cluster.run(f"echo there >> all; echo here >> {cluster.run_dir}/all")
+
+
+async def test_file_that_a_local_job_is_writing_does_not_fail_a_remote_job(cluster: Cluster) -> None:
+    script = "for n in $(seq 30000); do [ -e stop ] && break; echo $n >> log; sleep 0.002; done; test -e stop"
+    async with asyncio.TaskGroup() as group:
+        group.create_task(cluster.run(script, is_local=True))
+        await wait_until((cluster.run_dir / "log").exists)
+        assert await cluster.run("head -n 1 log; touch stop") == "1"
+
+
+async def test_polls_of_a_silent_job_slow_down_until_it_prints(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    timeouts, wait = list[float](), asyncio.wait
+
+    async def record(futures: Any, **options: Any) -> Any:
+        if options.get("timeout") and asyncio.current_task() is job:
+            timeouts.append(options["timeout"])
+            options["timeout"] = 0.01
+        return await wait(futures, **options)
+
+    monkeypatch.setattr(asyncio, "wait", record)
+    script = f"for f in print end; do until [ -e {cluster.data}/$f ]; do sleep 0.1; done; echo $f; done"
+    job = asyncio.create_task(cluster.run(script))
+    try:
+        await wait_until(lambda: MAX_REMOTE_POLL_INTERVAL_S in timeouts)
+        timeouts.clear()
+        (cluster.data / "print").touch()
+        await wait_until(lambda: LOG_POLL_INTERVAL_S in timeouts)
+    finally:
+        (cluster.data / "print").touch()
+        (cluster.data / "end").touch()
+        await job

@@ -18,6 +18,8 @@ _MAX_ENTRIES = 100_000
 _MAX_ARGUMENT_VALUES = 10_000
 _LISTING_EVENTS = frozenset({"os.listdir", "os.scandir"})
 _PATH_EVENTS = frozenset({"open", "sqlite3.connect", "glob.glob", "pathlib.Path.glob", *_LISTING_EVENTS})
+_GLOB_EVENTS = frozenset({"glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob"})
+_MAX_LISTINGS, _MAX_REPORTED_LISTINGS, _MAX_PATTERN_LENGTH = 1_000, 20, 300
 _CODE_SUFFIXES = (".py", ".pyc", ".egg-info", ".dist-info")
 
 
@@ -147,6 +149,68 @@ class ReadWatcher:
             inputs = [*self._inputs, *(os.path.dirname(item) for item in self._inputs if kind == "listing")]
             if os.path.exists(os.path.join(self._roots[0], found)) and not is_declared(found, inputs):
                 yield found
+
+
+class ListingWatcher:
+    """Records the globs and listings of a function on a host that lacks the workflow's directory.
+
+    A missing file raises no error there, so the worker has to compare them with that directory.
+
+    Args:
+        workflow_dir: The workflow's directory on the worker's host.
+        stand_ins: The directories that the function takes for it: its working directory, and that of its code.
+    """
+
+    def __init__(self, workflow_dir: str, stand_ins: Sequence[str]) -> None:
+        self._workflow_dir, self._roots = workflow_dir, [*sorted(stand_ins, key=len, reverse=True), workflow_dir]
+        self._patterns: set[tuple[str, str]] = set()
+        self._is_active = True
+        sys.addaudithook(self._record)
+
+    def _record(self, event: str, args: tuple[Any, ...]) -> None:
+        if not (event in _GLOB_EVENTS or event in _LISTING_EVENTS) or not self._is_active:
+            return
+        with suppress(TypeError, ValueError, OSError):  # The argument may be a file descriptor, for example.
+            path = os.fsdecode(args[0] or ".")
+            if event in _LISTING_EVENTS:
+                caller = sys._getframe(1)  # noqa: SLF001
+                module = str(caller.f_globals.get("__name__"))
+                is_internal = "importlib" in module or module.partition(".")[0] in (
+                    "glob",
+                    "pathlib",
+                    "pkgutil",
+                    "warrener",
+                )
+                if is_internal and caller.f_code.co_name != "iterdir":
+                    return
+                path = os.path.join(path, "*")
+            elif event == "glob.glob/2":
+                path = os.path.join(args[2] or "", path if args[1] else path.replace("**", "*"))
+            else:
+                path = os.path.join(path, "**" if event.endswith("rglob") else "", args[1])
+            for root in self._roots if len(self._patterns) < _MAX_LISTINGS else ():
+                if (name := _get_name(os.path.abspath(path), [root])) is not None:
+                    self._patterns.add((root, name))
+                    break
+
+    def finish(self) -> dict[str, int]:
+        """Stop watching, and return the patterns with the fewest matches, each with their number."""
+        self._is_active = False
+        counts = sorted(
+            (len(list_data_matches(root, name)), f"{root}/{name}" if root == self._workflow_dir else name)
+            for root, name in self._patterns
+            if len(name) <= _MAX_PATTERN_LENGTH and name.isprintable()
+        )
+        return {pattern: count for count, pattern in reversed(counts[:_MAX_REPORTED_LISTINGS])}
+
+
+def list_data_matches(directory: str, pattern: str) -> list[str]:
+    """Return what a recursive glob matches in a directory, except code. A huge result is truncated."""
+    import glob
+    from itertools import islice
+
+    matches = islice(glob.iglob(os.path.join(glob.escape(directory), pattern), recursive=True), _MAX_ENTRIES)
+    return [os.path.relpath(path, directory) for path in matches if not path.endswith((*_CODE_SUFFIXES, "__pycache__"))]
 
 
 def _get_name(path: str, directories: Iterable[str]) -> str | None:

@@ -32,7 +32,7 @@ from typing import Any
 
 from warrener.sdk.conversion import describe_type, find_object, get_field_types
 from warrener.sdk.encoding import TAG, VALUE, VALUES_DIR, SerializationError, get_tag
-from warrener.sdk.file_access import ReadWatcher, is_declared, list_file_versions, list_written_files
+from warrener.sdk.file_access import ListingWatcher, ReadWatcher, is_declared, list_file_versions, list_written_files
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.sdk.storage import ValueStore, list_tree
 
@@ -99,10 +99,13 @@ class _Call:
         self._returned: list[str] = []
         self._watcher = ReadWatcher(*request["watch"]) if request.get("watch") else None
         self._undeclared: dict[str, list[str]] = {}
+        self._listed: dict[str, int] = {}
 
     def run(self) -> Any:
         """Call the function, and return its encoded result."""
         self._prepare_imports()
+        absent_dir = self._request.get("absent_dir")
+        stand_ins = [self._directory, self._code, os.path.realpath(self._code)] if absent_dir else []
         function = self._load_function()
         plain = getattr(function, "function", function)
         while hasattr(plain, "__wrapped__"):
@@ -117,6 +120,8 @@ class _Call:
         if code is not None and "logging" in code.co_names:
             importlib.import_module("logging")
         _configure_logging()
+        # Globs at import time are not watched, because they usually serve to build the workflow.
+        listings = ListingWatcher(absent_dir, stand_ins) if absent_dir else None
         result = _call(function, code, kwargs)
         del kwargs
         if hasattr(type(result), "__await__"):
@@ -125,6 +130,8 @@ class _Call:
             result = asyncio.run(_await(result))
         if self._watcher is not None:
             self._undeclared["read"], self._undeclared["missed"] = self._watcher.finish()
+        if listings is not None:
+            self._listed = listings.finish()
         limit = INLINE_ITEM_BYTES if self._request.get("is_item") else INLINE_BYTES
         try:
             return Encoder(self._store, capture_path=self._capture_path).encode(result, limit, name="result")
@@ -142,11 +149,12 @@ class _Call:
             if self._request.get("watch"):  # The worker must get those that the workflow's directory also has.
                 written.sort(key=lambda name: not os.path.exists(os.path.join(self._request["watch"][0], name)))
             self._undeclared["written"] = written
-        found = {
+        found: dict[str, Any] = {
             kind: [len(names), [_shorten(name, _MAX_PATH_LENGTH) for name in names[:_MAX_REPORTED_PATHS]]]
             for kind, names in self._undeclared.items()
             if names
         }
+        found |= {"listed": self._listed} if self._listed else {}
         return {"undeclared": found} if found else {}
 
     def describe_error(self, error: BaseException) -> str:

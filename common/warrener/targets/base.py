@@ -521,6 +521,7 @@ class FileKeepingTarget(TargetFileStore, Protocol):
 
         Args:
             query: The fields of `AbsoluteInputs`, `roots` as in `match_paths`, and the `host` to name in errors.
+                With `are_copies`, a new entry in a watched directory also counts as a change.
             digest: `sha256` to hash the files, or `fast` to use their size and modification time instead.
             watch: The directory of an attempt whose `list_changed_inputs` should cover these files.
 
@@ -531,6 +532,20 @@ class FileKeepingTarget(TargetFileStore, Protocol):
 
     async def list_changed_inputs(self, directory: PurePath) -> Sequence[str]:
         """Return the names of an attempt's shared or watched inputs that have changed since they were staged."""
+        ...
+
+    async def list_run_files(self, run_dir: PurePath) -> dict[str, str]:
+        """Call `warrener.fs.shared_files.list_remote_versions` on the target."""
+        ...
+
+    async def copy_run_files(self, directory: PurePath, run_dir: PurePath, names: Sequence[str]) -> dict[str, str]:
+        """Call `warrener.fs.shared_files.copy_out` on the target."""
+        ...
+
+    async def update_run_files(
+        self, directory: PurePath, run_dir: PurePath, changes: Mapping[str, str]
+    ) -> dict[str, str]:
+        """Call `warrener.fs.shared_files.apply_changes` on the target."""
         ...
 
     async def match_paths(self, pattern: str, roots: Sequence[str] | None) -> list[str]:

@@ -69,7 +69,7 @@ async def list_remote_glob_items(
     if not spec.pattern.startswith("/") or (store := await run_in_thread(find_store, site, spec.task_queue)) is None:
         return None
     pattern = normalize_path(to_star_pattern(spec.pattern))
-    paths = await store.ask("match", report_wait, is_patient=is_patient, pattern=pattern)
+    paths = await store.ask("match", report_wait, is_patient=is_patient, pattern=pattern, directory=spec.directory)
     return _build_items(spec, paths, f"on {store.host}")
 
 

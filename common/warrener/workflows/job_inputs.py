@@ -13,7 +13,6 @@ This module also runs at the other site of a cross-site job, where it can import
 
 from __future__ import annotations
 
-import glob
 import os
 import re
 import stat
@@ -90,6 +89,8 @@ class AbsoluteInputs(NamedTuple):
 
     declared: list[str]
     named: list[str]
+    directory: str | None = None
+    """The workflow's directory."""
 
 
 def resolve_inputs(
@@ -135,10 +136,7 @@ def resolve_absolute_inputs(names: AbsoluteInputs, access: LocalAccess, host: st
     for name in (*names.declared, *(name for name in names.named if _is_readable_file(name, access))):
         access.resolve(name.partition("*")[0])  # Do not reveal whether a forbidden file exists.
         if not (matches := match_source_paths(Path("/"), name)):
-            hint = (
-                suggest_path(Path("/"), name)
-                or "; to have a file sent there, give its path in the workflow's directory"
-            )
+            hint = suggest_path(Path("/"), name)
             raise TaskFailedError(FailureCause.ERROR, f"the job's input {name} does not exist on {host}{hint}")
         for match in matches:
             _walk_source(match, access.resolve(match), (), inputs, access)
@@ -175,17 +173,6 @@ def list_job_words(spec: JobSpec) -> list[CommandWord]:
     commands = [command.argv for command in (spec, spec.before, spec.after) if command is not None]
     words = [word for argv in commands for word in list_command_words(argv, spec.env)]
     return [*words, *list_argument_words((*spec.args, *spec.env.values()))]
-
-
-def find_named_run_file(spec: JobSpec, run_dir: Path) -> str | None:
-    """Return a file that another task has put into the run directory and that a job's command appears to read."""
-    for name in dict.fromkeys(normalize_path(word.text) for word in list_job_words(spec) if word.use == "read"):
-        if name.strip(".") and not name.startswith("/") and ".." not in name.split("/"):
-            with suppress(OSError, ValueError):
-                for found in glob.iglob(name, root_dir=run_dir):  # noqa: PTH207 - it must find dangling links
-                    if not is_source_copy(run_dir, found):
-                        return found
-    return None
 
 
 def list_written_paths(words: Iterable[CommandWord]) -> set[str]:

@@ -296,7 +296,9 @@ class CacheProber:
             return None
         names = await run_in_thread(self._files.list_absolute_inputs, spec, run_dir, code_files)
         digest = "fast" if request.is_fast else "sha256"
-        found = await store.ask("inspect", is_patient=False, inputs=names, digest=digest) if any(names) else []
+        if not names.declared and not names.named:
+            return []
+        found = await store.ask("inspect", is_patient=False, inputs=names, digest=digest)
         return [(JobFile(*file), status) for file, status in found]
 
     def _list_items(self, spec: GlobListingSpec, records: Sequence[OutputRecord]) -> CacheProbeResponse:

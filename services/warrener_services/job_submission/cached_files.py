@@ -130,7 +130,7 @@ class CachedFileStore:
 
     def list_absolute_inputs(self, spec: JobSpec, run_dir: Path, code_files: Collection[str]) -> AbsoluteInputs:
         """Return the paths that a remote job's host must examine for `hash_inputs`. Raises `OSError`."""
-        absolute = AbsoluteInputs([], [])
+        absolute = AbsoluteInputs([], [], spec.directory)
         resolve_inputs(spec, run_dir, self._access, code_files, missing_ok=True, absolute=absolute)
         return absolute
 

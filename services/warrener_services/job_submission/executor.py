@@ -49,8 +49,14 @@ from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.command_words import list_stderr_targets
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.cache_attempts import CacheProber, ResultCacheFileHandler
+from warrener_services.job_submission.external_inputs import ExternalInputSender
 from warrener_services.job_submission.file_stager import JobFileStager
-from warrener_services.job_submission.functions import FunctionJobs, get_source_spec, get_staging_spec
+from warrener_services.job_submission.functions import (
+    FunctionJobs,
+    get_source_spec,
+    get_staging_spec,
+    list_returned_files,
+)
 from warrener_services.job_submission.job_builder import build_job, extract_setup_error
 from warrener_services.job_submission.logs import FullLogStore, JobLogFollower
 from warrener_services.job_submission.outcome import (
@@ -64,6 +70,7 @@ from warrener_services.job_submission.outcome import (
 from warrener_services.job_submission.poller import JobStatusPoller
 from warrener_services.job_submission.progress import JobProgressTracker, get_run_time_s, report_job, report_wait
 from warrener_services.job_submission.redaction import SecretRedactor
+from warrener_services.job_submission.run_dir_sync import RunDirectorySync
 from warrener_services.job_submission.undeclared_files import WrittenFiles, format_names
 
 log = structlog.get_logger(__name__)
@@ -71,6 +78,9 @@ log = structlog.get_logger(__name__)
 T = TypeVar("T")
 LOG_POLL_INTERVAL_S = 0.2
 """How often a running job's output is polled for its live log."""
+MAX_REMOTE_POLL_INTERVAL_S = 15.0
+"""The polls of a remote job slow down to this interval while it reports neither output nor progress."""
+_REMOTE_POLL_BACKOFF = 1.25
 FULL_RATE_JOB_COUNT = 66
 """Above this number of running jobs, each one is polled less often, so that the total cost stays constant."""
 MAX_CONCURRENT_STARTS = 1000
@@ -134,6 +144,9 @@ class JobExecutor:
         self._worker, self._cache_attempts = worker, ResultCacheFileHandler(site, self._stager, self._base_env)
         self._cache_prober = CacheProber(site, self._stager.access, self._stager.code_fetcher, self._base_env)
         self._functions = FunctionJobs(self._stager, site, remote_python)
+        keeper = self._stager.keeper
+        self._external = ExternalInputSender(self._stager, keeper) if keeper else None
+        self._sync = RunDirectorySync(self._stager, keeper, remote_site) if keeper and remote_site else None
         self._handles: dict[AttemptRef, JobHandle] = {}
         self._lost: dict[AttemptRef, JobLost] = {}
         """The batch jobs that were lost while no worker monitored them."""
@@ -158,14 +171,28 @@ class JobExecutor:
                 await _await_uninterrupted(self._stager.roll_back(assignment.dispatch))
             raise
 
-    async def _stage_inputs(self, assignment: AssignedAttempt, spec: JobSpec) -> None:
-        await self._stager.stage_inputs(assignment.dispatch, get_staging_spec(spec), partial(report_wait, assignment))
+    async def _stage_inputs(self, assignment: AssignedAttempt, spec: JobSpec, job: Job) -> Job:
+        """Stage all files of a job, and return the job with the paths that they have on its target."""
+        dispatch, report = assignment.dispatch, partial(report_wait, assignment)
+        report_outage = partial(report_wait, assignment, down=True)
+        if self._sync is not None and _works_in_run_dir(dispatch, spec):
+            _warn_of_links(
+                assignment, await self._sync.push(dispatch, list_returned_files(spec), report, report_outage)
+            )
+        sent = await self._external.send(dispatch, spec, report, report_outage) if self._external else []
+        await self._stager.stage_inputs(dispatch, get_staging_spec(spec), report)
         if spec.function is not None:
-            await self._functions.stage(assignment.dispatch, spec, partial(report_wait, assignment))
+            await self._functions.stage(dispatch, spec, report)
+        if self._external is not None and sent:
+            await self._external.record(dispatch.ref, sent)
+            job = replace(await self._prepare(assignment), secrets=job.secrets)
         if spec.declares_files:
             crash_point("worker.inputs-staged")
-        elif warning := await self._stager.explain_unsent_files(assignment.dispatch, spec):
-            assignment.log("stderr", f"warning: {warning}\n")
+        return job
+
+    async def _pull_run_files(self, assignment: AssignedAttempt) -> None:
+        if self._sync is not None and _works_in_run_dir(assignment.dispatch, assignment.parse_spec(JobSpec)):
+            _warn_of_links(assignment, await self._sync.pull(assignment.dispatch))
 
     async def _execute_job(self, assignment: AssignedAttempt) -> Json:
         self._report_initial_status(assignment)
@@ -176,7 +203,7 @@ class JobExecutor:
         assignment.redact = redactor.redact_message
         spec = assignment.parse_spec(JobSpec)
         if assignment.ref not in self._handles:
-            await self._stage_inputs(assignment, spec)
+            job = await self._stage_inputs(assignment, spec, job)
         if job.container is not None:
             job = await _shield_from_stop(assignment, run_in_thread(self._add_mounts, job, assignment.dispatch, spec))
         self._redactors[assignment.ref] = redactor
@@ -218,6 +245,8 @@ class JobExecutor:
         except TaskFailedError as error:
             if error.cause is not FailureCause.LOST:
                 await _shield_from_stop(assignment, self._keep_written_files(assignment, redactor, errors))
+                with contextlib.suppress(TaskFailedError):  # A cleanup task or a retry elsewhere may read them.
+                    await self._pull_run_files(assignment)
             raise
 
     def _report_initial_status(self, assignment: AssignedAttempt) -> None:
@@ -301,9 +330,14 @@ class JobExecutor:
             await _shield_from_stop(assignment, self._stager.check_inputs(assignment.ref))
             raise
         assignment.timeout_start_s = float("inf")
-        if spec.has_private_dir or spec.directory is not None:  # Other jobs have no inputs.
+        if spec.has_private_dir or spec.directory is not None or self._external:  # Other jobs have no inputs.
             await _shield_from_stop(assignment, self._stager.check_inputs(assignment.ref))
         dispatch = assignment.dispatch
+        await self._pull_run_files(assignment)
+        if undeclared.listed:
+            checking = run_in_thread(self._functions.check_listings, spec, undeclared.listed)
+            missed = await _shield_from_stop(assignment, checking)
+            undeclared.missed = (len(missed), missed)
         is_reproducible = not spec.has_private_dir or await _shield_from_stop(
             assignment, self._check_undeclared(assignment, spec, undeclared)
         )
@@ -361,6 +395,9 @@ class JobExecutor:
             except (ValueError, KeyError, TypeError, RecursionError) as error:
                 await self._discard_unreadable(handle, error)
         await self._stager.recover(self._handles)
+        if self._sync is not None:
+            for ref in self._handles:
+                self._sync.add_job(ref)
         self._has_recovered = True
         return recovered
 
@@ -393,6 +430,8 @@ class JobExecutor:
 
     async def clean_up(self, ref: AttemptRef) -> None:
         self._redactors.pop(ref, None)
+        if self._sync is not None:
+            self._sync.remove_job(ref)
         # Inputs may have been staged even if the job never started.
         await self._clean_up_job(self._handles.pop(ref, JobHandle(ref, "")))
 
@@ -421,15 +460,20 @@ class JobExecutor:
         """Return a job whose container sees the inputs and the code that are outside its directory. This blocks."""
         assert job.container is not None
         mounts = [*job.container.mounts, *(self._functions.list_mounts(dispatch, spec) if spec.function else ())]
-        mounts += self._stager.list_mounts(dispatch.ref, get_staging_spec(spec), Path(job.directory))
+        if self._external is not None:
+            mounts += self._external.list_mounts(dispatch.ref, spec)
+        else:
+            mounts += self._stager.list_mounts(dispatch.ref, get_staging_spec(spec), Path(job.directory))
         return replace(job, container=job.container._replace(mounts=mounts))
 
     async def _build_job(self, dispatch: Dispatch, spec: JobSpec, directory: Path) -> Job:
         def build() -> Job:
-            command = spec if spec.function is None else self._functions.build_command(dispatch, spec)
+            command = spec if self._external is None else self._external.redirect(dispatch.ref, spec)
+            if spec.function is not None:
+                command = self._functions.build_command(dispatch, command)
             return build_job(dispatch, command, directory, self._job_env, self._secrets_dir)
 
-        if spec.function is None and not spec.secrets:  # No file has to be read.
+        if spec.function is None and not spec.secrets and self._external is None:  # No file has to be read.
             return build()
         async with self._build_semaphore:
             return await asyncio.to_thread(build)
@@ -486,18 +530,26 @@ class JobExecutor:
     async def _follow(
         self, handle: JobHandle, log_follower: JobLogFollower, progress: JobProgressTracker
     ) -> JobFinished | JobLost:
-        ending = self._poller.get_exit_future(handle)
+        ending, interval_s = self._poller.get_exit_future(handle), LOG_POLL_INTERVAL_S
         while not ending.done():
             if (status := self._poller.get_status(handle)) is not None:
                 progress.set_status(status)
             if not isinstance(status, JobActive) or status.phase != "running":  # There is no new output to poll.
                 await self._poller.wait_for_change(handle)
                 continue
-            await asyncio.wait(
-                {ending}, timeout=LOG_POLL_INTERVAL_S * max(1.0, self._poller.running_count / FULL_RATE_JOB_COUNT)
-            )
+            # A change of status, such as an outage, must not wait for a slow poll.
+            events: set[asyncio.Future[Any]] = {ending}
+            if self._remote_site is not None:
+                events.add(self._poller.wait_for_change(handle))
+            shared_interval_s = LOG_POLL_INTERVAL_S * self._poller.running_count / FULL_RATE_JOB_COUNT
+            await asyncio.wait(events, timeout=max(interval_s, shared_interval_s), return_when=asyncio.FIRST_COMPLETED)
             if not ending.done():
+                before = (log_follower.read_bytes, progress.latest_line)
                 await _poll_output(log_follower, progress)
+                if self._remote_site is not None and before == (log_follower.read_bytes, progress.latest_line):
+                    interval_s = min(interval_s * _REMOTE_POLL_BACKOFF, MAX_REMOTE_POLL_INTERVAL_S)
+                else:
+                    interval_s = LOG_POLL_INTERVAL_S
         if ending.exception() is None:
             progress.set_end(ending.result())
         await self._finish(handle, log_follower, progress)
@@ -545,6 +597,18 @@ class JobExecutor:
             lease_until_s=handle.lease_until_s,
             log=discard_log,  # The worker replaces this with its own log function.
         )
+
+
+def _works_in_run_dir(dispatch: Dispatch, spec: JobSpec) -> bool:
+    """Return whether a job would work in its run's own directory if this worker ran it locally."""
+    return dispatch.run_site is None and not spec.has_private_dir and (spec.function is None or spec.directory is None)
+
+
+def _warn_of_links(assignment: AssignedAttempt, names: Sequence[str]) -> None:
+    if names:
+        links = format_names(sorted(names), len(names))
+        assignment.warning = f"symbolic links that leave the run directory are not shared between hosts: {links}"
+        assignment.log("stderr", f"warning: {assignment.warning}\n")
 
 
 def _resolve_output(

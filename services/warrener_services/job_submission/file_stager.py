@@ -59,7 +59,6 @@ from warrener.workflows.job_inputs import (
     JobInput,
     build_source_query,
     explain_missing_files,
-    find_named_run_file,
     resolve_inputs,
 )
 from warrener.workflows.spec.task_kinds import JobSpec
@@ -129,7 +128,8 @@ class JobFileStager:
     def locate_job(self, job: Job, ref: AttemptRef, spec: JobSpec) -> Job:
         """Return a job, which was built for the run directory, with the directories that staging uses for it."""
         if spec.has_private_dir:
-            return replace(job, directory=get_job_dir(self.get_work_dir(ref), spec))
+            files_dir = self.get_work_dir(ref)
+            return replace(job, directory=files_dir if self.keeper else get_job_dir(files_dir, spec))
         if self._remote_store is not None and spec.directory is not None:
             return replace(job, source_dir=str(self.get_work_dir(ref)))
         return job
@@ -138,7 +138,7 @@ class JobFileStager:
         """Return the mounts through which a container reads the staged inputs that were not copied. This blocks."""
         if self.remote_site is not None:
             return [ContainerMount(name, "") for name in spec.inputs if name.startswith("/")]
-        with _translate_os_errors("cannot list the job's inputs"):
+        with translate_os_errors("cannot list the job's inputs"):
             return list_input_mounts(spec, self._get_local_work_dir(ref).directory, job_dir)
 
     async def stage_inputs(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter = lambda _: None) -> None:
@@ -149,7 +149,7 @@ class JobFileStager:
         Raises:
             TaskFailedError: If an input is missing or cannot be copied.
         """
-        with _translate_os_errors("cannot stage the job's inputs"):
+        with translate_os_errors("cannot stage the job's inputs"):
             if spec.has_private_dir:
                 await self._stage_private_inputs(dispatch, spec, report_wait)
                 await run_in_thread(WrittenFiles(self._site, dispatch.ref, spec).start)
@@ -158,13 +158,6 @@ class JobFileStager:
                 await self.download_kept(dispatch, ["."], report_wait)  # The job may read any file of its run.
             if spec.code is not None or spec.directory is not None:
                 await self._stage_shared_inputs(dispatch, spec, report_wait)
-
-    async def explain_unsent_files(self, dispatch: Dispatch, spec: JobSpec) -> str:
-        """Return a warning if a remote job lacks a file that it would see as a local job, or else nothing."""
-        if self.remote_site is None or spec.has_private_dir or spec.function is not None:
-            return ""
-        name = await run_in_thread(find_named_run_file, spec, self.get_run_dir(dispatch))
-        return f"{name} is not sent to the target; if this job reads it, add it to `inputs`" if name else ""
 
     async def download_kept(
         self, dispatch: Dispatch, names: Sequence[str], report_wait: WaitReporter = lambda _: None
@@ -175,7 +168,7 @@ class JobFileStager:
     async def _stage_private_inputs(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> None:
         work_dir, run = self._get_local_work_dir(dispatch.ref), self.get_run_dir(dispatch)
         job_dir = get_job_dir(work_dir.files_dir, spec)
-        if self._remote_store is not None and job_dir != work_dir.files_dir:
+        if self._remote_store is not None and self.keeper is None and job_dir != work_dir.files_dir:
             message = (
                 "an input that starts with ../ cannot be sent to a remote target; "
                 "link to it from inside the workflow's directory"
@@ -194,7 +187,7 @@ class JobFileStager:
                 code_files |= {*await stager.stage_sources(dispatch, query, run, report_wait, code_files)}
                 spec = spec.model_copy(update={"needs_directory": False})
         deleted = get_placeholder_dir(self._site.work_dir, dispatch.run)
-        absolute = None if self.keeper is None else AbsoluteInputs([], [])
+        absolute = None if self.keeper is None else AbsoluteInputs([], [], spec.directory)
         inputs = await run_in_thread(
             partial(resolve_inputs, spec, run, self.access, code_files, placeholder_dir=deleted, absolute=absolute)
         )
@@ -258,8 +251,14 @@ class JobFileStager:
             lambda: (work_dir.directory / _WATCH_MARKER).exists() and not work_dir.is_committing
         ):
             return
-        with _translate_os_errors("cannot check the job's inputs"):
+        with translate_os_errors("cannot check the job's inputs"):
             changed = await self.keeper.target.list_changed_inputs(self.get_work_dir(ref))
+        if changed and changed[0].startswith(f"{self.get_work_dir(ref).parent}/"):
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"the job changed {changed[0]}, which is only a copy on {self.keeper.store.host}, so the change would "
+                "be lost; write to a declared output instead, or give the task `target: local`",
+            )
         if changed:
             advice = (
                 "check it and run the task again" if changed[0].startswith("/") else "rerun the task that produced it"
@@ -268,7 +267,7 @@ class JobFileStager:
 
     async def _check_local_inputs(self, ref: AttemptRef) -> None:
         work_dir = self._get_local_work_dir(ref)
-        with _translate_os_errors("cannot check the job's inputs"):
+        with translate_os_errors("cannot check the job's inputs"):
             await run_in_thread(lambda: None if work_dir.is_committing else check_originals(work_dir.directory))
 
     async def explain_failure(self, dispatch: Dispatch, spec: JobSpec, error_text: str) -> str:
@@ -287,7 +286,7 @@ class JobFileStager:
         work_dir = self._get_local_work_dir(dispatch.ref)
         if self._remote_store is None and not await run_in_thread(lambda: work_dir.is_committing):
             job_dir = get_job_dir(work_dir.files_dir, spec)
-            with _translate_os_errors("cannot copy an output that is a link to an input"):
+            with translate_os_errors("cannot copy an output that is a link to an input"):
                 await run_in_thread(detach_outputs, work_dir.directory, job_dir, work_dir.files_dir, spec.outputs)
 
     async def download_outputs(self, dispatch: Dispatch, names: Sequence[str], *, may_keep: bool = False) -> None:
@@ -295,40 +294,47 @@ class JobFileStager:
 
         With `may_keep`, all but the smallest stay on the target if possible, and the directory gets remote links.
         """
-        work_dir, run = self._get_local_work_dir(dispatch.ref), self.get_run_dir(dispatch)
+        work_dir = self._get_local_work_dir(dispatch.ref)
         if self._remote_store is None or await run_in_thread(lambda: work_dir.is_committing):
             return
-        directory = self.get_work_dir(dispatch.ref)
-        with _translate_os_errors("cannot download the job's outputs"):
-            keeper = self.keeper if may_keep and dispatch.run_site is None else None
-            list_outputs = self._remote_store.cache_outputs if keeper is None else keeper.target.list_outputs
-            files = await run_in_thread(validate_remote_files, await list_outputs(directory, names), names)
-            if keeper is not None and (kept := {file: str(directory / file.name) for file in select_kept(files)}):
-                try:
-                    await keeper.keep(dispatch.run, work_dir.files_dir, kept)
-                    files = [file for file in files if file not in kept]
-                except OSError as error:
-                    log.warning("cannot keep outputs on the target, downloading them", reason=str(error))
-            for file in files:
-                if file.kind != "file":
-                    await run_in_thread(create_entry, work_dir.files_dir, file)
-                elif not await run_in_thread(_reuse_local_copy, run, work_dir.files_dir, file):
-                    incoming = TransferSourceFile(
-                        file.name,
-                        partial(_download_chunks, self._remote_store, directory, file),
-                        file.size_bytes,
-                        sha256=file.sha256,
-                        seekable=False,
-                    )
-                    await receive_file(
-                        incoming, confine_to_run_dir(self._site.work_dir, work_dir.files_dir / file.name)
-                    )
-                    await run_in_thread(set_mode, work_dir.files_dir, file)
+        with translate_os_errors("cannot download the job's outputs"):
+            await self.download_files(
+                dispatch, names, self.get_work_dir(dispatch.ref), work_dir.files_dir, may_keep=may_keep
+            )
+
+    async def download_files(
+        self, dispatch: Dispatch, names: Sequence[str], directory: Path, to: Path, *, may_keep: bool
+    ) -> None:
+        """Like `download_outputs`, but between any two directories of the attempt. Raises `OSError`."""
+        assert self._remote_store is not None
+        run = self.get_run_dir(dispatch)
+        keeper = self.keeper if may_keep and dispatch.run_site is None else None
+        list_outputs = self._remote_store.cache_outputs if keeper is None else keeper.target.list_outputs
+        files = await run_in_thread(validate_remote_files, await list_outputs(directory, names), names)
+        if keeper is not None and (kept := {file: str(directory / file.name) for file in select_kept(files)}):
+            try:
+                await keeper.keep(dispatch.run, to, kept)
+                files = [file for file in files if file not in kept]
+            except OSError as error:
+                log.warning("cannot keep outputs on the target, downloading them", reason=str(error))
+        for file in files:
+            if file.kind != "file":
+                await run_in_thread(create_entry, to, file)
+            elif not await run_in_thread(_reuse_local_copy, run, to, file):
+                incoming = TransferSourceFile(
+                    file.name,
+                    partial(_download_chunks, self._remote_store, directory, file),
+                    file.size_bytes,
+                    sha256=file.sha256,
+                    seekable=False,
+                )
+                await receive_file(incoming, confine_to_run_dir(self._site.work_dir, to / file.name))
+                await run_in_thread(set_mode, to, file)
 
     async def commit_outputs(self, dispatch: Dispatch, names: Sequence[str]) -> None:
         """Move a job's outputs into the run directory. Raises `TaskFailedError` if one is missing."""
         work_dir, run = self._get_local_work_dir(dispatch.ref), self.get_run_dir(dispatch)
-        with _translate_os_errors("cannot move the job's outputs into the run directory"):
+        with translate_os_errors("cannot move the job's outputs into the run directory"):
             await asyncio.to_thread(
                 work_dir.commit_outputs,
                 names,
@@ -344,14 +350,14 @@ class JobFileStager:
         outputs = TemporaryOutputs(
             self._site, dispatch.project, dispatch.ref._replace(n=dispatch.recreates), spec.temporary
         )
-        with _translate_os_errors("cannot move the job's outputs into the run directory"):
+        with translate_os_errors("cannot move the job's outputs into the run directory"):
             return await run_in_thread(outputs.put_back, self._get_local_work_dir(dispatch.ref).files_dir)
 
     async def deliver_cross_site_outputs(
         self, dispatch: Dispatch, names: Sequence[str], report_wait: WaitReporter
     ) -> None:
         """Copy a job's outputs into its run directory, which is at another site. This is slow, and can be cancelled."""
-        with _translate_os_errors("cannot transfer the job's outputs to the run's site"):
+        with translate_os_errors("cannot transfer the job's outputs to the run's site"):
             await self.get_cross_site_stager(dispatch).deliver_outputs(
                 dispatch, names, self._get_local_work_dir(dispatch.ref).files_dir, report_wait
             )
@@ -406,20 +412,37 @@ class JobFileStager:
             await run_in_thread((self._get_local_work_dir(dispatch.ref).directory / _WATCH_MARKER).touch)
         await self._upload_when_space(self._remote_store, dispatch, inputs, report_wait, shared)
 
+    async def upload_copies(
+        self, dispatch: Dispatch, inputs: Sequence[JobInput], directory: Path, report_wait: WaitReporter
+    ) -> None:
+        """Put private copies of files into a sibling of the attempt's remote directory. Raises `OSError`."""
+        assert self._remote_store is not None
+        await self._upload_when_space(self._remote_store, dispatch, inputs, report_wait, directory=directory)
+
+    async def watch_copies(self, ref: AttemptRef, paths: Sequence[str]) -> None:
+        """Make `check_inputs` fail if the job changes these uploaded copies. Raises `OSError`."""
+        assert self.keeper is not None
+        await run_in_thread((self._get_local_work_dir(ref).directory / _WATCH_MARKER).touch)
+        query = {"declared": paths, "named": [], "roots": None, "host": self.keeper.store.host, "are_copies": True}
+        await self.keeper.target.inspect_inputs(query, "fast", self.get_work_dir(ref))
+
     async def _upload_when_space(
         self, remote_store: TargetFileStore, dispatch: Dispatch, inputs: Sequence[JobInput], report_wait: WaitReporter,
-        shared: Collection[str] = (),
+        shared: Collection[str] = (), *, directory: Path | None = None,
     ) -> None:  # fmt: skip
-        # An absolute path is used in place, so the target must have it too. A local virtual environment is of no use.
+        # `ExternalInputSender` handles absolute and ../ paths. A local virtual environment is of no use.
         files = {
             await run_in_thread(self._hash_input, job_input): job_input
             for job_input in inputs
             if job_input.origin == "run" or (job_input.origin == "workflow" and job_input.file.kind != "link")
         }
+        directory = directory or self.get_work_dir(dispatch.ref)
         backoff = Backoff(initial_s=1.0, max_s=_MAX_DISK_FULL_BACKOFF_S)
         while True:
             try:
-                return await self._upload_inputs(remote_store, dispatch, files, report_wait, shared)
+                return await self._upload_inputs(
+                    remote_store, dispatch, files, report_wait, shared, directory=directory
+                )
             except DiskFullError as error:
                 report_wait(f"waiting for disk space: {error}; {DISK_FULL_ADVICE}")
                 await backoff.wait()
@@ -438,16 +461,18 @@ class JobFileStager:
         files: Mapping[JobFile, JobInput],
         report_wait: WaitReporter,
         shared: Collection[str],
+        *,
+        directory: Path,
     ) -> None:
         # Each round requests all files, because the remote directory may have been removed unnoticed during a
         # disconnect.
         for _ in range(_MAX_UPLOAD_ROUNDS):
-            digests = await remote_store.fill_from_cache(self.get_work_dir(dispatch.ref), list(files), shared)
+            digests = await remote_store.fill_from_cache(directory, list(files), shared)
             missing = {file.sha256: file for file in files if file.kind == "file" and file.sha256 in digests}
             if not missing:
                 return
             await self._upload_files(
-                remote_store, dispatch, {file: files[file] for file in missing.values()}, report_wait
+                remote_store, dispatch, {file: files[file] for file in missing.values()}, report_wait, directory
             )
         raise OSError("the uploaded files keep being modified on the remote host")
 
@@ -457,8 +482,8 @@ class JobFileStager:
         dispatch: Dispatch,
         files: Mapping[JobFile, JobInput],
         report_wait: WaitReporter,
+        directory: Path,
     ) -> None:
-        directory = self.get_work_dir(dispatch.ref)
         # These files are kept on another target, or have been lost on this one, which the download reports.
         run = self.get_run_dir(dispatch)
         if kept := [str(job_input.path.relative_to(run)) for job_input in files.values() if job_input.file.sha256]:
@@ -492,7 +517,8 @@ def _download_chunks(store: TargetFileStore, directory: Path, file: JobFile, _st
 
 
 @contextmanager
-def _translate_os_errors(operation: str) -> Iterator[None]:
+def translate_os_errors(operation: str) -> Iterator[None]:
+    """Turn an `OSError` into a `TaskFailedError` whose message starts with `operation`."""
     try:
         yield
     except OSError as error:

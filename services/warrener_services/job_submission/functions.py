@@ -30,7 +30,7 @@ from typing import IO, Any
 
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
-from warrener.fs.job_files import WaitReporter, collect_files, open_parent
+from warrener.fs.job_files import WaitReporter, collect_files, has_overlap, open_parent
 from warrener.fs.remote_files import has_stores, iter_remote_links
 from warrener.fs.remote_links import lock_remote_link
 from warrener.fs.safe_io import open_regular_file, write_atomically
@@ -47,6 +47,7 @@ from warrener.sdk.encoding import (
     get_tag,
     iter_references,
 )
+from warrener.sdk.file_access import list_data_matches
 from warrener.sdk.job import BOOTSTRAP, CALL_ENV_PREFIX
 from warrener.sdk.storage import ValueStore, copy_tree, find_nested_references, iter_all_references
 from warrener.targets.base import ContainerMount
@@ -92,6 +93,7 @@ class FunctionJobs:
             "is_private": spec.has_private_dir,
             "outputs": spec.outputs,
             "watch": self._build_watch_request(spec),
+            "absent_dir": spec.directory if self._stager.remote_site is not None else None,
             "is_item": dispatch.task_name.endswith("]"),
             "note": note,
         }
@@ -157,6 +159,40 @@ class FunctionJobs:
             source._replace(file=source.file._replace(name=f"{_SOURCES_DIR}/{source.file.name}"))
             for source in resolve_inputs(get_source_spec(spec), None, self._stager.access)
         ]
+
+    def check_listings(self, spec: JobSpec, listed: Mapping[str, int]) -> list[str]:
+        """Compare what a remote function has listed with the workflow's directory. This blocks.
+
+        Args:
+            spec: The job.
+            listed: The number of matches that each pattern had on the target.
+
+        Returns:
+            The patterns whose files the function would also have missed as a local job, in its private directory.
+
+        Raises:
+            TaskFailedError: If it would have found more as a local job.
+        """
+        missed = []
+        for pattern, count in listed.items():
+            name, found = pattern.removeprefix(f"{spec.directory}/"), []
+            if not name.startswith("/") and ".." not in name.split("/"):
+                with suppress(TaskFailedError, ValueError):
+                    directory = self._stager.access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+                    self._stager.access.resolve(directory / name.partition("*")[0])
+                    found = list_data_matches(str(directory), name)
+            if len(found) <= count:
+                continue
+            if not spec.has_private_dir or name != pattern:
+                raise TaskFailedError(
+                    FailureCause.REJECTED,
+                    f"the function looked for {pattern}, and found {count} of the {len(found)} matches in the "
+                    "workflow's directory, which its target does not have; pass their directory as an argument, add "
+                    "them to inputs and use a relative path, or run the task with the target `local`",
+                )
+            if name != "*" and not has_overlap(found, (*spec.inputs, *spec.outputs)):
+                missed.append(name)
+        return missed
 
     def _is_remote(self, dispatch: Dispatch) -> bool:
         """Return whether a job cannot see its run directory."""
@@ -268,10 +304,15 @@ def get_staging_spec(spec: JobSpec) -> JobSpec:
     """
     if spec.function is not None:
         return spec.model_copy(update={"code": None} | ({} if spec.has_private_dir else {"directory": None}))
-    texts = (*spec.argv, *spec.args, *spec.env.values()) if spec.declares_files else ()
-    named = tuple(dict.fromkeys(name for text in texts for name in _RETURNED_FILE_PATTERN.findall(text)))
+    named = list_returned_files(spec) if spec.declares_files else []
     update = {"inputs": (*spec.inputs, *named), "produced": (*spec.produced, *named)}
     return spec.model_copy(update=update) if named else spec
+
+
+def list_returned_files(spec: JobSpec) -> list[str]:
+    """Return the directories of the files that functions have returned and that a command names."""
+    texts = (*spec.argv, *spec.args, *spec.env.values())
+    return [*dict.fromkeys(name for text in texts for name in _RETURNED_FILE_PATTERN.findall(text))]
 
 
 def get_source_spec(spec: JobSpec) -> JobSpec:

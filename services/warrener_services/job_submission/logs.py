@@ -178,6 +178,11 @@ class JobLogFollower:
         for stream in ("stdout", "stderr"):
             self._pending.append((stream, self._stream_redactors[stream].feed(b"", final=True), 0))
 
+    @property
+    def read_bytes(self) -> int:
+        """How much of the job's output has been read."""
+        return LIVE_LOG_BYTES - self._remaining_bytes
+
     def flush(self) -> None:
         """Forward the job output that `read` has buffered to the attempt's log."""
         while self._pending:

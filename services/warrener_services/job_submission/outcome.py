@@ -104,11 +104,13 @@ class UndeclaredFiles(BaseModel):
         written: What it wrote in its private directory.
         read: What it read in the workflow's directory.
         missed: What it looked for in its private directory, but only the workflow's directory has.
+        listed: The patterns that it searched for on a remote target, each with its number of matches.
     """
 
     written: tuple[int, list[str]] = (0, [])
     read: tuple[int, list[str]] = (0, [])
     missed: tuple[int, list[str]] = (0, [])
+    listed: dict[str, int] = {}
 
 
 def get_undeclared_files(output: Json) -> UndeclaredFiles:

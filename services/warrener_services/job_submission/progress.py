@@ -158,6 +158,11 @@ class JobProgressTracker:
             self._next_s = now_s + _POLL_INTERVAL_S
             self._latest_line = self._reader.read_progress()
 
+    @property
+    def latest_line(self) -> str:
+        """The progress line that `read` last read."""
+        return self._latest_line
+
     def flush(self) -> None:
         """Report the progress line that `read` last read as the attempt's progress, if it has changed."""
         if self._latest_line and self._latest_line != self._line:

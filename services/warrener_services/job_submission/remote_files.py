@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import os
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -23,7 +24,8 @@ from warrener.core.backoff import Backoff
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError, describe_error
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_kind_queues
-from warrener.fs.job_files import JobFile, TransferProgress, WaitReporter, set_mode
+from warrener.fs.file_digests import FileDigestStore
+from warrener.fs.job_files import JobFile, TransferProgress, WaitReporter, open_file, set_mode
 from warrener.fs.remote_files import MAX_EAGER_BYTES, RemoteStore, StoreReply, StoreTarget, install_download
 from warrener.fs.remote_links import DOWNLOADS_DIR, RemoteLink, read_remote_link
 from warrener.fs.threads import run_in_thread
@@ -35,7 +37,7 @@ from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.receiver import receive_file
 from warrener.worker.startup import get_site
 from warrener.worker.targets import get_served_targets
-from warrener.workflows.job_inputs import AbsoluteInputs
+from warrener.workflows.job_inputs import AbsoluteInputs, match_source_paths, resolve_absolute_inputs
 
 log = structlog.get_logger(__name__)
 
@@ -45,6 +47,8 @@ _PROGRESS_INTERVAL_S = 1.0
 _RELEASE_INTERVAL_S, _MAX_RELEASE_INTERVAL_S = 2.0, 60.0
 _RELEASE_BATCH = 1_000
 _MAX_CONCURRENT_DOWNLOADS = 4
+_MAX_CONCURRENT_LOOKUPS = 32
+_SYSTEM_DIRECTORIES = ("/dev/", "/etc/", "/lib/", "/proc/", "/run/", "/sys/", "/usr/")
 
 
 def select_kept(files: Sequence[JobFile]) -> list[JobFile]:
@@ -61,9 +65,14 @@ class RemoteFileKeeper:
         target: The target.
         store: The site's records of those files.
         roots: The directories on the host in which workflows may have inputs, or None if they may be anywhere.
+        access: The paths on the worker's own host that may be sent to the target.
     """
 
-    def __init__(self, target: FileKeepingTarget, store: RemoteStore, roots: Sequence[str] | None) -> None:
+    def __init__(
+        self, target: FileKeepingTarget, store: RemoteStore, roots: Sequence[str] | None,
+        access: LocalAccess = LocalAccess(),  # noqa: B008 - it is immutable
+    ) -> None:  # fmt: skip
+        self._access, self._digests = access, FileDigestStore(store.site.digests_dir)
         self.target, self.store, self._roots = target, store, roots
         self._download_locks = WeakValueDictionary[str, asyncio.Lock]()
 
@@ -89,7 +98,105 @@ class RemoteFileKeeper:
     async def inspect(
         self, inputs: AbsoluteInputs, digest: str, watch: Path | None = None
     ) -> list[tuple[JobFile, str]]:
-        """List a job's absolute inputs on the host. See `FileKeepingTarget.inspect_inputs`."""
+        """List a job's absolute inputs on the host from which it gets each. See `FileKeepingTarget.inspect_inputs`."""
+        local = await self.select_local(inputs)
+        found = [item for name in local for item in await run_in_thread(self._inspect_local, name, digest)]
+        rest = AbsoluteInputs(sorted({*inputs.declared} - {*local}), sorted({*inputs.named} - {*local}))
+        return found + await self._inspect_remote(rest, digest, watch)
+
+    async def select_local(self, inputs: AbsoluteInputs, report_outage: WaitReporter = lambda _: None) -> list[str]:
+        """Return those absolute inputs that a job must get from the worker's host.
+
+        These are the ones that the target lacks, and those in the workflow's directory of which it has another version.
+
+        Raises:
+            TaskFailedError: If any other declared input differs between the hosts, so that either may be meant.
+        """
+        declared, project = {*inputs.declared}, f"{inputs.directory}/"
+
+        def is_candidate(name: str) -> bool:
+            is_allowed = name in declared or name.startswith(project) or _is_data_file(name)
+            return is_allowed and any(file.kind == "file" for file, _ in self._inspect_local(name, "fast"))
+
+        async def is_local(name: str) -> bool:
+            if not await self.target.match_paths(name, self._roots):
+                return True
+            if not (name in declared or name.startswith(project)) or await self._is_same_on_both_hosts(name):
+                return False
+            if name.startswith(project):
+                return True
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"the job's input {name} exists both on {self.store.host} and on the worker's host, with different "
+                "content; make them equal, or use a path that exists on only one host, such as a symbolic link",
+            )
+
+        names, selected = await run_in_thread(lambda: sorted(filter(is_candidate, {*declared, *inputs.named}))), []
+        for start in range(0, len(names), _MAX_CONCURRENT_LOOKUPS):
+            await self.wait_for_connection(report_outage)
+            batch = names[start : start + _MAX_CONCURRENT_LOOKUPS]
+            answers = await asyncio.gather(*map(is_local, batch), return_exceptions=True)
+            for name, answer in zip(batch, answers, strict=True):
+                if isinstance(answer, BaseException):
+                    raise answer
+                if answer:
+                    selected.append(name)
+        return selected
+
+    async def wait_for_connection(self, report_outage: WaitReporter) -> None:
+        """Wait until the target is reachable, and report why it is not."""
+        backoff = Backoff(initial_s=1.0, max_s=5.0)
+        while True:
+            try:
+                return await self.target.connect()
+            except UnavailableError as error:
+                report_outage(str(error))
+                await backoff.wait()
+
+    async def _is_same_on_both_hosts(self, name: str) -> bool:
+        for digest in ("fast", "sha256"):
+            here = await run_in_thread(self._inspect_local, name, digest)
+            there = await self._inspect_remote(AbsoluteInputs([name], []), digest)
+            if {file.name: file.sha256 for file, _ in here} == {file.name: file.sha256 for file, _ in there}:
+                return True
+            if here != await run_in_thread(self._inspect_local, name, digest):
+                return True  # It is being written, presumably by a job on a shared file system.
+            if {file.name: file.size_bytes for file, _ in here} != {file.name: file.size_bytes for file, _ in there}:
+                break
+        return False
+
+    def _inspect_local(self, name: str, digest: str) -> list[tuple[JobFile, str]]:
+        """List an absolute input on the worker's host, or nothing if it cannot be used there. This blocks."""
+        found = []
+        try:
+            for file, path, *_ in resolve_absolute_inputs(AbsoluteInputs([name], []), self._access, ""):
+                content = status = ""
+                if file.kind == "file":
+                    with open_file(path.parent, path.name) as opened:
+                        stats = os.fstat(opened.fileno())
+                        content = f"{stats.st_size} {stats.st_mtime_ns}"
+                        status = f"{stats.st_ino} {content} {stats.st_ctime_ns}"
+                        content = self._digests.get_digest(opened) if digest == "sha256" else content
+                found.append((file._replace(sha256=content), status))
+        except (TaskFailedError, OSError):
+            return []
+        return found
+
+    async def _match(self, pattern: str, directory: str | None) -> list[str]:
+        """Return the matches of an absolute glob, on the host from which jobs would get them."""
+
+        def match_locally() -> list[str]:
+            with suppress(TaskFailedError):
+                self._access.resolve(pattern.partition("*")[0].rpartition("/")[0] or "/")
+                return [path for path in match_source_paths(Path("/"), pattern) if self._access.resolve(path)]
+            return []
+
+        here, there = await run_in_thread(match_locally), await self.target.match_paths(pattern, self._roots)
+        return (here or there) if pattern.startswith(f"{directory}/") else (there or here)
+
+    async def _inspect_remote(
+        self, inputs: AbsoluteInputs, digest: str, watch: Path | None = None
+    ) -> list[tuple[JobFile, str]]:
         if not inputs.declared and not inputs.named:
             return []
         query = {**inputs._asdict(), "roots": self._roots, "host": self.store.host}
@@ -158,7 +265,7 @@ class RemoteFileKeeper:
                 sources = {JobFile(*file): source for file, source in params["sources"]}
                 return await self.keep(params["run"], self._resolve(params["directory"]), sources, copy=True)
             case "match":
-                return await self.target.match_paths(params["pattern"], self._roots)
+                return await self._match(params["pattern"], params["directory"])
         raise ValueError(f"unknown request {method!r}")
 
     def _resolve(self, directory: str) -> Path:
@@ -210,6 +317,12 @@ class RemoteFileKeeper:
         await run_in_thread(install_download, run_dir, file.name, link)
 
 
+def _is_data_file(name: str) -> bool:
+    """Return whether a file may be sent just because a command names it, unlike software, settings and keys."""
+    is_excluded = name.startswith(_SYSTEM_DIRECTORIES) or "/." in name
+    return not is_excluded and os.path.isfile(name) and not os.access(name, os.X_OK)  # noqa: PTH113 - never raises
+
+
 def get_store(provider: TargetProvider) -> RemoteStore:
     """Return the records of the files that are kept on a prepared provider's remote target."""
     settings, address = provider.settings, provider.settings.target_address
@@ -235,7 +348,7 @@ def create_keeper(provider: TargetProvider, target: FileKeepingTarget) -> Remote
     access, host = LocalAccess.from_settings(settings), SshLocation(address.host, address.port, "").host_name.lower()
     on_host = [root for root in map(AllowedSshDirectory.parse, settings.stage_sftp) if root.host.lower() == host]
     roots = [*(str(root.absolute()) for root in access.readable), *(root.directory for root in on_host)]
-    return RemoteFileKeeper(target, store, None if access.trusts_workflows else roots)
+    return RemoteFileKeeper(target, store, None if access.trusts_workflows else roots, access)
 
 
 @asynccontextmanager

@@ -37,6 +37,7 @@ from warrener.fs.job_files import (
     set_mode,
 )
 from warrener.fs.safe_io import open_directory, open_for_append, open_regular_file
+from warrener.fs.shared_files import copy_out
 from warrener.fs.tree_removal import empty_trash, move_to_trash
 from warrener.targets.base import DiskFullError
 from warrener_plugins.hpc.remote.kept_files import KeptFiles, try_link, watch_input
@@ -232,6 +233,12 @@ class JobFileCache:
 def hash_outputs(directory: Path, names: Sequence[str]) -> list[JobFile]:
     """Return the entries in a job's directory that match its declared outputs, with their digests."""
     return [hash_file(directory, file) for file in collect_files(directory, names).values()]
+
+
+def copy_run_files(directory: Path, run_dir: Path, names: Sequence[str]) -> dict[str, str]:
+    """Call `copy_out` for a directory of an attempt, after any such call from before a disconnect has ended."""
+    with _lock_attempt_dir(directory.parent):
+        return copy_out(run_dir, names, directory)
 
 
 def _share(source: Path, directory: Path, file: JobFile) -> bool:

@@ -115,12 +115,12 @@ class KeptFiles:
         names, access = AbsoluteInputs(query["declared"], query["named"]), self._get_access(query["roots"])
         found = []
         for file, path, *_ in resolve_absolute_inputs(names, access, query["host"]):
+            stats = path.stat()
+            if watch is not None and (file.kind == "file" or query.get("are_copies")):
+                watch_input(Path(watch).parent, file.name, Path(file.name), stats)
             if file.kind != "file":
                 found.append((file, ""))
                 continue
-            stats = path.stat()
-            if watch is not None:
-                watch_input(Path(watch).parent, file.name, Path(file.name), stats)
             content = self._hash(path) if digest == "sha256" else f"{stats.st_size} {stats.st_mtime_ns}"
             found.append((file._replace(sha256=content), f"{_get_version(stats)} {stats.st_ctime_ns}"))
         return found

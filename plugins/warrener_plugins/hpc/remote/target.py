@@ -56,6 +56,7 @@ _STATE_ADAPTERS = {
 }
 _FILES_ADAPTER = TypeAdapter(list[JobFile])
 _NAMES_ADAPTER = TypeAdapter(list[str])
+_VERSIONS_ADAPTER = TypeAdapter(dict[str, str])
 _INPUTS_ADAPTER = TypeAdapter(list[tuple[JobFile, str]])
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _CHUNK_BYTES = 1024 * 1024
@@ -244,6 +245,23 @@ class RemoteTarget:
 
     async def list_changed_inputs(self, directory: PurePath) -> Sequence[str]:
         return await self._query(_NAMES_ADAPTER, "list_changed_inputs", directory=str(directory))
+
+    async def list_run_files(self, run_dir: PurePath) -> dict[str, str]:
+        return await self._query(_VERSIONS_ADAPTER, "list_run_files", run_dir=str(run_dir))
+
+    async def copy_run_files(self, directory: PurePath, run_dir: PurePath, names: Sequence[str]) -> dict[str, str]:
+        return await self._query(
+            _VERSIONS_ADAPTER, "copy_run_files", directory=str(directory), run_dir=str(run_dir), names=list(names)
+        )
+
+    async def update_run_files(
+        self, directory: PurePath, run_dir: PurePath, changes: Mapping[str, str]
+    ) -> dict[str, str]:
+        versions = await self._call_fenced(
+            "update_run_files", directory=str(directory), run_dir=str(run_dir), changes=dict(changes)
+        )
+        with translate_protocol_errors():
+            return _VERSIONS_ADAPTER.validate_python(versions)
 
     async def match_paths(self, pattern: str, roots: Sequence[str] | None) -> list[str]:
         return await self._query(_NAMES_ADAPTER, "match_paths", pattern=pattern, roots=roots)

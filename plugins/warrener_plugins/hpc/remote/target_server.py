@@ -19,6 +19,7 @@ from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import JobFile
 from warrener.fs.remote_links import RemoteLink
 from warrener.fs.safe_io import open_directory, write_atomically
+from warrener.fs.shared_files import apply_changes, list_remote_versions
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.written_files import WrittenFileTracker
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
@@ -33,7 +34,13 @@ from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.submitter import BatchSystemTimings
 from warrener_plugins.hpc.batch.target import BatchTarget
 from warrener_plugins.hpc.remote import codec
-from warrener_plugins.hpc.remote.file_cache import DEFAULT_CACHE_BYTES, JobFileCache, hash_outputs, read_file_chunk
+from warrener_plugins.hpc.remote.file_cache import (
+    DEFAULT_CACHE_BYTES,
+    JobFileCache,
+    copy_run_files,
+    hash_outputs,
+    read_file_chunk,
+)
 from warrener_plugins.hpc.remote.kept_files import list_changed_inputs
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
 
@@ -221,6 +228,15 @@ class _TargetRpcHandler:
 
     async def list_changed_inputs(self, directory: str) -> Any:
         return await asyncio.to_thread(list_changed_inputs, Path(directory).parent)
+
+    async def list_run_files(self, run_dir: str) -> Any:
+        return await asyncio.to_thread(list_remote_versions, Path(run_dir))
+
+    async def copy_run_files(self, directory: str, run_dir: str, names: list[str]) -> Any:
+        return await self._run_slow(copy_run_files, Path(directory), Path(run_dir), names)
+
+    async def update_run_files(self, directory: str, run_dir: str, changes: dict[str, str]) -> Any:
+        return await self._apply_fenced(apply_changes, directory, Path(run_dir), changes)
 
     async def match_paths(self, pattern: str, roots: list[str] | None) -> Any:
         return await asyncio.to_thread(self._files.kept.match_paths, pattern, roots)

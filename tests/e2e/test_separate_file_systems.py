@@ -1,0 +1,112 @@
+"""Runs on an SSH host that cannot see the user's files, because its server has a private mount over them."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.test_data_on_cluster import Laptop
+from tests.support.servers.proxy import FaultyProxy
+from tests.support.servers.sshd import SshServer
+
+pytestmark = [pytest.mark.ssh, pytest.mark.timeout(600)]
+
+FLOW = """
+import glob, os
+from pathlib import Path
+from warrener import task, workflow
+
+@task
+def search(how: str, path: Path, directory: Path) -> int:
+    assert path.read_text() == "x"
+    return len({
+        "given": lambda: [*directory.glob("*.txt"), *glob.glob("*.none")],
+        "glob": lambda: glob.glob("data/*.txt"),
+        "walk": lambda: [*os.walk("data")],
+        "module": lambda: [*(Path(__file__).parent / "data").rglob("*.txt")],
+    }[how]())
+
+@workflow
+def flow(how: str, path: Path) -> int:
+    return search(how, path, Path("more"))
+"""
+
+
+@pytest.fixture
+async def laptop(tmp_path: Path) -> AsyncIterator[Laptop]:
+    """A laptop with `project` and `ref`. At those paths, the host has what is in `host/project` and `host/ref`."""
+    if subprocess.run(["unshare", "--mount", "true"], capture_output=True, check=False).returncode:
+        pytest.skip("this system does not allow mount namespaces")
+    sshd = SshServer(tmp_path / "sshd")
+    sshd.start()  # This creates the client's configuration.
+    sshd.stop()
+    async with FaultyProxy(sshd.port) as proxy:
+        laptop = Laptop(tmp_path, sshd, proxy)
+        for name in ("project/data/a.txt", "project/more/b.txt", "ref/it's x", "ref/y", "ref/z.in", "ref/both"):
+            (tmp_path / name).parent.mkdir(exist_ok=True)
+            (tmp_path / name).write_text(Path(name).stem[-1])
+        for name in ("host/project/data/a.txt", "host/ref/both", "host/ref/only"):
+            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / name).write_text("H")
+        script = 'for d in project ref; do mount --bind "$0/host/$d" "$0/$d"; done; exec "$@"'
+        sshd.wrapper = ["unshare", "--mount", "sh", "-ec", script, str(tmp_path)]
+        sshd.start()
+        try:
+            yield laptop
+        finally:
+            await laptop.kill_server()
+            sshd.stop()
+
+
+async def test_inputs_on_the_laptop_are_sent_and_cached_as_in_a_local_run(laptop: Laptop, tmp_path: Path) -> None:
+    ref, shell = tmp_path / "ref", "cat {{ inputs }} > {{ outputs }}"
+    tasks = {
+        "declared": {"inputs": [f"{ref}/it's x", "../ref/y", f"{ref}/*.in"], "outputs": ["p/1"], "shell": shell},
+        "named": {"outputs": ["p/2"], "shell": f"cat {laptop.project}/data/a.txt {ref}/y > p/2"},
+        "map": {
+            "for_each": f"{ref}/{{n}}.in",
+            "inputs": [f"{ref}/{{{{ n }}}}.in"],
+            "outputs": ["p/3{{ n }}"],
+            "shell": shell,
+        },
+        "all": {"inputs": ["p/*"], "outputs": ["result"], "shell": shell},
+    }
+    await laptop.run(tasks, laptop.target)
+    assert laptop.result == "xyzayz"
+    assert await laptop.run(tasks) == []
+    (ref / "y").write_text("Y")
+    assert await laptop.run(tasks, laptop.target) == ["all", "declared", "named"]
+    assert laptop.result == "xYzaYz"
+
+
+async def test_file_parameter_is_sent_and_other_results_are_errors(laptop: Laptop, tmp_path: Path) -> None:
+    ref = tmp_path / "ref"
+    good = {
+        "named": {"shell": "cat {{ params.f }} > first"},
+        "declared": {
+            "needs": ["named"],
+            "inputs": ["first", "{{ params.f }}", f"{ref}/only"],
+            "shell": "cat {{ inputs }} | grep aaH",
+        },
+    }
+    for tasks, message in [
+        (good, ""),
+        ({"t": {"inputs": [f"{ref}/both"], "shell": "cat {{ inputs }}"}}, "exists both on"),
+        ({"t": {"inputs": [f"{ref}/y"], "shell": "true"}}, "gets another path"),
+        ({"t": {"shell": "sed -i s/a/b/ {{ params.f }}"}}, "only a copy"),
+    ]:
+        workflow = {"workflow": "w", "params": {"f": {"type": "file", "default": "data/a.txt"}}, "tasks": tasks}
+        (laptop.project / "w.yaml").write_text(json.dumps(workflow))
+        assert message in " ".join((await laptop.call("run", "w.yaml", laptop.target, succeeds=not message)).split())
+
+
+async def test_function_fails_if_it_finds_less_than_it_would_locally(laptop: Laptop, tmp_path: Path) -> None:
+    (laptop.project / "flow.py").write_text(FLOW)
+    for how in ("given", "glob", "walk", "module"):
+        params = ("-p", f"how={how}", "-p", f"path={tmp_path}/ref/it's x")
+        output = await laptop.call("run", "flow.py", laptop.target, *params, succeeds=how == "given")
+        assert ("the function looked for data/" in output) == (how != "given")
