@@ -25,13 +25,12 @@ def make_example(schema: dict[str, Any], definitions: dict[str, Any]) -> Any:
             return make_example(first, definitions)
         case {"enum": [first, *_]}:
             return first
-        case {"pattern": _}:
-            return "name"
         case {"properties": fields}:
             return {name: make_example(field, definitions) for name, field in fields.items()}
         case {"items": item} | {"additionalProperties": dict() as item}:
             return [make_example(item, definitions)] if "items" in schema else {"at": make_example(item, definitions)}
-    return {"string": "2026-12-04T02:00:00.5Z", "object": {"at": 1}}.get(schema.get("type", "object"), 1)
+    text = "name" if "pattern" in schema else "2026-12-04T02:00:00.5Z"
+    return {"string": text, "object": {"at": 1}}.get(schema.get("type", "object"), 1)
 
 
 def assert_same(view: Any, model: Any) -> None:
