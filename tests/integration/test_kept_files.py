@@ -82,7 +82,7 @@ class Cluster:
     def list_links(self) -> list[str]:
         return sorted(name for name, _ in iter_remote_links(self.run_dir, ["."]))
 
-    def list_kept(self) -> list[Path]:
+    def list_remote_files(self) -> list[Path]:
         return [Path(top, name) for top, _, names in os.walk(self.root / "kept") for name in names]
 
 
@@ -147,16 +147,16 @@ async def test_each_local_reader_downloads_only_what_it_needs(cluster: Cluster) 
     await cluster.run("touch other", outputs=["other"], n=1, attempt=2)
     assert not (cluster.run_dir / "job").exists()
     shutil.rmtree(cluster.run_dir)
-    await wait_until(lambda: not cluster.list_kept())
+    await wait_until(lambda: not cluster.list_remote_files())
 
 
 async def test_lost_file_is_an_error_until_its_task_is_rerun(cluster: Cluster) -> None:
     script = f"cp {cluster.data}/sample x"
     await cluster.run(script, outputs=["x"], n=1)
-    cluster.list_kept()[0].touch()  # Users do this to prevent a purge.
+    cluster.list_remote_files()[0].touch()  # Users do this to prevent a purge.
     await cluster.run(f"cmp x {cluster.data}/sample", inputs=["x"])
     for damage in (lambda path: path.write_bytes(bytes(len(DATA))), Path.unlink):
-        damage(cluster.list_kept()[0])
+        damage(cluster.list_remote_files()[0])
         for is_local in (False, True):
             with pytest.raises(TaskFailedError, match=r"x was kept on 127\.0\.0\.1, but .* purge .* rerun the task"):
                 await cluster.run("true", inputs=["x"], is_local=is_local)

@@ -39,7 +39,7 @@ MAX_EAGER_BYTES = 256 * 1024
 """A job's smallest outputs are downloaded at once, up to this total, so that summaries and logs are at hand."""
 _HEARTBEAT_TIMEOUT_S = 20.0
 _ABANDONED_AFTER_S = 90.0
-_WORKER_TIMEOUT_S, _IMPATIENT_TIMEOUT_S = 600.0, 15.0
+_WORKER_TIMEOUT_S, _SHORT_TIMEOUT_S = 600.0, 15.0
 _MAX_POLL_INTERVAL_S = 0.5
 _MAX_MESSAGE_BYTES = 64 * 1024 * 1024
 
@@ -133,22 +133,22 @@ class RemoteStore:
             self._write(f"requests/{name}", request)
         return reply if self._get_age_s(f"replies/{name}") < _HEARTBEAT_TIMEOUT_S else None
 
-    async def ask(
-        self, method: str, report_wait: WaitReporter = lambda _: None, *, is_patient: bool = True, **params: Any
+    async def request(
+        self, method: str, report_wait: WaitReporter = lambda _: None, *, wait_for_host: bool = True, **params: Any
     ) -> Any:
         """Have the store's job worker do something, and return the result.
 
-        A patient request waits while the host is unreachable, and for ten minutes if there is no such worker.
+        With `wait_for_host`, it waits while the host is unreachable, and for ten minutes if there is no such worker.
 
         Raises:
             TaskFailedError: If that fails. The cause is `STAGE` if the host is unavailable or full.
         """
-        request = {"method": method, "params": params, "is_patient": is_patient, "nonce": secrets.token_hex(8)}
+        request = {"method": method, "params": params, "wait_for_host": wait_for_host, "nonce": secrets.token_hex(8)}
         delay_s, answered_s = 0.01, time.monotonic()
         try:
             while (reply := await run_in_thread(self.poll, request)) is None or reply.waiting:
                 answered_s = time.monotonic() if reply else answered_s
-                if time.monotonic() - answered_s > (_WORKER_TIMEOUT_S if is_patient else _IMPATIENT_TIMEOUT_S):
+                if time.monotonic() - answered_s > (_WORKER_TIMEOUT_S if wait_for_host else _SHORT_TIMEOUT_S):
                     raise TaskFailedError(FailureCause.STAGE, self.describe_absence())
                 report_wait(reply.waiting if reply else f"waiting for the job worker of {self.host} to provide files")
                 await asyncio.sleep(delay_s := min(1.5 * delay_s, _MAX_POLL_INTERVAL_S))
@@ -266,7 +266,7 @@ async def download_remote_files(
         names[link.store].append(name)
     for store, wanted in names.items():
         directory = str(run_dir.relative_to(site.root))
-        await RemoteStore(site, store).ask("download", report_wait, directory=directory, names=wanted)
+        await RemoteStore(site, store).request("download", report_wait, directory=directory, names=wanted)
 
 
 def install_download(run_dir: Path, name: str, link: RemoteLink) -> None:

@@ -57,11 +57,11 @@ def list_glob_items(
 
 
 async def list_remote_glob_items(
-    spec: GlobListingSpec, site: SiteLayout, report_wait: WaitReporter = lambda _: None, *, is_patient: bool = True
+    spec: GlobListingSpec, site: SiteLayout, report_wait: WaitReporter = lambda _: None, *, wait_for_host: bool = True
 ) -> dict[str, Json] | None:
     """Return the items of an absolute glob whose jobs run on a remote target, or None for any other glob.
 
-    The errors are those of `list_glob_items` and `RemoteStore.ask`.
+    The errors are those of `list_glob_items` and `RemoteStore.request`.
     """
     from warrener.fs.remote_files import find_store
     from warrener.fs.threads import run_in_thread
@@ -69,7 +69,9 @@ async def list_remote_glob_items(
     if not spec.pattern.startswith("/") or (store := await run_in_thread(find_store, site, spec.task_queue)) is None:
         return None
     pattern = normalize_path(to_star_pattern(spec.pattern))
-    paths = await store.ask("match", report_wait, is_patient=is_patient, pattern=pattern, directory=spec.directory)
+    paths = await store.request(
+        "match", report_wait, wait_for_host=wait_for_host, pattern=pattern, directory=spec.directory
+    )
     return _build_items(spec, paths, f"on {store.host}")
 
 

@@ -144,10 +144,10 @@ class ResultCacheFileHandler:
         deleted_dir = get_placeholder_dir(self._site.work_dir, dispatch.run)
         hashing = partial(self._files.hash_inputs, spec, run_dir, code_files, is_fast=is_fast, deleted_dir=deleted_dir)
         remote = None
-        if self._stager.keeper is not None:
+        if self._stager.file_manager is not None:
             try:
                 names = await run_in_thread(self._files.list_absolute_inputs, spec, run_dir, code_files)
-                remote = await self._stager.keeper.inspect(names, "fast" if is_fast else "sha256")
+                remote = await self._stager.file_manager.inspect(names, "fast" if is_fast else "sha256")
             except OSError as error:
                 raise TaskFailedError(FailureCause.ERROR, f"cannot read the job's inputs: {error}") from error
         return (await run_in_thread(hashing, remote=remote)).model_dump()
@@ -161,7 +161,7 @@ class ResultCacheFileHandler:
         originals = await run_in_thread(self._files.verify_outputs, source_dir, record.all_files)
         linked, kept = [], {file: "" for file in record.all_files if file.kind == "file" and file.name not in originals}
         if kept:
-            await self._restore_kept(dispatch, source_dir, record, kept)
+            await self._restore_remote_files(dispatch, source_dir, record, kept)
         for file in (file for file in record.files if file not in kept):
             with explain_damage(file):
                 is_shared = may_link and record.may_link and file.size_bytes >= _MIN_LINKED_BYTES
@@ -179,25 +179,25 @@ class ResultCacheFileHandler:
             await self._stager.commit_outputs(dispatch, record.names)
         await run_in_thread(self._adopt, dispatch, complete._replace(may_link=may_link), originals, linked)
 
-    async def _restore_kept(
+    async def _restore_remote_files(
         self, dispatch: Dispatch, source_dir: Path, record: OutputRecord, kept: Mapping[JobFile, str]
     ) -> None:
         """Create this attempt's own links to the files of a record that are kept on a remote target."""
         files_dir = self._get_work_dir(dispatch).files_dir
-        keeper, links = (
-            self._stager.keeper,
+        file_manager, links = (
+            self._stager.file_manager,
             await run_in_thread(lambda: [read_remote_link(source_dir / f.name) for f in kept]),
         )
         store_name = next((link.store for link in links if link), None)  # One job has written all of these files.
         with explain_damage(next(iter(kept))):
-            if keeper is not None and store_name in (keeper.store.name, None):
-                await keeper.keep(dispatch.run, files_dir, kept)
+            if file_manager is not None and store_name in (file_manager.store.name, None):
+                await file_manager.keep(dispatch.run, files_dir, kept)
             elif store_name is None:
                 raise build_modified_error(next(iter(kept)))
             else:
                 directory = str(files_dir.relative_to(self._site.root))
-                await RemoteStore(self._site, store_name).ask(
-                    "keep", is_patient=False, run=dispatch.run, directory=directory, sources=[*kept.items()]
+                await RemoteStore(self._site, store_name).request(
+                    "keep", wait_for_host=False, run=dispatch.run, directory=directory, sources=[*kept.items()]
                 )
             if values := {"/".join(file.name.split("/")[:2]) for file in record.value_files if file in kept}:
                 rest = [file for file in filter_by_names(record.value_files, values) if file not in kept]
@@ -247,7 +247,7 @@ class CacheProber:
                 return await self._hash_inputs(request, _parse_job(request.job), records)
             if request.glob is not None:
                 glob = GlobListingSpec.model_validate({**request.glob, "task_queue": request.task_queue})
-                if items := await list_remote_glob_items(glob, self._site, is_patient=False):
+                if items := await list_remote_glob_items(glob, self._site, wait_for_host=False):
                     return CacheProbeResponse(items=[*items.values()][: MAX_DRY_RUN_TASKS + 1])
                 response = await run_in_thread(self._list_items, glob, records)
                 return _allow_for_other_host(response, request, [glob.pattern])
@@ -298,7 +298,7 @@ class CacheProber:
         digest = "fast" if request.is_fast else "sha256"
         if not names.declared and not names.named:
             return []
-        found = await store.ask("inspect", is_patient=False, inputs=names, digest=digest)
+        found = await store.request("inspect", wait_for_host=False, inputs=names, digest=digest)
         return [(JobFile(*file), status) for file, status in found]
 
     def _list_items(self, spec: GlobListingSpec, records: Sequence[OutputRecord]) -> CacheProbeResponse:

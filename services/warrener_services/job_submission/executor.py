@@ -144,9 +144,9 @@ class JobExecutor:
         self._worker, self._cache_attempts = worker, ResultCacheFileHandler(site, self._stager, self._base_env)
         self._cache_prober = CacheProber(site, self._stager.access, self._stager.code_fetcher, self._base_env)
         self._functions = FunctionJobs(self._stager, site, remote_python)
-        keeper = self._stager.keeper
-        self._external = ExternalInputSender(self._stager, keeper) if keeper else None
-        self._sync = RunDirectorySync(self._stager, keeper, remote_site) if keeper and remote_site else None
+        file_manager = self._stager.file_manager
+        self._external = ExternalInputSender(self._stager, file_manager) if file_manager else None
+        self._sync = RunDirectorySync(self._stager, file_manager, remote_site) if file_manager and remote_site else None
         self._handles: dict[AttemptRef, JobHandle] = {}
         self._lost: dict[AttemptRef, JobLost] = {}
         """The batch jobs that were lost while no worker monitored them."""

@@ -27,7 +27,7 @@ from warrener.workflows.job_inputs import AbsoluteInputs, JobInput, list_job_wor
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.file_stager import JobFileStager, translate_os_errors
 from warrener_services.job_submission.functions import get_source_spec
-from warrener_services.job_submission.remote_files import RemoteFileKeeper
+from warrener_services.job_submission.remote_files import RemoteFileManager
 
 _RECORD_NAME = "sent"
 _MAX_RECORD_BYTES = 128 * 1024 * 1024
@@ -36,8 +36,8 @@ _MAX_RECORD_BYTES = 128 * 1024 * 1024
 class ExternalInputSender:
     """Uploads the external inputs of the jobs on one remote target."""
 
-    def __init__(self, stager: JobFileStager, keeper: RemoteFileKeeper) -> None:
-        self._stager, self._keeper, self._work_dir = stager, keeper, keeper.store.site.work_dir
+    def __init__(self, stager: JobFileStager, file_manager: RemoteFileManager) -> None:
+        self._stager, self._file_manager, self._work_dir = stager, file_manager, file_manager.store.site.work_dir
 
     async def send(
         self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter, report_outage: WaitReporter
@@ -48,7 +48,7 @@ class ExternalInputSender:
         with translate_os_errors("cannot stage the job's inputs"):
             candidates = await run_in_thread(self._list_candidates, command)
             names = [name for name in spec.inputs if name.startswith("../")]
-            names += await self._keeper.select_local(candidates, report_outage)
+            names += await self._file_manager.select_local(candidates, report_outage)
             if names:
                 directory = self._get_directory(dispatch.ref)
                 await run_in_thread(self._validate, spec, names, directory)
@@ -127,8 +127,9 @@ class ExternalInputSender:
                 continue
             raise TaskFailedError(
                 FailureCause.REJECTED,
-                f"the job's input {group[0]} has to be sent to {self._keeper.store.host}, where it gets another path; "
-                f"{advice}, or use a relative path to it, or to a link to it, inside the workflow's directory",
+                f"the job's input {group[0]} has to be sent to {self._file_manager.store.host}, "
+                f"where it gets another path; {advice}, "
+                "or use a relative path to it, or to a link to it, inside the workflow's directory",
             )
 
 

@@ -17,7 +17,7 @@ from warrener_services.job_submission.cache_attempts import CacheProber
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.file_stager import JobFileStager
-from warrener_services.job_submission.remote_files import open_keeper
+from warrener_services.job_submission.remote_files import open_file_manager
 
 
 def open_cross_site_stager(provider: TargetProvider) -> AbstractAsyncContextManager[CrossSiteStager | None]:
@@ -47,7 +47,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
     """Yield the executor that runs jobs on a provider's target."""
     settings, site = provider.settings, get_site(provider.settings)
     remote_site = provider.site if provider.is_remote else None
-    async with open_cross_site_stager(provider) as cross_site, open_keeper(provider, target) as keeper:
+    async with open_cross_site_stager(provider) as cross_site, open_file_manager(provider, target) as file_manager:
         yield JobExecutor(
             target,
             settings.secrets_dir,
@@ -60,7 +60,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
                 cross_site,
                 settings.gateway_url,
                 access=LocalAccess.from_settings(settings),
-                keeper=keeper,
+                file_manager=file_manager,
             ),
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
             host=settings.target_address.host if provider.is_remote else settings.host,

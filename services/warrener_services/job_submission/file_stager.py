@@ -75,7 +75,7 @@ from warrener_services.job_submission.input_links import (
     record_originals,
     remove_unsafe_copies,
 )
-from warrener_services.job_submission.remote_files import RemoteFileKeeper, select_kept
+from warrener_services.job_submission.remote_files import RemoteFileManager, select_remote_outputs
 from warrener_services.job_submission.undeclared_files import WrittenFiles
 
 log = structlog.get_logger(__name__)
@@ -94,7 +94,7 @@ class JobFileStager:
     """Copies the input files of jobs to where they run, and moves their output files into the run directory.
 
     `remote_site` is the directory layout on the target, if the target has its own file system. `access` says which
-    files outside the site the jobs may use as inputs. Without a `keeper`, all outputs of remote jobs are downloaded.
+    files outside the site the jobs may use as inputs. Without a `file_manager`, all remote outputs are downloaded.
     """
 
     def __init__(
@@ -106,9 +106,9 @@ class JobFileStager:
         gateway: str = "",
         *,
         access: LocalAccess = LocalAccess(),  # noqa: B008 - it is immutable
-        keeper: RemoteFileKeeper | None = None,
+        file_manager: RemoteFileManager | None = None,
     ) -> None:
-        self.keeper = keeper
+        self.file_manager = file_manager
         self._site, self.remote_site = site, remote_site
         self.code_fetcher = CodePackageFetcher(site.packages_dir, gateway)
         self._cross_site, self.access = cross_site, access
@@ -129,7 +129,7 @@ class JobFileStager:
         """Return a job, which was built for the run directory, with the directories that staging uses for it."""
         if spec.has_private_dir:
             files_dir = self.get_work_dir(ref)
-            return replace(job, directory=files_dir if self.keeper else get_job_dir(files_dir, spec))
+            return replace(job, directory=files_dir if self.file_manager else get_job_dir(files_dir, spec))
         if self._remote_store is not None and spec.directory is not None:
             return replace(job, source_dir=str(self.get_work_dir(ref)))
         return job
@@ -155,11 +155,11 @@ class JobFileStager:
                 await run_in_thread(WrittenFiles(self._site, dispatch.ref, spec).start)
                 return
             if self._remote_store is None and spec.function is None and has_stores(self._site):
-                await self.download_kept(dispatch, ["."], report_wait)  # The job may read any file of its run.
+                await self.download_remote_files(dispatch, ["."], report_wait)  # The job may read any file of its run.
             if spec.code is not None or spec.directory is not None:
                 await self._stage_shared_inputs(dispatch, spec, report_wait)
 
-    async def download_kept(
+    async def download_remote_files(
         self, dispatch: Dispatch, names: Sequence[str], report_wait: WaitReporter = lambda _: None
     ) -> None:
         """Download the files at and below some paths of the run directory, if they are still on a remote target."""
@@ -168,7 +168,7 @@ class JobFileStager:
     async def _stage_private_inputs(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> None:
         work_dir, run = self._get_local_work_dir(dispatch.ref), self.get_run_dir(dispatch)
         job_dir = get_job_dir(work_dir.files_dir, spec)
-        if self._remote_store is not None and self.keeper is None and job_dir != work_dir.files_dir:
+        if self._remote_store is not None and self.file_manager is None and job_dir != work_dir.files_dir:
             message = (
                 "an input that starts with ../ cannot be sent to a remote target; "
                 "link to it from inside the workflow's directory"
@@ -187,23 +187,23 @@ class JobFileStager:
                 code_files |= {*await stager.stage_sources(dispatch, query, run, report_wait, code_files)}
                 spec = spec.model_copy(update={"needs_directory": False})
         deleted = get_placeholder_dir(self._site.work_dir, dispatch.run)
-        absolute = None if self.keeper is None else AbsoluteInputs([], [], spec.directory)
+        absolute = None if self.file_manager is None else AbsoluteInputs([], [], spec.directory)
         inputs = await run_in_thread(
             partial(resolve_inputs, spec, run, self.access, code_files, placeholder_dir=deleted, absolute=absolute)
         )
         inputs = _reject_deleted(inputs)
         if self._remote_store is None:
             if kept := [job_input.file.name for job_input in inputs if job_input.file.sha256]:
-                await self.download_kept(dispatch, kept, report_wait)
+                await self.download_remote_files(dispatch, kept, report_wait)
             await run_in_steps(
                 place_inputs(inputs, spec, work_dir.directory, job_dir, may_move=dispatch.run_site is not None)
             )
         else:
             await run_in_thread(record_originals, inputs, spec, work_dir.directory)
             await self.upload_inputs(dispatch, inputs, report_wait, spec.outputs)
-            if self.keeper is not None and absolute is not None and absolute.declared:
+            if self.file_manager is not None and absolute is not None and absolute.declared:
                 await run_in_thread((work_dir.directory / _WATCH_MARKER).touch)
-                await self.keeper.inspect(absolute._replace(named=[]), "fast", self.get_work_dir(dispatch.ref))
+                await self.file_manager.inspect(absolute._replace(named=[]), "fast", self.get_work_dir(dispatch.ref))
 
     def _is_directory_elsewhere(self, spec: JobSpec) -> bool:
         """Return whether this worker may use the workflow's directory, but does not find it on its own host."""
@@ -247,17 +247,17 @@ class JobFileStager:
         """Raise `TaskFailedError` if the original of an input has changed since `stage_inputs`."""
         await self._check_local_inputs(ref)
         work_dir = self._get_local_work_dir(ref)
-        if self.keeper is None or not await run_in_thread(
+        if self.file_manager is None or not await run_in_thread(
             lambda: (work_dir.directory / _WATCH_MARKER).exists() and not work_dir.is_committing
         ):
             return
         with translate_os_errors("cannot check the job's inputs"):
-            changed = await self.keeper.target.list_changed_inputs(self.get_work_dir(ref))
+            changed = await self.file_manager.target.list_changed_inputs(self.get_work_dir(ref))
         if changed and changed[0].startswith(f"{self.get_work_dir(ref).parent}/"):
             raise TaskFailedError(
                 FailureCause.REJECTED,
-                f"the job changed {changed[0]}, which is only a copy on {self.keeper.store.host}, so the change would "
-                "be lost; write to a declared output instead, or give the task `target: local`",
+                f"the job changed {changed[0]}, which is only a copy on {self.file_manager.store.host}, "
+                "so the change would be lost; write to a declared output instead, or give the task `target: local`",
             )
         if changed:
             advice = (
@@ -308,12 +308,14 @@ class JobFileStager:
         """Like `download_outputs`, but between any two directories of the attempt. Raises `OSError`."""
         assert self._remote_store is not None
         run = self.get_run_dir(dispatch)
-        keeper = self.keeper if may_keep and dispatch.run_site is None else None
-        list_outputs = self._remote_store.cache_outputs if keeper is None else keeper.target.list_outputs
+        file_manager = self.file_manager if may_keep and dispatch.run_site is None else None
+        list_outputs = self._remote_store.cache_outputs if file_manager is None else file_manager.target.list_outputs
         files = await run_in_thread(validate_remote_files, await list_outputs(directory, names), names)
-        if keeper is not None and (kept := {file: str(directory / file.name) for file in select_kept(files)}):
+        if file_manager is not None and (
+            kept := {file: str(directory / file.name) for file in select_remote_outputs(files)}
+        ):
             try:
-                await keeper.keep(dispatch.run, to, kept)
+                await file_manager.keep(dispatch.run, to, kept)
                 files = [file for file in files if file not in kept]
             except OSError as error:
                 log.warning("cannot keep outputs on the target, downloading them", reason=str(error))
@@ -408,7 +410,7 @@ class JobFileStager:
         The job may modify those that match its `outputs`.
         """
         assert self._remote_store is not None
-        if shared := list_shareable(inputs, outputs) if self.keeper else set():
+        if shared := list_shareable(inputs, outputs) if self.file_manager else set():
             await run_in_thread((self._get_local_work_dir(dispatch.ref).directory / _WATCH_MARKER).touch)
         await self._upload_when_space(self._remote_store, dispatch, inputs, report_wait, shared)
 
@@ -421,10 +423,16 @@ class JobFileStager:
 
     async def watch_copies(self, ref: AttemptRef, paths: Sequence[str]) -> None:
         """Make `check_inputs` fail if the job changes these uploaded copies. Raises `OSError`."""
-        assert self.keeper is not None
+        assert self.file_manager is not None
         await run_in_thread((self._get_local_work_dir(ref).directory / _WATCH_MARKER).touch)
-        query = {"declared": paths, "named": [], "roots": None, "host": self.keeper.store.host, "are_copies": True}
-        await self.keeper.target.inspect_inputs(query, "fast", self.get_work_dir(ref))
+        query = {
+            "declared": paths,
+            "named": [],
+            "roots": None,
+            "host": self.file_manager.store.host,
+            "are_copies": True,
+        }
+        await self.file_manager.target.inspect_inputs(query, "fast", self.get_work_dir(ref))
 
     async def _upload_when_space(
         self, remote_store: TargetFileStore, dispatch: Dispatch, inputs: Sequence[JobInput], report_wait: WaitReporter,
@@ -487,7 +495,7 @@ class JobFileStager:
         # These files are kept on another target, or have been lost on this one, which the download reports.
         run = self.get_run_dir(dispatch)
         if kept := [str(job_input.path.relative_to(run)) for job_input in files.values() if job_input.file.sha256]:
-            await self.download_kept(dispatch, kept, report_wait)
+            await self.download_remote_files(dispatch, kept, report_wait)
         progress = TransferProgress("uploading inputs", files, report_wait)
         for file, job_input in files.items():
             async with acquire_in_thread(partial(open_file, *job_input.location), BufferedReader.close) as opened:

@@ -222,7 +222,7 @@ class FunctionJobs:
                 # A function that works in the run directory may read any file there.
                 is_in_run = not spec.has_private_dir and (await run_in_thread(self._choose_directory, spec))[0] is None
                 paths = [f"{VALUES_DIR}/{digest}" for digest in digests]
-                await self._stager.download_kept(dispatch, [*paths, "*"] if is_in_run else paths, report_wait)
+                await self._stager.download_remote_files(dispatch, [*paths, "*"] if is_in_run else paths, report_wait)
             if self._stager.remote_site is not None:
                 inputs = await run_in_thread(_list_copies, run_dir, [*names, *(f"{VALUES_DIR}/{d}" for d in digests)])
                 if self.get_source_dir(dispatch, spec):
@@ -290,7 +290,7 @@ class FunctionJobs:
             run_dir, references, seen = self._stager.get_run_dir(dispatch), [*iter_references(output)], set[str]()
             while nested := {get_digest(r): r for r in references if r.get("nested") and get_digest(r) not in seen}:
                 seen.update(nested)
-                await self._stager.download_kept(dispatch, [f"{VALUES_DIR}/{digest}" for digest in nested])
+                await self._stager.download_remote_files(dispatch, [f"{VALUES_DIR}/{digest}" for digest in nested])
                 stored = await run_in_thread(lambda: [r for d, r in nested.items() if store.contains(d)])
                 references = await run_in_thread(_list_nested, run_dir, stored)
         return ()

@@ -51,14 +51,14 @@ _MAX_CONCURRENT_LOOKUPS = 32
 _SYSTEM_DIRECTORIES = ("/dev/", "/etc/", "/lib/", "/proc/", "/run/", "/sys/", "/usr/")
 
 
-def select_kept(files: Sequence[JobFile]) -> list[JobFile]:
+def select_remote_outputs(files: Sequence[JobFile]) -> list[JobFile]:
     """Return those outputs of a job that are not downloaded at once."""
     ordered = sorted((file for file in files if file.kind == "file"), key=lambda file: file.size_bytes)
     totals = accumulate(file.size_bytes for file in ordered)
     return sorted(file for file, total in zip(ordered, totals, strict=True) if total > MAX_EAGER_BYTES)
 
 
-class RemoteFileKeeper:
+class RemoteFileManager:
     """Manages the files that a site has on one remote target.
 
     Args:
@@ -243,14 +243,14 @@ class RemoteFileKeeper:
             await asyncio.sleep(min(delay_s, _MAX_RELEASE_INTERVAL_S))
 
     async def _handle(self, request: Mapping[str, Any], report_wait: WaitReporter) -> Any:
-        """Handle a request from `RemoteStore.ask`."""
+        """Handle a request from `RemoteStore.request`."""
         method, params, backoff = request["method"], request["params"], Backoff()
         while True:
             try:
                 await self.target.connect()
                 break
             except UnavailableError as error:
-                if not request.get("is_patient"):
+                if not request.get("wait_for_host"):
                     raise TaskFailedError(FailureCause.STAGE, f"the data is on {self.store.host}: {error}") from error
                 report_wait(f"waiting for the files on {self.store.host}: {error}")
                 await backoff.wait()
@@ -339,8 +339,8 @@ def register_store(provider: TargetProvider, target_name: str) -> RemoteStore:
     return store
 
 
-def create_keeper(provider: TargetProvider, target: FileKeepingTarget) -> RemoteFileKeeper:
-    """Return the keeper for a provider's target. This blocks."""
+def create_file_manager(provider: TargetProvider, target: FileKeepingTarget) -> RemoteFileManager:
+    """Return the manager of the remote files of a provider's target. This blocks."""
     from warrener.transfers.ssh import AllowedSshDirectory, SshLocation
 
     settings, address = provider.settings, provider.settings.target_address
@@ -348,19 +348,19 @@ def create_keeper(provider: TargetProvider, target: FileKeepingTarget) -> Remote
     access, host = LocalAccess.from_settings(settings), SshLocation(address.host, address.port, "").host_name.lower()
     on_host = [root for root in map(AllowedSshDirectory.parse, settings.stage_sftp) if root.host.lower() == host]
     roots = [*(str(root.absolute()) for root in access.readable), *(root.directory for root in on_host)]
-    return RemoteFileKeeper(target, store, None if access.trusts_workflows else roots, access)
+    return RemoteFileManager(target, store, None if access.trusts_workflows else roots, access)
 
 
 @asynccontextmanager
-async def open_keeper(provider: TargetProvider, target: Target) -> AsyncIterator[RemoteFileKeeper | None]:
-    """Yield a running keeper for a provider's target, or None if the target does not keep files."""
+async def open_file_manager(provider: TargetProvider, target: Target) -> AsyncIterator[RemoteFileManager | None]:
+    """Yield a running manager of the remote files of a provider's target, or None if the target does not keep files."""
     if not isinstance(target, FileKeepingTarget):
         yield None
         return
-    keeper = await run_in_thread(create_keeper, provider, target)
-    task = asyncio.create_task(keeper.run(f"{provider.worker} on {provider.settings.host}"))
+    file_manager = await run_in_thread(create_file_manager, provider, target)
+    task = asyncio.create_task(file_manager.run(f"{provider.worker} on {provider.settings.host}"))
     try:
-        yield keeper
+        yield file_manager
     finally:
         task.cancel()
         await asyncio.wait([task])

@@ -37,7 +37,7 @@ from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.workflows.job_inputs import JobInput
 from warrener_services.job_submission.file_stager import JobFileStager, translate_os_errors
-from warrener_services.job_submission.remote_files import RemoteFileKeeper
+from warrener_services.job_submission.remote_files import RemoteFileManager
 
 _BATCH_FILES = 2_000
 _MAX_RECORD_BYTES = 128 * 1024 * 1024
@@ -60,8 +60,9 @@ class _RunState:
 class RunDirectorySync:
     """Synchronizes the run directories of a site with those on a remote target."""
 
-    def __init__(self, stager: JobFileStager, keeper: RemoteFileKeeper, remote_site: SiteLayout) -> None:
-        self._stager, self._keeper, self._site, self._remote_site = stager, keeper, keeper.store.site, remote_site
+    def __init__(self, stager: JobFileStager, file_manager: RemoteFileManager, remote_site: SiteLayout) -> None:
+        self._stager, self._file_manager = stager, file_manager
+        self._site, self._remote_site = file_manager.store.site, remote_site
         self._runs = WeakValueDictionary[RunId, _RunState]()
         self._states: dict[AttemptRef, _RunState] = {}
 
@@ -90,7 +91,7 @@ class RunDirectorySync:
         run_dir = self._stager.get_run_dir(dispatch)
         with translate_os_errors("cannot send the run's files to the target"):
             if await run_in_thread(lambda: self._get_record_path(dispatch).exists() or any(run_dir.glob("*"))):
-                await self._keeper.wait_for_connection(report_outage)
+                await self._file_manager.wait_for_connection(report_outage)
                 async with state.lock:
                     if state.pushed_s <= asked_s:
                         started_s = time.monotonic()
@@ -137,7 +138,7 @@ class RunDirectorySync:
             )
             await self._stager.upload_copies(dispatch, inputs, directory, report_wait)
         changes = others | {job_input.file.name: "file new" for job_input in inputs}
-        return await self._keeper.target.update_run_files(directory, self._get_remote_dir(dispatch), changes)
+        return await self._file_manager.target.update_run_files(directory, self._get_remote_dir(dispatch), changes)
 
     async def pull(self, dispatch: Dispatch) -> list[str]:
         """Bring the changes on the target into the run directory, after a job has ended.
@@ -182,7 +183,7 @@ class RunDirectorySync:
         for batch in _split(changes, skipped):
             copied: _Versions = {}
             if files := [name for name, version in batch.items() if is_file_version(version)]:
-                versions = await self._keeper.target.copy_run_files(source, self._get_remote_dir(dispatch), files)
+                versions = await self._file_manager.target.copy_run_files(source, self._get_remote_dir(dispatch), files)
                 copied = {name: versions[name] for name in files if is_file_version(versions.get(name))}
                 await run_in_thread(lambda: self._site.work_dir.mkdir(mode=0o700, parents=True, exist_ok=True))
                 await self._stager.download_files(dispatch, [*copied], source, directory, may_keep=True)
@@ -190,14 +191,14 @@ class RunDirectorySync:
         if conflicts:
             raise TaskFailedError(
                 FailureCause.REJECTED,
-                f"{conflicts[0]} was changed both on {self._keeper.store.host} and by a task elsewhere; order the "
-                "tasks that write it with `needs`, or let them write different files",
+                f"{conflicts[0]} was changed both on {self._file_manager.store.host} and by a task elsewhere; "
+                "order the tasks that write it with `needs`, or let them write different files",
             )
         return skipped
 
     async def _list_remote(self, dispatch: Dispatch, old_here: _Versions, old_there: _Versions) -> _Versions:
         """List the remote directory. After a purge, drop the missing entries from the record, to send them again."""
-        versions = await self._keeper.target.list_run_files(self._get_remote_dir(dispatch))
+        versions = await self._file_manager.target.list_run_files(self._get_remote_dir(dispatch))
         marker = {PURGE_MARKER: versions.get(PURGE_MARKER, "")}
         is_purged = bool(old_there) and marker[PURGE_MARKER] != old_there.get(PURGE_MARKER, "")
         old_there.update(marker)
@@ -218,7 +219,7 @@ class RunDirectorySync:
         return self._stager.get_work_dir(dispatch.ref).with_name(_TRANSFER_DIR)
 
     def _get_record_path(self, dispatch: Dispatch) -> Path:
-        return self._site.replaced_dir / dispatch.run / f"{self._keeper.store.name}.synced"
+        return self._site.replaced_dir / dispatch.run / f"{self._file_manager.store.name}.synced"
 
     def _read_record(self, dispatch: Dispatch) -> tuple[_Versions, _Versions]:
         with suppress(FileNotFoundError, ValueError, TypeError):

@@ -71,7 +71,9 @@ class JobFileCache:
             if self._cache.with_name("attempts").joinpath(directory.parent.name).exists():
                 # This is a stale request from before a disconnect. The job has already started in this directory.
                 return []
-            files = [file for file in files if not self._place_kept(directory, file, is_shared=file.name in shared)]
+            files = [
+                file for file in files if not self._place_remote_file(directory, file, is_shared=file.name in shared)
+            ]
             regular_files = [file for file in files if file.kind == "file"]
             sizes = {file.sha256: file.size_bytes for file in regular_files}
             received = {digest: self.get_received_bytes(directory, digest) for digest in sizes}
@@ -93,7 +95,7 @@ class JobFileCache:
             self._reserved.pop(directory.parent, None)
         return sorted(missing)
 
-    def _place_kept(self, directory: Path, file: JobFile, *, is_shared: bool) -> bool:
+    def _place_remote_file(self, directory: Path, file: JobFile, *, is_shared: bool) -> bool:
         return file.kind == "file" and any(
             (is_shared and _share(path, directory, file)) or copy_if_identical(path.parent, path.name, directory, file)
             for path in self.kept.iter_copies(file.sha256, file.size_bytes)

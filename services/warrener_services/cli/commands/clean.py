@@ -154,11 +154,11 @@ def _open_cleaner(settings: Settings, remote: TargetProvider | None, *, dry_run:
 async def _release_unused_files(provider: TargetProvider) -> None:
     """Delete the kept files of runs whose directories are gone, as the target's worker does whenever it runs."""
     from warrener.targets.base import FileKeepingTarget
-    from warrener_services.job_submission.remote_files import RemoteFileKeeper, get_store
+    from warrener_services.job_submission.remote_files import RemoteFileManager, get_store
 
     if isinstance(target := await provider.create_target(), FileKeepingTarget):
         try:
-            await RemoteFileKeeper(target, get_store(provider), ()).release_unused()
+            await RemoteFileManager(target, get_store(provider), ()).release_unused()
         except OSError as error:
             raise InvalidRequestError(f"{provider.settings.target} cannot be cleaned: {error}") from error
 

@@ -239,12 +239,12 @@ class TargetWorkers:
 
     async def _serve_files_of(self, name: str) -> None:
         from warrener.worker.targets import create_provider
-        from warrener_services.job_submission.remote_files import open_keeper
+        from warrener_services.job_submission.remote_files import open_file_manager
 
         try:
             async with (
                 create_provider(self._build_settings(self._read(name) or {})) as provider,
-                open_keeper(provider, await provider.create_target()),
+                open_file_manager(provider, await provider.create_target()),
             ):
                 await asyncio.Event().wait()
         except Exception as error:  # noqa: BLE001 - a plug-in can raise anything

@@ -80,7 +80,7 @@ class JobHostTransfer(RunDirectoryTransfer):
             location, read, link.size_bytes, mode=link.mode, mtime_s=mtime_s, sha256=link.sha256
         )
         if (store := self._stores.get(link.store)) is not None:
-            path = await store.ask("locate", self._report_wait, name=location, link=link)
+            path = await store.request("locate", self._report_wait, name=location, link=link)
             source = replace(source, remote_location=(self._host, path))
         yield source
 
@@ -109,7 +109,7 @@ class JobHostTransfer(RunDirectoryTransfer):
                 os.fsync(parent_fd)
 
         try:
-            await self.destination.ask(
+            await self.destination.request(
                 "keep", self._report_wait, run=run_dir.name, directory=str(run_dir.relative_to(self._site.root)),
                 sources=[(file, source.remote_location[1])],
             )  # fmt: skip
