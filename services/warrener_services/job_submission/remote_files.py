@@ -188,7 +188,10 @@ class RemoteFileManager:
         def match_locally() -> list[str]:
             with suppress(TaskFailedError):
                 self._access.resolve(pattern.partition("*")[0].rpartition("/")[0] or "/")
-                return [path for path in match_source_paths(Path("/"), pattern) if self._access.resolve(path)]
+                paths = [*match_source_paths(Path("/"), pattern)]
+                for path in paths:
+                    self._access.resolve(path)  # This raises an error if a match is outside the allowed directories.
+                return paths
             return []
 
         here, there = await run_in_thread(match_locally), await self.target.match_paths(pattern, self._roots)
