@@ -53,15 +53,15 @@ def list_versions(run_dir: Path) -> dict[str, str]:
     """Return the versions of everything that tasks have put into a run directory, by path."""
     versions, pending, is_marked = dict[str, str](), [""], has_markers(run_dir)
     for prefix in pending:
-        with (
-            suppress(FileNotFoundError, NotADirectoryError, PermissionError),
-            open_parent(run_dir, f"{prefix}*") as dir_fd,
-        ):
-            for name in filter(is_shared_name, (prefix + entry for entry in os.listdir(dir_fd))):  # noqa: PTH208
-                if (version := _get_version(run_dir, run_dir / name)) == "directory":
-                    pending.append(f"{name}/")
-                if version and not (is_marked and is_source_copy(run_dir, name)):
-                    versions[name] = version
+        try:
+            with suppress(FileNotFoundError, NotADirectoryError), open_parent(run_dir, f"{prefix}*") as dir_fd:
+                for name in filter(is_shared_name, (prefix + entry for entry in os.listdir(dir_fd))):  # noqa: PTH208
+                    if (version := _get_version(run_dir, run_dir / name)) == "directory":
+                        pending.append(f"{name}/")
+                    if version and not (is_marked and is_source_copy(run_dir, name)):
+                        versions[name] = version
+        except PermissionError as error:  # If it were skipped, its files would be deleted on the other host.
+            raise OSError(f"cannot list {run_dir / prefix}: {error.strerror}; make it readable") from error
         if len(versions) > MAX_SHARED_ENTRIES:
             raise OSError(f"{run_dir} has more than {MAX_SHARED_ENTRIES:,} files; declare the job's inputs and outputs")
     return versions
@@ -72,7 +72,8 @@ def list_remote_versions(run_dir: Path) -> dict[str, str]:
     versions = list_versions(run_dir)
     with suppress(OSError), open_parent(run_dir, PURGE_MARKER, create=True) as dir_fd:
         os.close(open_for_append(PURGE_MARKER, dir_fd=dir_fd))
-    return versions | {PURGE_MARKER: _get_version(run_dir, run_dir / PURGE_MARKER)}
+    # The marker's mode is left out, because `chmod -R` is not a purge.
+    return versions | {PURGE_MARKER: _get_version(run_dir, run_dir / PURGE_MARKER).rpartition(" ")[0]}
 
 
 def copy_out(run_dir: Path, names: Sequence[str], directory: Path) -> dict[str, str]:

@@ -396,8 +396,10 @@ class JobExecutor:
                 await self._discard_unreadable(handle, error)
         await self._stager.recover(self._handles)
         if self._sync is not None:
-            for ref in self._handles:
-                self._sync.add_job(ref)
+            for assignment in recovered:
+                with contextlib.suppress(TaskFailedError):  # An invalid spec is reported when it is executed.
+                    if _works_in_run_dir(assignment.dispatch, assignment.parse_spec(JobSpec)):
+                        self._sync.add_job(assignment.ref)
         self._has_recovered = True
         return recovered
 

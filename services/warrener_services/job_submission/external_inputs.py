@@ -18,7 +18,7 @@ from typing import Any
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.core.shell_and_paths import is_external_path, normalize_path
-from warrener.fs.job_files import WaitReporter, has_overlap, open_parent
+from warrener.fs.job_files import WaitReporter, has_overlap, may_overlap, open_parent
 from warrener.fs.safe_io import read_regular_file, write_atomically
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
@@ -138,14 +138,31 @@ def _get_copy_name(name: str) -> str:
     return name[1:] if name.startswith("/") else f".up{depth}/{name[len('../') * depth :]}"
 
 
+def _build_sibling_patterns(spec: JobSpec, names: Sequence[str]) -> list[str]:
+    """Return regular expressions for a job's literal paths that start like a glob in `names`, but match no name."""
+    if not (prefixes := tuple(name.partition("*")[0] for name in names if "*" in name)):
+        return []
+    words = list_job_words(spec if spec.function is None else get_source_spec(spec))
+    paths = {word.text for word in words if not word.is_fragment and word.text.startswith(prefixes)}
+    others = {path for path in paths if not re.fullmatch(r"[\w./+~*-]+", path)}
+    return [
+        "".join(f"(?!{re.escape(longer)})" for longer in others if longer.startswith(path))
+        + rf"{re.escape(path)}(?![\w./+~*$\\-])"
+        for path in sorted(paths - others - {*names})
+        if not any(may_overlap(path, name) for name in names)
+    ]
+
+
 def _replace_paths(spec: JobSpec, names: Sequence[str], directory: Path) -> JobSpec:
     forms = {form for name in names for form in (name, name.replace("'", "'\"'\"'"), name.replace(" ", "\\ "))}
     choices = (re.escape(form.partition("*")[0]) + ("" if "*" in form else r"(?![\w.+~-])") for form in sorted(forms))
-    pattern = re.compile(rf"(?<![\w./~}}-])(?:{'|'.join(choices)})")
+    # The first group matches text that stays: a path that continues a quoted variable, or one that was not sent.
+    unchanged = [r'(?:\$\w+|[})])"/', *_build_sibling_patterns(spec, names)]
+    pattern = re.compile(rf"({'|'.join(unchanged)})|(?<![\w./~}})*-])(?:{'|'.join(choices)})")
 
     def convert(node: Any) -> Any:
         if isinstance(node, str):
-            return pattern.sub(lambda found: f"{directory}/{_get_copy_name(found[0])}", node)
+            return pattern.sub(lambda found: found[1] or f"{directory}/{_get_copy_name(found[0])}", node)
         if isinstance(node, dict):
             return {key: convert(value) for key, value in node.items()}
         return type(node)(map(convert, node)) if isinstance(node, list | tuple) else node

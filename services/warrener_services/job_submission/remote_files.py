@@ -322,7 +322,7 @@ class RemoteFileManager:
 
 def _is_data_file(name: str) -> bool:
     """Return whether a file may be sent just because a command names it, unlike software, settings and keys."""
-    is_excluded = name.startswith(_SYSTEM_DIRECTORIES) or "/." in name
+    is_excluded = "/." in name or any(path.startswith(_SYSTEM_DIRECTORIES) for path in (name, os.path.realpath(name)))
     return not is_excluded and os.path.isfile(name) and not os.access(name, os.X_OK)  # noqa: PTH113 - never raises
 
 

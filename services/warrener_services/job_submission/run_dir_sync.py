@@ -53,8 +53,10 @@ class _RunState:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     pushed_s: float = 0.0
     pulled_s: float = 0.0
-    jobs: set[AttemptRef] = field(default_factory=set)
-    """The jobs that may be changing the remote directory."""
+    jobs: dict[AttemptRef, list[str]] = field(default_factory=dict)
+    """The jobs that may be changing the remote directory, each with the files to which its changes may be lost."""
+    values: set[str] = field(default_factory=set)
+    """The stored values that have been sent for those jobs."""
 
 
 class RunDirectorySync:
@@ -69,12 +71,14 @@ class RunDirectorySync:
     def add_job(self, ref: AttemptRef) -> None:
         """Note that a job may change the remote directory, until `remove_job`."""
         self._states[ref] = self._runs.setdefault(ref.run, _RunState())
-        self._states[ref].jobs.add(ref)
+        self._states[ref].jobs.setdefault(ref, [])
 
     def remove_job(self, ref: AttemptRef) -> None:
         """Forget a job, if it is known."""
         if (state := self._states.pop(ref, None)) is not None:
-            state.jobs.discard(ref)
+            del state.jobs[ref]
+            if not state.jobs:
+                state.values.clear()
 
     async def push(
         self, dispatch: Dispatch, values: Sequence[str], report_wait: WaitReporter, report_outage: WaitReporter
@@ -97,8 +101,9 @@ class RunDirectorySync:
                         started_s = time.monotonic()
                         skipped = await self._push(dispatch, report_wait, is_idle=not state.jobs)
                         state.pushed_s = started_s
-                    if values:
-                        await self._send(dispatch, values, {}, report_wait)
+                    if unsent := {*values} - state.values:
+                        await self._send_values(dispatch, unsent, report_wait)
+                        state.values |= unsent
         self.add_job(dispatch.ref)
         return skipped
 
@@ -114,9 +119,10 @@ class RunDirectorySync:
             changes |= {name: version for name, version in here.items() if name not in there}
         else:  # The next pull reports these conflicts.
             changes = {n: v for n, v in changes.items() if n not in there or there[n] == old_there.get(n)}
-        skipped = [name for name, version in changes.items() if not is_portable(name, version)]
-        for batch in _split(changes, skipped):
-            files = [name for name, version in batch.items() if is_file_version(version)]
+        skipped = _remove_outside_links(changes, old_here)
+        for batch in _split(changes):
+            names = {name for name, version in batch.items() if is_file_version(version)}
+            files = await run_in_thread(_describe_files, self._stager.get_run_dir(dispatch), names)
             others = {name: version for name, version in batch.items() if not is_file_version(version)}
             versions = await self._send(dispatch, files, others, report_wait)
             for name in batch.keys() & versions.keys():
@@ -124,11 +130,15 @@ class RunDirectorySync:
             await run_in_thread(self._write_record, dispatch, old_here, old_there)
         return skipped
 
+    async def _send_values(self, dispatch: Dispatch, names: Collection[str], report_wait: WaitReporter) -> None:
+        entries = (await run_in_thread(collect_files, self._stager.get_run_dir(dispatch), names)).values()
+        others = {e.name: f"link {e.link}" if e.link else "directory" for e in entries if e.kind != "file"}
+        await self._send(dispatch, [entry for entry in entries if entry.kind == "file"], others, report_wait)
+
     async def _send(
-        self, dispatch: Dispatch, names: Sequence[str], others: _Versions, report_wait: WaitReporter
+        self, dispatch: Dispatch, files: Sequence[JobFile], others: _Versions, report_wait: WaitReporter
     ) -> _Versions:
         run_dir, directory = self._stager.get_run_dir(dispatch), self._get_remote_transfer_dir(dispatch)
-        files = [file for file in (await run_in_thread(collect_files, run_dir, names)).values() if file.kind == "file"]
         inputs = [JobInput(file, run_dir / file.name, "run") for file in files]
         try:
             await self._stager.upload_copies(dispatch, inputs, directory, report_wait)
@@ -149,20 +159,32 @@ class RunDirectorySync:
         Raises:
             TaskFailedError: If a file cannot be transferred, or has been changed on both hosts.
         """
-        state, asked_s, skipped = self._runs.setdefault(dispatch.run, _RunState()), time.monotonic(), list[str]()
+        self.add_job(dispatch.ref)
+        state, asked_s, skipped = self._states[dispatch.ref], time.monotonic(), list[str]()
+        conflicts = state.jobs[dispatch.ref]
         async with state.lock:
             if state.pulled_s <= asked_s:
-                started_s = time.monotonic()
-                with translate_os_errors("cannot get the job's files from the target"):
-                    skipped = await self._pull(dispatch)
+                started_s, found = time.monotonic(), list[str]()
+                try:
+                    with translate_os_errors("cannot get the job's files from the target"):
+                        skipped = await self._pull(dispatch, found)
+                finally:  # Any of the jobs may have made the change that is lost.
+                    for names in state.jobs.values() if found else ():
+                        names[:] = found[:1]
                 state.pulled_s = started_s
         self.remove_job(dispatch.ref)
+        if conflicts:
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"{conflicts[0]} was changed both on {self._file_manager.store.host} and by a task elsewhere; "
+                "order the tasks that write it with `needs`, or let them write different files",
+            )
         return skipped
 
-    async def _pull(self, dispatch: Dispatch) -> list[str]:
+    async def _pull(self, dispatch: Dispatch, conflicts: list[str]) -> list[str]:
         old_here, old_there = await run_in_thread(self._read_record, dispatch)
         changes = _find_changes(old_there, await self._list_remote(dispatch, old_here, old_there))
-        skipped, conflicts = [name for name, version in changes.items() if not is_portable(name, version)], list[str]()
+        skipped = _remove_outside_links(changes, old_there)
         run_dir, source = self._stager.get_run_dir(dispatch), self._get_remote_transfer_dir(dispatch)
         directory = self._get_transfer_dir(dispatch)
 
@@ -180,7 +202,7 @@ class RunDirectorySync:
             self._write_record(dispatch, old_here, old_there)
             shutil.rmtree(directory, ignore_errors=True)
 
-        for batch in _split(changes, skipped):
+        for batch in _split(changes):
             copied: _Versions = {}
             if files := [name for name, version in batch.items() if is_file_version(version)]:
                 versions = await self._file_manager.target.copy_run_files(source, self._get_remote_dir(dispatch), files)
@@ -188,12 +210,6 @@ class RunDirectorySync:
                 await run_in_thread(lambda: self._site.work_dir.mkdir(mode=0o700, parents=True, exist_ok=True))
                 await self._stager.download_files(dispatch, [*copied], source, directory, may_keep=True)
             await run_in_thread(install, {n: v for n, v in batch.items() if not is_file_version(v)} | copied)
-        if conflicts:
-            raise TaskFailedError(
-                FailureCause.REJECTED,
-                f"{conflicts[0]} was changed both on {self._file_manager.store.host} and by a task elsewhere; "
-                "order the tasks that write it with `needs`, or let them write different files",
-            )
         return skipped
 
     async def _list_remote(self, dispatch: Dispatch, old_here: _Versions, old_there: _Versions) -> _Versions:
@@ -203,6 +219,7 @@ class RunDirectorySync:
         is_purged = bool(old_there) and marker[PURGE_MARKER] != old_there.get(PURGE_MARKER, "")
         old_there.update(marker)
         if is_purged:
+            self._runs[dispatch.run].values.clear()
             for name in old_there.keys() - versions.keys():
                 del old_there[name]
                 old_here.pop(name, None)
@@ -246,9 +263,25 @@ def _find_changes(old: Mapping[str, str], new: Mapping[str, str]) -> _Versions:
     return {name: new.get(name, "") for name in old.keys() | new.keys() if old.get(name) != new.get(name)}
 
 
-def _split(changes: _Versions, skipped: Collection[str]) -> list[_Versions]:
+def _describe_files(run_dir: Path, names: Collection[str]) -> list[JobFile]:
+    """Describe the regular files with exactly these names, in which `*` is not a wildcard."""
+    return [*collect_files(run_dir, names, exclude=lambda file: file.kind != "file" or file.name not in names).values()]
+
+
+def _remove_outside_links(changes: _Versions, old: _Versions) -> list[str]:
+    """Remove and return the symlinks that cannot be transferred. An entry that one has replaced counts as deleted."""
+    links = [name for name, version in changes.items() if not is_portable(name, version)]
+    for name in links:
+        if name in old:
+            changes[name] = ""
+        else:
+            del changes[name]
+    return links
+
+
+def _split(changes: _Versions) -> list[_Versions]:
     """Split changes into batches. Deletions come first, and a directory is deleted after its contents."""
-    names = sorted(changes.keys() - {*skipped})
+    names = sorted(changes)
     items = [(n, "") for n in reversed(names) if not changes[n]] + [(n, changes[n]) for n in names if changes[n]]
     return [dict(items[start : start + _BATCH_FILES]) for start in range(0, len(items), _BATCH_FILES)]
 

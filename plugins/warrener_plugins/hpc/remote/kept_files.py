@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import os
 import secrets
+import stat
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -158,7 +159,7 @@ def watch_input(attempt: Path, name: str, path: Path, stats: os.stat_result) -> 
         open_parent(attempt, "watched", create=True) as dir_fd,
         os.fdopen(open_for_append("watched", dir_fd=dir_fd), "w") as record,
     ):
-        record.write(json.dumps([name, str(path), _get_version(stats)]) + "\n")
+        record.write(json.dumps([name, str(path), _get_watched_version(path, stats)]) + "\n")
 
 
 def list_changed_inputs(attempt: Path) -> list[str]:
@@ -168,7 +169,17 @@ def list_changed_inputs(attempt: Path) -> list[str]:
     except FileNotFoundError:
         return []
     watched = {name: (Path(path), version) for name, path, version in map(json.loads, lines)}
-    return [name for name, (path, old) in watched.items() if not path.exists() or _get_version(path.stat()) != old]
+    return [
+        name
+        for name, (path, old) in watched.items()
+        if not path.exists() or _get_watched_version(path, path.stat()) != old
+    ]
+
+
+def _get_watched_version(path: Path, stats: os.stat_result) -> str:
+    if stat.S_ISDIR(stats.st_mode):  # A lock file or a Python import would change its modification time.
+        return "/".join(sorted(child.name for child in path.iterdir() if child.name != "__pycache__"))
+    return _get_version(stats)
 
 
 def _get_version(stats: os.stat_result) -> str:
