@@ -56,6 +56,12 @@ async def test_job_whose_write_is_lost_fails_even_if_another_job_finds_the_confl
         await job
 
 
+async def test_purged_files_are_sent_again_while_another_job_is_running(cluster: Cluster) -> None:
+    await cluster.run("touch a")
+    async with keep_running(cluster, "find . -type f -delete"):
+        assert await cluster.run("echo *") == "a"
+
+
 async def test_change_of_permissions_is_not_taken_for_a_purge(cluster: Cluster) -> None:
     await cluster.run("touch a b")
     await cluster.run("rm a; chmod -R g+rwx .")

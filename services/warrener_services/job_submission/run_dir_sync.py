@@ -111,7 +111,7 @@ class RunDirectorySync:
         old_here, old_there = await run_in_thread(self._read_record, dispatch)
         here = await run_in_thread(list_versions, self._stager.get_run_dir(dispatch))
         changes = _find_changes(old_here, here)
-        if not changes and not (is_idle and here):
+        if not changes and not here:
             return []
         there = await self._list_remote(dispatch, old_here, old_there)
         changes |= _find_changes(old_here, here)
