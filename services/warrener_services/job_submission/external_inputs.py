@@ -76,7 +76,7 @@ class ExternalInputSender:
         """Return the mounts through which a container reads its external inputs. This blocks."""
         sent = {*self._read_record(ref)}
         paths = [name for name in spec.inputs if name.startswith("/") and name not in sent]
-        return [ContainerMount(path, path) for path in paths + ([str(self._get_directory(ref))] if sent else [])]
+        return [ContainerMount(path, "") for path in paths + ([str(self._get_directory(ref))] if sent else [])]
 
     def _read_record(self, ref: AttemptRef) -> list[str]:
         try:
