@@ -164,6 +164,13 @@ def test_unreadable_directory_is_not_listed_as_empty(tmp_path: Path, monkeypatch
             list_versions(tmp_path)
 
 
+@pytest.mark.parametrize(("mode", "is_sent"), [(0o644, True), (0o640, True), (0o600, False), (0o400, False)])
+def test_private_file_is_not_sent_unless_declared(tmp_path: Path, mode: int, is_sent: bool) -> None:
+    (file := tmp_path / "key.pem").touch()
+    file.chmod(mode)
+    assert _is_data_file(str(file)) == is_sent
+
+
 def test_system_file_is_not_sent_under_another_name(tmp_path: Path) -> None:
     (tmp_path / "alias").symlink_to("/etc")  # As `/var/run` is for `/run`.
     assert not _is_data_file(f"{tmp_path}/alias/passwd")

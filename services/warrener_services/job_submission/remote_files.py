@@ -9,6 +9,7 @@ import asyncio
 import hashlib
 import os
 import re
+import stat
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -323,7 +324,12 @@ class RemoteFileManager:
 def _is_data_file(name: str) -> bool:
     """Return whether a file may be sent just because a command names it, unlike software, settings and keys."""
     is_excluded = "/." in name or any(path.startswith(_SYSTEM_DIRECTORIES) for path in (name, os.path.realpath(name)))
-    return not is_excluded and os.path.isfile(name) and not os.access(name, os.X_OK)  # noqa: PTH113 - never raises
+    try:
+        mode = Path(name).stat().st_mode
+    except (OSError, ValueError):
+        return False
+    is_private = not mode & (stat.S_IRGRP | stat.S_IROTH)
+    return stat.S_ISREG(mode) and not (is_excluded or is_private or os.access(name, os.X_OK))
 
 
 def get_store(provider: TargetProvider) -> RemoteStore:
