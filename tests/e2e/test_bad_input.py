@@ -79,7 +79,7 @@ WRONG_FILES = {
     "twice": ("tasks:\n  a: {job: {argv: [x]}}\n  a: {job: {argv: [y]}}\n", "twice.yaml:4", "first on line 3"),
     "template": ("tasks:\n  a: {job: {argv: ['{{ parms.x }}']}}\n", "template.yaml:3", "unknown name 'parms'"),
     "later": ("schedule: daily\ntasks:\n  a: {when: x, job: {argv: [x], image: y}}\n", "later.yaml:2: schedule",
-              "tasks.a.when", "tasks.a.job.image", "not supported yet"),
+              "tasks.a.when", "tasks.a.job.image", "write container"),
     "no-yaml": ("a: [1,\nb: {", "no-yaml.yaml:"),
 }  # fmt: skip
 
@@ -170,7 +170,7 @@ def test_failing_staging_environment_and_call_tasks_report_reason(terminal: Mist
   outside: {{stage: [{{from: "file:/etc/hostname", to: d}}]}}
   private: {{stage: [{{from: "http://169.254.169.254/latest", to: e}}]}}
   nopython: {{env: {{pip: {{python: "3.19"}}}}}}
-  badlock: {{env: {{lock: "numpy==1.0 --hash=sha256:000"}}}}
+  badlock: {{env: {{pip: {{text: "numpy==1.0 --hash=sha256:000"}}}}}}
   arguments: {{call: {{function: numbers.double, args: {{y: 1}}}}}}
   function: {{call: {{function: numbers.triple, args: {{x: 1}}}}}}
 """)
