@@ -14,7 +14,9 @@ from warrener_services.cli.input_parsing import read_params
 
 
 def make_task(name, kind, state):
-    return SimpleNamespace(name=name, kind=kind, state=state, worker="a", message=None, partial_output_dir=None)
+    return SimpleNamespace(
+        name=name, kind=kind, state=state, worker="a", cause=None, message=None, partial_output_dir=None
+    )
 
 
 def test_label_in_a_list_parameter_is_not_read_as_another_number(tmp_path):
