@@ -155,7 +155,7 @@ _STANDALONE_BENCHMARKS: Mapping[str, Any] = {
 
 
 async def _run_site(options: argparse.Namespace, directory: Path) -> None:
-    async with asyncio.timeout(options.timeout):
+    async with asyncio.timeout(max(options.timeout, 1_800)):
         metrics = await site(options.tasks or DEFAULT_TASKS[SITE], directory, by_ssh=options.ssh)
         print(json.dumps({"bench": SITE, **metrics}), flush=True)
 
@@ -240,7 +240,7 @@ def _parse_options() -> argparse.Namespace:
     parser.add_argument("--minutes", type=float, default=60, help="soak: the duration (default 60)")
     parser.add_argument("--rate", type=float, default=20, help="soak: runs per second (default 20)")
     parser.add_argument(
-        "--timeout", type=float, default=300, help="abort after this many seconds (default 300; ui 1,800)"
+        "--timeout", type=float, default=300, help="abort after this many seconds (default 300; ui and site 1,800)"
     )
     parser.set_defaults(missed=False)
     return _validate_options(parser)
