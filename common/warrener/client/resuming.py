@@ -298,8 +298,8 @@ class RunStarter:
         if not run.key.startswith(key_prefix):
             return f"{_describe_change(sources, run)} since it started"
         # Forgetting the flag must not cancel jobs that may have been in a cluster's queue for days.
-        is_elsewhere = self._options.get("target") not in (None, run.target or LOCAL_TARGET)
-        if is_elsewhere and (self._is_target_chosen or run.state in (RunState.CANCELLING, RunState.CANCELLED)):
+        is_new_target = self._options.get("target") not in (None, run.target or LOCAL_TARGET)
+        if is_new_target and (self._is_target_chosen or run.state in (RunState.CANCELLING, RunState.CANCELLED)):
             return f"it has another target ({run.target or LOCAL_TARGET}) or other batch options"
         # A run that has published its results does not do so again.
         if (published := list_published_files(self._client, run.id)) is not None:

@@ -252,7 +252,7 @@ class Container:
     def attach(self) -> None:
         """Find the container's shell, and make the kernel kill it when this process dies."""
         self.is_ready = True
-        self._tell_cleanup(b"started\n")
+        self._send_to_cleanup(b"started\n")
         for pid in filter(str.isdecimal, os.listdir("/proc")):  # noqa: PTH208
             with suppress(OSError, IndexError):
                 is_shell = runner.read_bytes(f"/proc/{pid}/cmdline", 200) == f"/bin/sh\0-s\0{self.name}\0".encode()
@@ -289,12 +289,12 @@ class Container:
         assert self._cleanup.stdout is not None
         self.close_stdin()
         if is_removed:
-            self._tell_cleanup(b"removed\n")
+            self._send_to_cleanup(b"removed\n")
         with self._cleanup:
             self._cleanup.stdin.close()
             select.select([self._cleanup.stdout], [], [], CLEANUP_TIMEOUT_S)
 
-    def _tell_cleanup(self, line: bytes) -> None:
+    def _send_to_cleanup(self, line: bytes) -> None:
         assert self._cleanup.stdin is not None
         with suppress(OSError):
             self._cleanup.stdin.write(line)

@@ -87,8 +87,8 @@ def _list_build_sites(tick: Tick, row: TaskRow) -> list[str]:
         rules = [*map(parse_requirement, texts)]
         met.update({worker.site for worker in workers if all(rule.matches(worker.attributes) for rule in rules)})
     sites = {worker.site for worker in builders if explain_worker_mismatch(worker, row) is None}
-    most = max((met[site] for site in sites), default=0)
-    return sorted(site for site in sites if met[site] == most)
+    max_met = max((met[site] for site in sites), default=0)
+    return sorted(site for site in sites if met[site] == max_met)
 
 
 def _list_suspect_hosts(state: SchedulerState) -> set[str]:
