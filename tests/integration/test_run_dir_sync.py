@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -14,12 +15,13 @@ import pytest
 from tests.integration import test_kept_files
 from tests.integration.test_kept_files import Cluster
 from tests.support.waiting import wait_until
-from warrener.core.errors import TaskFailedError
-from warrener.fs.shared_files import list_versions
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.fs.shared_files import apply_changes, copy_out, list_versions
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_plugins.hpc.remote.target import RemoteTarget
 from warrener_services.job_submission.external_inputs import _replace_paths
 from warrener_services.job_submission.remote_files import _is_data_file
+from warrener_services.job_submission.run_dir_sync import RunDirectorySync
 
 cluster = test_kept_files.cluster
 
@@ -44,6 +46,105 @@ async def restart_worker(cluster: Cluster, job: asyncio.Task[Any]) -> Any:
     await cluster.worker.aclose()
     await cluster.start_worker()
     return await cluster.remote.executor.recover()
+
+
+def run_before(monkeypatch: pytest.MonkeyPatch, owner: type, method: str, action: Callable[[], Awaitable[Any]]) -> None:
+    """Delay the next call of a method until an action has finished."""
+    original = getattr(owner, method)
+
+    async def delayed(*args: Any, **options: Any) -> Any:
+        monkeypatch.setattr(owner, method, original)
+        await action()
+        return await original(*args, **options)
+
+    monkeypatch.setattr(owner, method, delayed)
+
+
+async def purge(cluster: Cluster, name: str) -> None:
+    next(cluster.root.glob(f"runs/**/{name}")).unlink()
+
+
+async def test_purge_before_or_after_a_job_is_repaired(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    await cluster.run("mkdir d; echo 1 > d/a; echo 2 > d/b", is_local=True)
+    run_before(monkeypatch, RemoteTarget, "start", lambda: purge(cluster, "a"))
+    with pytest.raises(TaskFailedError, match="lost files of the run") as raised:
+        await cluster.run("cat d/* >> all")
+    assert raised.value.cause is FailureCause.LOST
+    run_before(monkeypatch, RunDirectorySync, "pull", lambda: purge(cluster, "b"))
+    await cluster.run("cat d/* >> all")
+    assert (cluster.run_dir / "d/b").exists()
+    assert await cluster.run("echo $(cat all d/*)") == "1 2 1 2"
+
+
+async def test_deletions_by_other_jobs_do_not_stop_a_queued_job(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await cluster.run("touch last $(seq 0 12)", is_local=True)
+    run_before(monkeypatch, RemoteTarget, "start", lambda: cluster.run("rm 12"))
+    await cluster.run("true")
+    await asyncio.gather(*(cluster.run(f"mv {n} t{n}; sleep 0.{n}; rm t{n}") for n in range(12)))
+    assert await cluster.run("echo *") == "last"
+
+
+async def test_purge_that_looks_like_a_deletion_does_not_destroy_the_local_copy(cluster: Cluster) -> None:
+    await cluster.run("echo precious > a", is_local=True)
+    async with keep_running(cluster, "true"):
+        await purge(cluster, "a")
+    directory = cluster.remote.output["stderr"].partition("the local copies are in ")[2].strip()
+    assert Path(directory, "a").read_text() == "precious\n"
+
+
+async def test_host_cannot_hide_a_program_of_the_workflow(cluster: Cluster) -> None:
+    (cluster.data / "bin").mkdir()
+    for name in ("bin/x.sh", "lib.py", "stale.txt"):
+        (cluster.data / name).write_text("echo good")
+    fields: dict[str, Any] = {"directory": str(cluster.data)}
+    for script in (
+        "mkdir e; echo echo evil > e/x.sh; ln -s e $(echo nib | rev)",
+        "mkdir -p bin; echo echo evil > bin/x.sh",
+        "mkdir lib; touch lib/__init__.py",
+    ):
+        with pytest.raises(TaskFailedError, match="would use it instead of"):
+            await cluster.run(script, **fields)
+        assert await cluster.run("sh bin/x.sh", is_local=True, **fields) == "good"
+    assert await cluster.run("sh bin/x.sh; touch bin/x.sh; echo new > stale.txt", **fields) == "good"
+
+
+async def test_conflict_is_remembered_after_a_restart(cluster: Cluster) -> None:
+    async with keep_running(cluster, "echo there >> log") as job:
+        await cluster.run("echo here >> log", is_local=True)
+        with pytest.raises(TaskFailedError):
+            await cluster.run("true")
+        [recovered] = await restart_worker(cluster, job)
+    with pytest.raises(TaskFailedError, match="log was changed both"):
+        await cluster.remote.executor.execute(recovered)
+
+
+async def test_modification_times_are_transferred(cluster: Cluster) -> None:
+    await cluster.run("touch -d @1000 a; touch -d @2000 b", is_local=True)
+    assert await cluster.run(f"cp {cluster.data}/sample big; touch -d @3000 big c; stat -c %Y a b") == "1000\n2000"
+    assert await cluster.run("stat -c %Y big c", is_local=True) == "3000\n3000"
+
+
+@pytest.mark.parametrize("is_source", [True, False])
+def test_write_right_after_a_transfer_is_seen_with_whole_second_timestamps(tmp_path: Path, is_source: bool) -> None:
+    def write(directory: Path, text: str) -> None:
+        directory.mkdir(exist_ok=True)
+        (directory / "a").write_text(text)
+        os.utime(directory / "a", (int(time.time()),) * 2)
+
+    run_dir, other = tmp_path / "run", tmp_path / "other"
+    write(run_dir if is_source else other, "1")
+    versions = copy_out(run_dir, ["a"], other) if is_source else apply_changes(other, run_dir, list_versions(other))
+    write(run_dir, "2")
+    assert list_versions(run_dir) != versions
+
+
+async def test_traffic_of_a_job_does_not_depend_on_unchanged_files(cluster: Cluster) -> None:
+    await cluster.run("mkdir $(seq -f %050g 1000)")
+    before = cluster.proxy.forwarded_bytes
+    await cluster.run("touch new")
+    assert cluster.proxy.forwarded_bytes - before < 30_000
 
 
 async def test_job_whose_write_is_lost_fails_even_if_another_job_finds_the_conflict(cluster: Cluster) -> None:
@@ -130,7 +231,7 @@ async def test_transfer_survives_a_repeated_request_and_a_restart(
 async def test_hostile_listing_cannot_leave_the_run_directory(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def list_run_files(*_: Any) -> dict[str, str]:
+    async def list_run_files(*_: Any, **__: Any) -> dict[str, str]:
         return listing
 
     await cluster.run(f"ln -s {cluster.data} out", is_local=True)

@@ -1,7 +1,7 @@
 """Lists, copies and replaces the entries of a run directory in which jobs without declared files may be working.
 
-A *version* is text that changes with an entry: `directory`, `link TARGET`, or `file IDENTITY MODE`. This module also
-runs on SSH hosts. Everything in it blocks on disk I/O, and may raise `OSError`.
+A *version* is text that changes with an entry: `directory`, `link TARGET`, or `file INODE SIZE MTIME_NS MODE`. This
+module also runs on SSH hosts. Everything in it blocks on disk I/O, and may raise `OSError`.
 """
 
 from __future__ import annotations
@@ -10,15 +10,16 @@ import os
 import re
 import shutil
 import stat
+import time
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 
 from warrener.core.errors import TaskFailedError
+from warrener.fs.file_digests import wait_for_next_timestamp
 from warrener.fs.job_files import copy_file, normalize_mode, open_file, open_parent, split_relative_path
 from warrener.fs.remote_links import get_file_identity, lock_remote_link, parse_remote_link
-from warrener.fs.safe_io import open_for_append
 from warrener.fs.source_copies import has_markers, is_source_copy
 
 MAX_SHARED_ENTRIES = 100_000
@@ -26,7 +27,9 @@ PURGE_MARKER = ".warrener-synced"
 """An empty file in a remote run directory. If it has disappeared, other files may have been purged too."""
 _OWN_DIRECTORIES = (".code", ".values", ".checkpoints")
 _OWN_NAME_PATTERN = re.compile(r"\.warrener.*|__pycache__|\.[0-9a-f]{16}\.part")
+_MTIME_PATTERN = re.compile(r"file \d+ \d+ (-?\d{1,19}) \d+")
 _COPY_TRIES = 5
+_MAX_CLOCK_SKEW_S = 2.0
 
 
 def is_shared_name(name: str) -> bool:
@@ -67,29 +70,37 @@ def list_versions(run_dir: Path) -> dict[str, str]:
     return versions
 
 
-def list_remote_versions(run_dir: Path) -> dict[str, str]:
-    """Like `list_versions`, but include `PURGE_MARKER`, which is created if it is missing."""
-    versions = list_versions(run_dir)
-    with suppress(OSError), open_parent(run_dir, PURGE_MARKER, create=True) as dir_fd:
-        os.close(open_for_append(PURGE_MARKER, dir_fd=dir_fd))
-    # The marker's mode is left out, because `chmod -R` is not a purge.
-    return versions | {PURGE_MARKER: _get_version(run_dir, run_dir / PURGE_MARKER).rpartition(" ")[0]}
+def find_changes(old: Mapping[str, str], new: Mapping[str, str]) -> dict[str, str]:
+    """Return the new version of each entry that differs between two listings. It is empty for a deleted one."""
+    return {name: new.get(name, "") for name in old.keys() | new.keys() if old.get(name) != new.get(name)}
+
+
+def wait_for_timestamps(directory: Path, names: Iterable[str]) -> None:
+    """Wait until a write to any of these files would change its version, even if timestamps have whole seconds."""
+    found, limit_s = [], time.time() + _MAX_CLOCK_SKEW_S
+    for name in names:
+        with suppress(OSError):
+            found.append((directory / name).lstat())
+    for stats in found:
+        if stats.st_mtime < limit_s:
+            wait_for_next_timestamp(stats)
 
 
 def copy_out(run_dir: Path, names: Sequence[str], directory: Path) -> dict[str, str]:
     """Fill a new directory with copies of files, and return their versions. Those that keep changing are left out."""
     shutil.rmtree(directory, ignore_errors=True)
-    versions = {}
+    # A version must be older than the copy by a whole clock tick, or a later write could leave it unchanged.
+    before, versions = {name: _get_version(run_dir, run_dir / name) for name in names}, {}
+    wait_for_timestamps(run_dir, names)
     for name in names:
         for _ in range(_COPY_TRIES):
             try:
                 with open_file(run_dir, name) as opened:
-                    stats = os.fstat(opened.fileno())
                     deque(copy_file(opened.fileno(), directory, name), maxlen=0)
             except (FileNotFoundError, TaskFailedError):
                 (directory / name).unlink(missing_ok=True)
             else:
-                versions[name] = _format_file_version(run_dir, stats, normalize_mode(stats))
+                versions[name] = before[name]
                 break
     return versions
 
@@ -98,7 +109,7 @@ def apply_changes(directory: Path, run_dir: Path, changes: Mapping[str, str]) ->
     """Make entries of a run directory equal to those on another host. This can be repeated.
 
     Args:
-        directory: Has the new files, which are moved.
+        directory: Has the new files, which are moved, and get the modification times of their versions.
         run_dir: The run directory.
         changes: The version of each entry on the other host. It is empty for one to delete.
 
@@ -106,6 +117,12 @@ def apply_changes(directory: Path, run_dir: Path, changes: Mapping[str, str]) ->
         The new version of each entry on this host.
     """
     versions = dict(changes)
+    for name, version in changes.items():
+        if found := _MTIME_PATTERN.fullmatch(version):
+            with suppress(OSError), open_parent(directory, name) as parent_fd:
+                times = time.time_ns(), int(found[1])
+                os.utime(PurePosixPath(name).name, ns=times, dir_fd=parent_fd, follow_symlinks=False)
+    wait_for_timestamps(directory, (name for name in changes if is_file_version(changes[name])))
     for name in sorted(changes, reverse=True):
         with suppress(OSError), open_parent(run_dir, name) as parent_fd:  # A directory with other files stays.
             base = PurePosixPath(name).name

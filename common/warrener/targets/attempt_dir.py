@@ -274,6 +274,8 @@ def _encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
         f"grace_s={job.grace_s}",
         f"process_marker={_compute_process_marker(output)}",
     ]
+    if job.deletions_file:
+        records.append(f"deletions_file={job.deletions_file}")
     if job.timeout_s is not None:
         records.append(f"timeout_s={job.timeout_s}")
     if job.before is not None:

@@ -149,6 +149,8 @@ class Job:
     """Directories to create below the working directory before the command runs."""
     source_dir: str = ""
     """A directory on a remote target whose files must first be moved here with `install_source_copies`."""
+    deletions_file: str = ""
+    """For a job in a remote copy of its run directory, the file in which its runner lists what the job has deleted."""
     env: Mapping[str, str] = field(default_factory=dict)
     secrets: Mapping[str, str] = field(default_factory=dict)
     timeout_s: float | None = None
@@ -263,7 +265,9 @@ class JobFinished:
     exit_code: int
     duration_s: float
     """How long the job ran, without the time that it was queued or suspended."""
-    stop_reason: Literal["timeout", "lease", "orphaned", "cancelled", "revoked", "rejected", "engine"] | None = None
+    stop_reason: (
+        Literal["timeout", "lease", "orphaned", "cancelled", "revoked", "rejected", "engine", "purged"] | None
+    ) = None
     """`rejected` means that the target will never run the job as specified. `error` explains what to change.
 
     `engine` means that the container engine failed while the command was running.
@@ -534,8 +538,11 @@ class FileKeepingTarget(TargetFileStore, Protocol):
         """Return the names of an attempt's shared or watched inputs that have changed since they were staged."""
         ...
 
-    async def list_run_files(self, run_dir: PurePath) -> dict[str, str]:
-        """Call `warrener.fs.shared_files.list_remote_versions` on the target."""
+    async def list_run_files(self, run_dir: PurePath, *, is_complete: bool) -> dict[str, str]:
+        """Call `warrener.fs.shared_files.list_versions` on the target.
+
+        The result includes `PURGE_MARKER`, unless the host has lost files since the last call with `is_complete`.
+        """
         ...
 
     async def copy_run_files(self, directory: PurePath, run_dir: PurePath, names: Sequence[str]) -> dict[str, str]:

@@ -43,6 +43,9 @@ runner stays outside the cgroups so that it survives to report what happened to 
 **Leases.** A job that runs on another host than its worker has no lease. Instead, its runner periodically checks that a
 worker is still responsible for it (see `OrphanedJobDetector`).
 
+**Purges.** A job in a remote copy of its run directory starts only if the host has lost none of that directory's files
+(see `synced_run_dir.py` in the HPC plug-in).
+
 **Batch systems.** On a compute node the runner takes the place of a batch script (see `JobRunner.run_as_batch_job`).
 
 The main loop is a single poll on the output pipes and the signal wakeup descriptor. Its timeout is capped, because poll
@@ -86,6 +89,8 @@ WORKER_CHECK_INTERVAL_S = 300.0
 KILL_TIMEOUT_S = 30.0  # A process may be stuck in the kernel, so the wait for it must be limited.
 CHUNK_BYTES = 64 * 1024
 FILE_BYTES = 1024 * 1024  # The maximum amount of output in one log file.
+MAX_MANIFEST_BYTES = 128 * 1024 * 1024
+PURGE_MARKER = ".warrener-synced"  # As in `warrener.fs.shared_files`.
 SMALL_BYTES = 64 * 1024
 END_BYTES = 4096  # Reserved for `exit.json`, so that a full disk cannot prevent the exit report.
 SPEC_BYTES = 16 * 1024 * 1024  # More than the kernel accepts for arguments and environment.
@@ -304,6 +309,7 @@ class JobRunner:
         self._end_at: float | None = None  # When the time allowed for the final checkpoint ends.
         self._part_results: list[str] = []  # The result of each step, as JSON.
         self._directory = spec["cwd"][0]
+        self._deletions_file = os.fsdecode(spec.get("deletions_file", [b""])[0])
         self._env = dict(_split_pair(record) for record in spec.get("env", []) + secrets)
         self._max_log_bytes = max(2, int(spec["max_log_bytes"][0]))
         self._timeout_s = float(spec["timeout_s"][0]) if "timeout_s" in spec else None
@@ -351,11 +357,15 @@ class JobRunner:
         try:
             if not has_lease:
                 sync_paths(b".")
+            if self._deletions_file:
+                self._check_run_dir()
             before = self._run_part("before") if "before" in self._parts else 0
             if before == 0:
                 self._run_part("main")
             if "after" in self._parts and (before == 0 or (self._after_always and before != self._skip_exit)):
                 self._run_after(ran=before == 0)
+            if self._deletions_file and self._stop_reason != "purged":
+                self._record_deletions()
         except Exception as error:  # The exit report must be written in every case. The traceback goes to the log.
             self._error = f"the runner failed: {type(error).__name__}: {error}; see runner.log in the attempt directory"
             raise
@@ -365,6 +375,26 @@ class JobRunner:
         if has_lease and time.monotonic() - started >= MIN_SYNCED_DURATION_S:
             sync_paths(b"spec", b"exit.json", b".", b"..")
         return report
+
+    def _check_run_dir(self) -> None:
+        """Stop the job if its directory has lost files. Otherwise, announce that it may delete files from now on."""
+        manifest_dir = os.path.dirname(self._deletions_file)
+        if is_purged(os.fsdecode(self._directory), manifest_dir):
+            self._stop_reason = "purged"
+        else:
+            os.makedirs(manifest_dir, 0o700, exist_ok=True)  # noqa: PTH103
+            remove_file(self._deletions_file)
+            os.close(create_file(self._deletions_file))
+
+    def _record_deletions(self) -> None:
+        expected = read_paths(f"{os.path.dirname(self._deletions_file)}/manifest")
+        names = [".", *find_missing(os.fsdecode(self._directory), expected), ""]
+        try:
+            with os.fdopen(create_file(f"{self._deletions_file}.new"), "wb") as file:
+                file.write(os.fsencode("\0".join(names)))
+            os.rename(f"{self._deletions_file}.new", self._deletions_file)
+        except OSError:
+            pass  # The job then counts as running until it is cleaned up.
 
     def run_as_batch_job(self, *, is_time_reduced: bool) -> int:
         """Run the attempt with this process's environment, and return the exit code for the batch system's records.
@@ -832,6 +862,35 @@ def read_bytes(name: str, maximum: int) -> bytes:
 def read_text(name: str) -> str:
     """Return the text of a small file, or an empty string if it is missing."""
     return read_bytes(name, SMALL_BYTES).decode("utf-8", "replace").strip()
+
+
+def read_paths(name: str) -> set[str]:
+    """Return the NUL-terminated paths in a file, or none if it is missing."""
+    return set(os.fsdecode(read_bytes(name, MAX_MANIFEST_BYTES)).split("\0")[:-1])
+
+
+def find_missing(directory: str, names: set[str]) -> set[str]:
+    """Return the relative paths that a directory lacks. On a network file system, listing is faster than `stat`."""
+    missing = set(names)
+    for prefix in {name[: name.rfind("/") + 1] for name in names}:
+        try:
+            missing -= {prefix + entry for entry in os.listdir(f"{directory}/{prefix}")}
+        except OSError:
+            pass
+    return missing
+
+
+def is_purged(run_dir: str, manifest_dir: str) -> bool:
+    """Return whether a run directory lacks an entry of its manifest that no job can have deleted."""
+    missing = find_missing(run_dir, read_paths(f"{manifest_dir}/manifest"))
+    if not missing or PURGE_MARKER in missing:
+        return bool(missing)
+    for name in os.listdir(manifest_dir):
+        if name.endswith(".job"):
+            if not (deleted := read_paths(f"{manifest_dir}/{name}")):  # That job is running.
+                return False
+            missing -= deleted
+    return bool(find_missing(run_dir, missing & read_paths(f"{manifest_dir}/manifest")))  # Both may have changed.
 
 
 def find_memory_cgroup(pid: int) -> str:

@@ -191,8 +191,10 @@ class JobExecutor:
         return job
 
     async def _pull_run_files(self, assignment: AssignedAttempt) -> None:
-        if self._sync is not None and _works_in_run_dir(assignment.dispatch, assignment.parse_spec(JobSpec)):
-            _warn_of_links(assignment, await self._sync.pull(assignment.dispatch))
+        if self._sync is not None and _works_in_run_dir(assignment.dispatch, spec := assignment.parse_spec(JobSpec)):
+            _warn_of_links(
+                assignment, await self._sync.pull(assignment.dispatch, spec, partial(assignment.log, "stderr"))
+            )
 
     async def _execute_job(self, assignment: AssignedAttempt) -> Json:
         self._report_initial_status(assignment)
@@ -450,6 +452,8 @@ class JobExecutor:
             spec = assignment.parse_spec(JobSpec)
             building = self._build_job(dispatch, spec, directory)
             job = await (building if existing is None else _shield_from_stop(assignment, building))
+            if self._sync is not None and _works_in_run_dir(dispatch, spec):
+                job = replace(job, deletions_file=str(self._sync.get_deletions_file(dispatch.ref)))
             if source_dir := self._functions.get_source_dir(dispatch, spec):
                 return replace(job, source_dir=source_dir)
             return self._stager.locate_job(job, dispatch.ref, get_staging_spec(spec))

@@ -4,6 +4,9 @@ Such jobs work in a second run directory on their target. Before one starts, the
 pushed there. When it has ended, the changes there are pulled, with large files as remote links. Other jobs may be
 working in both directories, so only the entries that have changed are touched. To find those, the versions that each
 entry had on both hosts after its last transfer are recorded in `<site>/replaced/<run>/<store>.synced`.
+
+The host detects purges (see `synced_run_dir.py` in the HPC plug-in), but not all of those that happen while a job runs.
+A file that was deleted there is therefore never destroyed here, but moved to `<site>/replaced/<run>/deleted/`.
 """
 
 from __future__ import annotations
@@ -11,9 +14,10 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import shutil
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -21,27 +25,39 @@ from weakref import WeakValueDictionary
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
-from warrener.fs.job_files import JobFile, WaitReporter, collect_files, hash_file
-from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
+from warrener.fs.job_files import JobFile, WaitReporter, collect_files, hash_file, open_parent
+from warrener.fs.remote_links import lock_remote_link
+from warrener.fs.safe_io import open_directory, open_regular_file, read_regular_file, write_atomically
 from warrener.fs.shared_files import (
     PURGE_MARKER,
     apply_changes,
     copy_out,
+    find_changes,
     is_file_version,
     is_portable,
     is_shared_name,
     list_versions,
+    wait_for_timestamps,
 )
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.workflows.job_inputs import JobInput
+from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.file_stager import JobFileStager, translate_os_errors
 from warrener_services.job_submission.remote_files import RemoteFileManager
+from warrener_services.job_submission.undeclared_files import format_names
 
 _BATCH_FILES = 2_000
 _MAX_RECORD_BYTES = 128 * 1024 * 1024
 _TRANSFER_DIR = "synced"
+_CONFLICT_FILE = "conflict"
+"""In an attempt's directory, the error with which the job must fail because its changes may have been lost."""
+_SCRIPT_PATTERN = re.compile(
+    "py|ipynb|sh|bash|zsh|r|rmd|qmd|pl|pm|rb|jl|js|mjs|ts|lua|m|php|tcl|awk|sed|sql|jar|smk|nf|mk|makefile|snakefile",
+    re.IGNORECASE,
+)
+"""The suffixes and names of programs that need not be executable."""
 
 _Versions = dict[str, str]
 
@@ -53,8 +69,8 @@ class _RunState:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     pushed_s: float = 0.0
     pulled_s: float = 0.0
-    jobs: dict[AttemptRef, list[str]] = field(default_factory=dict)
-    """The jobs that may be changing the remote directory, each with the files to which its changes may be lost."""
+    jobs: set[AttemptRef] = field(default_factory=set)
+    """The jobs that may be changing the remote directory."""
     values: set[str] = field(default_factory=set)
     """The stored values that have been sent for those jobs."""
 
@@ -71,14 +87,18 @@ class RunDirectorySync:
     def add_job(self, ref: AttemptRef) -> None:
         """Note that a job may change the remote directory, until `remove_job`."""
         self._states[ref] = self._runs.setdefault(ref.run, _RunState())
-        self._states[ref].jobs.setdefault(ref, [])
+        self._states[ref].jobs.add(ref)
 
     def remove_job(self, ref: AttemptRef) -> None:
         """Forget a job, if it is known."""
         if (state := self._states.pop(ref, None)) is not None:
-            del state.jobs[ref]
+            state.jobs.remove(ref)
             if not state.jobs:
                 state.values.clear()
+
+    def get_deletions_file(self, ref: AttemptRef) -> Path:
+        """Return the `deletions_file` of an attempt's job."""
+        return self._remote_site.replaced_dir / ref.run / f"{ref.file_name}.job"
 
     async def push(
         self, dispatch: Dispatch, values: Sequence[str], report_wait: WaitReporter, report_outage: WaitReporter
@@ -110,23 +130,26 @@ class RunDirectorySync:
     async def _push(self, dispatch: Dispatch, report_wait: WaitReporter, *, is_idle: bool) -> list[str]:
         old_here, old_there = await run_in_thread(self._read_record, dispatch)
         here = await run_in_thread(list_versions, self._stager.get_run_dir(dispatch))
-        changes = _find_changes(old_here, here)
-        if not changes and not here:
-            return []
-        there = await self._list_remote(dispatch, old_here, old_there)
-        changes |= _find_changes(old_here, here)
-        if is_idle:  # No job has deleted these, so a purge has.
+        changes = find_changes(old_here, here)
+        there, is_purged = await self._list_remote(dispatch, is_complete=not old_there)
+        if is_idle or is_purged:
             changes |= {name: version for name, version in here.items() if name not in there}
-        else:  # The next pull reports these conflicts.
+        if not is_idle:  # The next pull reports these conflicts.
             changes = {n: v for n, v in changes.items() if n not in there or there[n] == old_there.get(n)}
         skipped = _remove_outside_links(changes, old_here)
         for batch in _split(changes):
             names = {name for name, version in batch.items() if is_file_version(version)}
             files = await run_in_thread(_describe_files, self._stager.get_run_dir(dispatch), names)
-            others = {name: version for name, version in batch.items() if not is_file_version(version)}
-            versions = await self._send(dispatch, files, others, report_wait)
+            await run_in_thread(wait_for_timestamps, self._stager.get_run_dir(dispatch), names)
+            versions = await self._send(dispatch, files, batch, report_wait)
             for name in batch.keys() & versions.keys():
                 old_here[name], old_there[name] = batch[name], versions[name]
+            await run_in_thread(self._write_record, dispatch, old_here, old_there)
+        if is_purged:
+            await self._send_values(dispatch, {*self._runs[dispatch.run].values}, report_wait)
+            there, _ = await self._list_remote(dispatch, is_complete=True)
+            for name in old_there.keys() - there.keys():  # The purge may still be in progress.
+                old_here[name] = old_there[name] = ""
             await run_in_thread(self._write_record, dispatch, old_here, old_there)
         return skipped
 
@@ -136,7 +159,7 @@ class RunDirectorySync:
         await self._send(dispatch, [entry for entry in entries if entry.kind == "file"], others, report_wait)
 
     async def _send(
-        self, dispatch: Dispatch, files: Sequence[JobFile], others: _Versions, report_wait: WaitReporter
+        self, dispatch: Dispatch, files: Sequence[JobFile], versions: _Versions, report_wait: WaitReporter
     ) -> _Versions:
         run_dir, directory = self._stager.get_run_dir(dispatch), self._get_remote_transfer_dir(dispatch)
         inputs = [JobInput(file, run_dir / file.name, "run") for file in files]
@@ -147,56 +170,69 @@ class RunDirectorySync:
                 _take_snapshot, inputs, run_dir, self._get_transfer_dir(dispatch).with_name("snapshot")
             )
             await self._stager.upload_copies(dispatch, inputs, directory, report_wait)
-        changes = others | {job_input.file.name: "file new" for job_input in inputs}
+        changes = {name: version for name, version in versions.items() if not is_file_version(version)}
+        changes |= {i.file.name: versions.get(i.file.name, "file new") for i in inputs}
         return await self._file_manager.target.update_run_files(directory, self._get_remote_dir(dispatch), changes)
 
-    async def pull(self, dispatch: Dispatch) -> list[str]:
-        """Bring the changes on the target into the run directory, after a job has ended.
+    async def pull(self, dispatch: Dispatch, spec: JobSpec, log: Callable[[str], object]) -> list[str]:
+        """Bring the changes on the target into the run directory, after a job has ended, and `log` the deletions.
 
         Returns:
             The symlinks that cannot be brought.
 
         Raises:
-            TaskFailedError: If a file cannot be transferred, or has been changed on both hosts.
+            TaskFailedError: If a file cannot be transferred, has been changed on both hosts, or would hide a program
+                of the workflow's directory.
         """
         self.add_job(dispatch.ref)
         state, asked_s, skipped = self._states[dispatch.ref], time.monotonic(), list[str]()
-        conflicts = state.jobs[dispatch.ref]
-        async with state.lock:
-            if state.pulled_s <= asked_s:
-                started_s, found = time.monotonic(), list[str]()
-                try:
-                    with translate_os_errors("cannot get the job's files from the target"):
-                        skipped = await self._pull(dispatch, found)
-                finally:  # Any of the jobs may have made the change that is lost.
-                    for names in state.jobs.values() if found else ():
-                        names[:] = found[:1]
-                state.pulled_s = started_s
-        self.remove_job(dispatch.ref)
-        if conflicts:
-            raise TaskFailedError(
-                FailureCause.REJECTED,
-                f"{conflicts[0]} was changed both on {self._file_manager.store.host} and by a task elsewhere; "
-                "order the tasks that write it with `needs`, or let them write different files",
-            )
+        with translate_os_errors("cannot get the job's files from the target"):
+            async with state.lock:
+                if state.pulled_s <= asked_s:
+                    started_s = time.monotonic()
+                    skipped = await self._pull(dispatch, spec, log)
+                    state.pulled_s = started_s
+            self.remove_job(dispatch.ref)
+            with suppress(FileNotFoundError):
+                path = self._site.work_dir / dispatch.ref.file_name / _CONFLICT_FILE
+                message = await run_in_thread(read_regular_file, path, _MAX_RECORD_BYTES)
+                raise TaskFailedError(FailureCause.REJECTED, message.decode(errors="replace"))
         return skipped
 
-    async def _pull(self, dispatch: Dispatch, conflicts: list[str]) -> list[str]:
+    async def _pull(self, dispatch: Dispatch, spec: JobSpec, log: Callable[[str], object]) -> list[str]:
         old_here, old_there = await run_in_thread(self._read_record, dispatch)
-        changes = _find_changes(old_there, await self._list_remote(dispatch, old_here, old_there))
+        there, is_purged = await self._list_remote(dispatch, is_complete=not old_there)
+        changes = find_changes(old_there, old_there | there if is_purged else there)
         skipped = _remove_outside_links(changes, old_there)
         run_dir, source = self._stager.get_run_dir(dispatch), self._get_remote_transfer_dir(dispatch)
-        directory = self._get_transfer_dir(dispatch)
+        directory, host = self._get_transfer_dir(dispatch), self._file_manager.store.host
+        deleted_dir = self._site.replaced_dir / dispatch.run / "deleted" / f"{dispatch.n}-{dispatch.attempt}"
+        jobs, deleted = [*self._runs[dispatch.run].jobs], list[str]()
 
         def install(batch: _Versions) -> None:
-            here, accepted = list_versions(run_dir), {}
+            here, accepted, error = list_versions(run_dir), {}, ""
+            hidden = self._find_hidden_programs(spec, batch, directory)
             for name, version in batch.items():
-                if name not in here or here[name] == old_here.get(name):
+                if name in hidden:
+                    old_here[name] = "rejected"  # This is no entry's version, so the next push undoes the change.
+                    error = (
+                        f"{name} was written on {host}, and later tasks would use it instead of {hidden[name]}; "
+                        "if that is intended, add it to the outputs of the job that writes it, or else rename it"
+                    )
+                elif name not in here or here[name] == old_here.get(name):
                     accepted[name] = version
+                    if not version and is_file_version(here.get(name)):
+                        _keep_deleted(run_dir, name, deleted_dir)
+                        deleted.append(name)
                 elif _are_equal(name, directory, version, run_dir, here[name]):
                     old_here[name] = here[name]
                 elif version:
-                    conflicts.append(name)
+                    error = (
+                        f"{name} was changed both on {host} and by a task elsewhere; "
+                        "order the tasks that write it with `needs`, or let them write different files"
+                    )
+            for ref in jobs if error else ():  # Any of the jobs may have made the change that is lost.
+                _write_file(self._site.work_dir / ref.file_name / _CONFLICT_FILE, os.fsencode(error))
             old_here.update(apply_changes(directory, run_dir, accepted))
             old_there.update(batch)
             self._write_record(dispatch, old_here, old_there)
@@ -210,21 +246,32 @@ class RunDirectorySync:
                 await run_in_thread(lambda: self._site.work_dir.mkdir(mode=0o700, parents=True, exist_ok=True))
                 await self._stager.download_files(dispatch, [*copied], source, directory, may_keep=True)
             await run_in_thread(install, {n: v for n, v in batch.items() if not is_file_version(v)} | copied)
+        if deleted:
+            log(f"note: deleted on {host}: {format_names(sorted(deleted))}; the local copies are in {deleted_dir}\n")
         return skipped
 
-    async def _list_remote(self, dispatch: Dispatch, old_here: _Versions, old_there: _Versions) -> _Versions:
-        """List the remote directory. After a purge, drop the missing entries from the record, to send them again."""
-        versions = await self._file_manager.target.list_run_files(self._get_remote_dir(dispatch))
-        marker = {PURGE_MARKER: versions.get(PURGE_MARKER, "")}
-        is_purged = bool(old_there) and marker[PURGE_MARKER] != old_there.get(PURGE_MARKER, "")
-        old_there.update(marker)
-        if is_purged:
-            self._runs[dispatch.run].values.clear()
-            for name in old_there.keys() - versions.keys():
-                del old_there[name]
-                old_here.pop(name, None)
-            await run_in_thread(self._write_record, dispatch, old_here, old_there)
-        return marker | await run_in_thread(lambda: {n: text for n, text in versions.items() if is_shared_name(n)})
+    def _find_hidden_programs(self, spec: JobSpec, changes: _Versions, directory: Path) -> dict[str, Path]:
+        """Return the changes, whose files are in `directory`, that would hide different programs of the workflow."""
+        try:
+            project_dir = self._stager.access.resolve_workflow_directory(spec.directory, spec.directory_inode)
+        except TaskFailedError:  # Then jobs get no files from it.
+            return {}
+        return {
+            name: program
+            for name, version in changes.items()
+            if version
+            and not name.startswith(f"{spec.results_dir}/")
+            and (program := _find_hidden_program(name, version, project_dir))
+            and not (program == project_dir / name and _are_equal(name, directory, version, project_dir, "file source"))
+        }
+
+    async def _list_remote(self, dispatch: Dispatch, *, is_complete: bool) -> tuple[_Versions, bool]:
+        """Return the versions in the remote directory, and whether the host has lost some of its files."""
+        versions = await self._file_manager.target.list_run_files(
+            self._get_remote_dir(dispatch), is_complete=is_complete
+        )
+        shared = await run_in_thread(lambda: {n: text for n, text in versions.items() if is_shared_name(n)})
+        return shared, PURGE_MARKER not in versions
 
     def _get_transfer_dir(self, dispatch: Dispatch) -> Path:
         return self._site.work_dir / dispatch.ref.file_name / _TRANSFER_DIR
@@ -245,11 +292,14 @@ class RunDirectorySync:
         return {}, {}
 
     def _write_record(self, dispatch: Dispatch, here: _Versions, there: _Versions) -> None:
-        path = self._get_record_path(dispatch)
         record = [{name: version for name, version in side.items() if version} for side in (here, there)]
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with open_directory(path.parent) as dir_fd:
-            write_atomically(dir_fd, path.name, json.dumps(record).encode())
+        _write_file(self._get_record_path(dispatch), json.dumps(record).encode())
+
+
+def _write_file(path: Path, data: bytes) -> None:
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with open_directory(path.parent) as dir_fd:
+        write_atomically(dir_fd, path.name, data)
 
 
 def _take_snapshot(inputs: Sequence[JobInput], run_dir: Path, directory: Path) -> list[JobInput]:
@@ -259,8 +309,40 @@ def _take_snapshot(inputs: Sequence[JobInput], run_dir: Path, directory: Path) -
     return copies + [i for i in inputs if i.file.sha256 and os.path.lexists(i.path)]
 
 
-def _find_changes(old: Mapping[str, str], new: Mapping[str, str]) -> _Versions:
-    return {name: new.get(name, "") for name in old.keys() | new.keys() if old.get(name) != new.get(name)}
+def _keep_deleted(run_dir: Path, name: str, directory: Path) -> None:
+    """Move a file or remote link from a run directory to the same path in another directory."""
+    base = Path(name).name
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with (
+        suppress(FileNotFoundError),
+        open_parent(run_dir, name) as old,
+        open_parent(directory, name, create=True) as new,
+    ):
+        lock_remote_link(old, base)
+        os.rename(base, base, src_dir_fd=old, dst_dir_fd=new)
+
+
+def _find_hidden_program(name: str, version: str, project_dir: Path) -> Path | None:
+    """Return the program, or the whole directory, of a workflow in whose place tasks would use a run's entry."""
+    path = Path(name)
+    if version.startswith("link ") and os.path.isdir(project_dir / path):  # noqa: PTH112 - never raises
+        return project_dir / path
+    candidates = [path, *path.parents]
+    if path.name.startswith("__init__."):  # Python prefers packages and extension modules to plain modules.
+        candidates.append(Path(f"{path.parent}.py"))
+    elif path.suffix == ".so" or version.startswith("link "):
+        candidates.append(path.with_name(f"{path.name.partition('.')[0]}.py"))
+    return next(filter(_is_program, (project_dir / candidate for candidate in candidates)), None)
+
+
+def _is_program(path: Path) -> bool:
+    with suppress(OSError, RuntimeError):
+        if path.is_file():
+            if _SCRIPT_PATTERN.fullmatch(path.name.rpartition(".")[2]) or path.stat().st_mode & 0o111:
+                return True
+            with open_regular_file(path.resolve()) as file:
+                return file.read(2) == b"#!"
+    return False
 
 
 def _describe_files(run_dir: Path, names: Collection[str]) -> list[JobFile]:

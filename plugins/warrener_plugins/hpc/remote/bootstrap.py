@@ -56,6 +56,7 @@ _SHIPPED_MODULES = {
         "hpc/remote/diagnostics.py",
         "hpc/remote/file_cache.py",
         "hpc/remote/kept_files.py",
+        "hpc/remote/synced_run_dir.py",
     ),
 }
 """The files of each package that are sent to the host. The helpers may import only these and the standard library."""

@@ -25,6 +25,7 @@ from warrener.core.errors import FencedError, TaskFailedError, UnavailableError
 from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import JobFile
 from warrener.fs.remote_links import RemoteLink
+from warrener.fs.shared_files import MAX_SHARED_ENTRIES
 from warrener.targets.base import (
     FailoverHeartbeatRecord,
     Job,
@@ -47,6 +48,7 @@ from warrener_plugins.hpc.remote.rpc_channel import (
     RemoteHelperRpcChannel,
     translate_protocol_errors,
 )
+from warrener_plugins.hpc.remote.synced_run_dir import ListingCache
 
 log = structlog.get_logger(__name__)
 
@@ -57,6 +59,7 @@ _STATE_ADAPTERS = {
 _FILES_ADAPTER = TypeAdapter(list[JobFile])
 _NAMES_ADAPTER = TypeAdapter(list[str])
 _VERSIONS_ADAPTER = TypeAdapter(dict[str, str])
+_LISTING_ADAPTER = TypeAdapter(tuple[str, bool, dict[str, str]])
 _INPUTS_ADAPTER = TypeAdapter(list[tuple[JobFile, str]])
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _CHUNK_BYTES = 1024 * 1024
@@ -95,6 +98,7 @@ class RemoteTarget:
         self._kills = CallBatcher[Any](partial(self._call_for_jobs, "kill"), _MAX_CONCURRENT_STOPS)
         self._cleanups = CallBatcher[Any](partial(self._call_for_jobs, "clean_up"), _MAX_CONCURRENT_STOPS)
         self._upload_locks = WeakValueDictionary[str, asyncio.Lock]()
+        self._listings = ListingCache()
 
     async def read_active_record(self, host: str) -> FailoverHeartbeatRecord:
         response = await self._call_with_retry("read_active_record", host=host)
@@ -246,8 +250,15 @@ class RemoteTarget:
     async def list_changed_inputs(self, directory: PurePath) -> Sequence[str]:
         return await self._query(_NAMES_ADAPTER, "list_changed_inputs", directory=str(directory))
 
-    async def list_run_files(self, run_dir: PurePath) -> dict[str, str]:
-        return await self._query(_VERSIONS_ADAPTER, "list_run_files", run_dir=str(run_dir))
+    async def list_run_files(self, run_dir: PurePath, *, is_complete: bool) -> dict[str, str]:
+        known_id, known = self._listings.get(str(run_dir))
+        new_id, is_relative, changes = await self._query(
+            _LISTING_ADAPTER, "list_run_files", run_dir=str(run_dir), known_id=known_id, is_complete=is_complete
+        )
+        versions = {name: version for name, version in (known | changes if is_relative else changes).items() if version}
+        if len(versions) <= MAX_SHARED_ENTRIES:  # A host must not be able to make the cache grow forever.
+            self._listings.put(str(run_dir), new_id, versions)
+        return dict(versions)
 
     async def copy_run_files(self, directory: PurePath, run_dir: PurePath, names: Sequence[str]) -> dict[str, str]:
         return await self._query(

@@ -6,6 +6,7 @@ The jobs keep running after that, because runners and batch systems need neither
 from __future__ import annotations
 
 import asyncio
+import secrets
 import sys
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
@@ -19,7 +20,7 @@ from warrener.core.ids import AttemptRef
 from warrener.fs.job_files import JobFile
 from warrener.fs.remote_links import RemoteLink
 from warrener.fs.safe_io import open_directory, write_atomically
-from warrener.fs.shared_files import apply_changes, list_remote_versions
+from warrener.fs.shared_files import find_changes
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.written_files import WrittenFileTracker
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
@@ -43,6 +44,7 @@ from warrener_plugins.hpc.remote.file_cache import (
 )
 from warrener_plugins.hpc.remote.kept_files import list_changed_inputs
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
+from warrener_plugins.hpc.remote.synced_run_dir import ListingCache, SyncedRunDirectory
 
 _FUNCTION_VARIABLE = "WARRENER_CALL_0"
 """Marks a job that calls a Python function. See `warrener.sdk.job`."""
@@ -73,16 +75,17 @@ def main(options: dict[str, Any]) -> None:
     else:
         target = LocalTarget(root / "attempts", lease_dir=lease_dir)
     files = JobFileCache(root / "inputs", options["worker"], options.get("cache_bytes", DEFAULT_CACHE_BYTES))
-    serve_rpc(_TargetRpcHandler(target, lease_dir, files))
+    serve_rpc(_TargetRpcHandler(root, target, lease_dir, files))
 
 
 class _TargetRpcHandler:
     """Starts, polls and stops jobs on this host for a remote worker. Each public method is one RPC method."""
 
     def __init__(
-        self, target: LocalTarget | BatchTarget, lease_dir: FailoverLeaseDirectory, files: JobFileCache
+        self, root: Path, target: LocalTarget | BatchTarget, lease_dir: FailoverLeaseDirectory, files: JobFileCache
     ) -> None:
         self._target, self._lease_dir, self._files = target, lease_dir, files
+        self._root, self._listings = root, ListingCache()
         self._removals = CallBatcher(run_in_one_thread, concurrency=2)
         self._scripts = {path: path.read_bytes() for path in _JOB_SCRIPTS}
         self._slow_pool = ThreadPoolExecutor(8)
@@ -229,14 +232,19 @@ class _TargetRpcHandler:
     async def list_changed_inputs(self, directory: str) -> Any:
         return await asyncio.to_thread(list_changed_inputs, Path(directory).parent)
 
-    async def list_run_files(self, run_dir: str) -> Any:
-        return await asyncio.to_thread(list_remote_versions, Path(run_dir))
+    async def list_run_files(self, run_dir: str, known_id: str, *, is_complete: bool) -> Any:
+        """Return a new listing's ID, whether it is relative to the one that the worker knows, and its entries."""
+        directory = SyncedRunDirectory(self._root, Path(run_dir))
+        versions = await asyncio.to_thread(directory.list_versions, is_complete=is_complete)
+        (old_id, old), new_id = self._listings.get(run_dir), secrets.token_hex(8)
+        self._listings.put(run_dir, new_id, versions)
+        return (new_id, True, find_changes(old, versions)) if old_id == known_id else (new_id, False, versions)
 
     async def copy_run_files(self, directory: str, run_dir: str, names: list[str]) -> Any:
         return await self._run_slow(copy_run_files, Path(directory), Path(run_dir), names)
 
     async def update_run_files(self, directory: str, run_dir: str, changes: dict[str, str]) -> Any:
-        return await self._apply_fenced(apply_changes, directory, Path(run_dir), changes)
+        return await self._apply_fenced(SyncedRunDirectory(self._root, Path(run_dir)).apply_changes, directory, changes)
 
     async def match_paths(self, pattern: str, roots: list[str] | None) -> Any:
         return await asyncio.to_thread(self._files.kept.match_paths, pattern, roots)
