@@ -16,7 +16,7 @@ from tests.integration import test_kept_files
 from tests.integration.test_kept_files import Cluster
 from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.fs.shared_files import apply_changes, copy_out, list_versions
+from warrener.fs.shared_files import PURGE_MARKER, apply_changes, copy_out, list_versions
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_plugins.hpc.remote.target import RemoteTarget
 from warrener_services.job_submission.external_inputs import _replace_paths
@@ -65,6 +65,9 @@ async def purge(cluster: Cluster, name: str) -> None:
 
 
 async def test_purge_before_or_after_a_job_is_repaired(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    await cluster.run("true")
+    await purge(cluster, PURGE_MARKER)
+    await cluster.run("true")  # There was nothing to lose.
     await cluster.run("mkdir d; echo 1 > d/a; echo 2 > d/b", is_local=True)
     run_before(monkeypatch, RemoteTarget, "start", lambda: purge(cluster, "a"))
     with pytest.raises(TaskFailedError, match="lost files of the run") as raised:

@@ -28,7 +28,7 @@ import structlog
 
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
-from warrener.fs.job_files import open_parent
+from warrener.fs.job_files import collect_files, open_parent
 from warrener.fs.safe_io import (
     create_new_file,
     get_filesystem_time_s,
@@ -276,6 +276,8 @@ def _encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
     ]
     if job.deletions_file:
         records.append(f"deletions_file={job.deletions_file}")
+        sources = collect_files(Path(job.source_dir), ["*", ".*"]).values() if job.source_dir else ()
+        records += [f"source_file={file.name}" for file in sources if file.kind == "file"]
     if job.timeout_s is not None:
         records.append(f"timeout_s={job.timeout_s}")
     if job.before is not None:

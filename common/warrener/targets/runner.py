@@ -310,6 +310,7 @@ class JobRunner:
         self._part_results: list[str] = []  # The result of each step, as JSON.
         self._directory = spec["cwd"][0]
         self._deletions_file = os.fsdecode(spec.get("deletions_file", [b""])[0])
+        self._source_files = set(map(os.fsdecode, spec.get("source_file", [])))
         self._env = dict(_split_pair(record) for record in spec.get("env", []) + secrets)
         self._max_log_bytes = max(2, int(spec["max_log_bytes"][0]))
         self._timeout_s = float(spec["timeout_s"][0]) if "timeout_s" in spec else None
@@ -378,8 +379,8 @@ class JobRunner:
 
     def _check_run_dir(self) -> None:
         """Stop the job if its directory has lost files. Otherwise, announce that it may delete files from now on."""
-        manifest_dir = os.path.dirname(self._deletions_file)
-        if is_purged(os.fsdecode(self._directory), manifest_dir):
+        run_dir, manifest_dir = os.fsdecode(self._directory), os.path.dirname(self._deletions_file)
+        if is_purged(run_dir, manifest_dir) or find_missing(run_dir, self._source_files):
             self._stop_reason = "purged"
         else:
             os.makedirs(manifest_dir, 0o700, exist_ok=True)  # noqa: PTH103
@@ -390,8 +391,11 @@ class JobRunner:
         expected = read_paths(f"{os.path.dirname(self._deletions_file)}/manifest")
         names = [".", *find_missing(os.fsdecode(self._directory), expected), ""]
         try:
-            with os.fdopen(create_file(f"{self._deletions_file}.new"), "wb") as file:
-                file.write(os.fsencode("\0".join(names)))
+            file = create_file(f"{self._deletions_file}.new")
+            try:
+                write_all(file, os.fsencode("\0".join(names)))
+            finally:
+                os.close(file)
             os.rename(f"{self._deletions_file}.new", self._deletions_file)
         except OSError:
             pass  # The job then counts as running until it is cleaned up.
@@ -882,9 +886,10 @@ def find_missing(directory: str, names: set[str]) -> set[str]:
 
 def is_purged(run_dir: str, manifest_dir: str) -> bool:
     """Return whether a run directory lacks an entry of its manifest that no job can have deleted."""
-    missing = find_missing(run_dir, read_paths(f"{manifest_dir}/manifest"))
+    expected = read_paths(f"{manifest_dir}/manifest")
+    missing = find_missing(run_dir, expected)
     if not missing or PURGE_MARKER in missing:
-        return bool(missing)
+        return bool(missing) and expected != {PURGE_MARKER}
     for name in os.listdir(manifest_dir):
         if name.endswith(".job"):
             if not (deleted := read_paths(f"{manifest_dir}/{name}")):  # That job is running.

@@ -271,6 +271,8 @@ class RunDirectorySync:
             self._get_remote_dir(dispatch), is_complete=is_complete
         )
         shared = await run_in_thread(lambda: {n: text for n, text in versions.items() if is_shared_name(n)})
+        if shared and not await run_in_thread(self._get_record_path(dispatch).exists):
+            await run_in_thread(self._write_record, dispatch, {}, {})  # Or `push` might never repair a purge.
         return shared, PURGE_MARKER not in versions
 
     def _get_transfer_dir(self, dispatch: Dispatch) -> Path:

@@ -45,7 +45,7 @@ class SyncedRunDirectory:
         if is_complete:
             with suppress(OSError), open_parent(self._run_dir, PURGE_MARKER, create=True) as dir_fd:
                 os.close(open_for_append(PURGE_MARKER, dir_fd=dir_fd))
-        elif not self._manifest.exists() or is_purged(str(self._run_dir), str(directory)):
+        elif not (marker.exists() and self._manifest.exists()) or is_purged(str(self._run_dir), str(directory)):
             marker.unlink(missing_ok=True)
             return versions
         values = {name for name in read_paths(str(self._manifest)) if not is_shared_name(name)}
