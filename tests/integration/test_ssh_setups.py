@@ -159,6 +159,26 @@ async def test_all_services_fail_one_login_together_and_resume_after_named_comma
     assert (await run_remotely(site), await fetch(site)) == ("works", "data")
 
 
+@pytest.mark.parametrize(("config", "codes"), [("", ["111"]), (JUMP, ["111", "222"])], ids=["direct", "jump host"])
+async def test_login_with_one_time_code_outlives_its_terminal(site: SshSite, config: str, codes: list[str]) -> None:
+    site.config = config
+    site.require_one_time_code(*codes)
+    site.start()
+    with pytest.raises(LoginRequiredError, match="`warrener admin targets login Hpc`"):
+        await run_remotely(site)
+    assert "Logged in" in site.run_on_terminal(LOGIN, "mistyped", *codes)
+    assert (await run_remotely(site), await fetch(site)) == ("works", "data")
+    assert "Logged in" in site.run_on_terminal(LOGIN)
+    assert (site.count_in_log("Accepted keyboard-interactive"), site.count_in_log(FAILURE)) == (len(codes), 1)
+
+
+def test_ctrl_c_at_the_prompt_ends_the_login_without_sending_a_code(site: SshSite) -> None:
+    site.require_one_time_code("")
+    site.start()
+    assert "ssh could not log in" in site.run_on_terminal(LOGIN, "\x03")
+    assert (site.directory / "code-").exists()
+
+
 async def test_key_added_to_agent_is_tried_immediately(site: SshSite) -> None:
     site.start()
     site.start_agent()

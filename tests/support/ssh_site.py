@@ -1,11 +1,12 @@
 """A user's laptop and a login node, each with its own home directory, for tests of SSH set-ups.
 
 `ssh` and `sshd` take the home directory, the shell and the password from /etc/passwd. Both therefore run in a mount
-namespace with a private copy of that file, which needs root. The real ~/.ssh is never read.
+namespace with their own copy of it and of /etc/pam.d, which needs root. The real ~/.ssh is never read.
 """
 
 from __future__ import annotations
 
+import os
 import shlex
 import shutil
 import subprocess
@@ -39,7 +40,9 @@ class SshSite(ExitStack):
             f"root:x:0:0::{self.ssh_dir.parent}:/bin/sh\nsshd:x:65533:65533::/run/sshd:/bin/false\n"
             f"ada:{_PASSWORD_HASH}:{self.account.uid}:{self.account.gid}::{self.home}:{shell}\n"
         )
-        self.server.wrapper = ["unshare", "--mount", "sh", "-c", 'mount -nB "$0" /etc/passwd && exec "$@"', str(passwd)]
+        (self.directory / "pam.d").mkdir(exist_ok=True)
+        script = 'mount -nB "$0/passwd" /etc/passwd && mount -nB "$0/pam.d" /etc/pam.d && exec "$@"'
+        self.server.wrapper = ["unshare", "--mount", "sh", "-c", script, str(self.directory)]
         self.callback(self.server.stop)  # This also ends all shared connections.
         self.server.start()
         shutil.copytree(self.server.client, self.ssh_dir)
@@ -55,6 +58,32 @@ class SshSite(ExitStack):
     def require_password(self) -> None:
         """Make the server ask for a password in addition to the key."""
         self.server_config["Match"] = "User ada\nPasswordAuthentication yes\nAuthenticationMethods publickey,password"
+
+    def require_one_time_code(self, *codes: str) -> None:
+        """Make PAM ask for a code in addition to the key. Each code is valid once."""
+        for code in codes:
+            (self.directory / f"code-{code}").touch()
+        write_script(self.directory / "pam.d/verify", f'read -r code; /bin/rm "{self.directory}/code-$code"')
+        (self.directory / "pam.d/sshd").write_text(
+            "auth requisite pam_exec.so quiet expose_authtok /etc/pam.d/verify\n"
+            + "".join(f"{step} required pam_permit.so\n" for step in ("auth", "account", "session"))
+        )
+        self.server_config |= {"UsePAM": "yes", "AuthenticationMethods": "publickey,keyboard-interactive"}
+
+    def run_on_terminal(self, command: str, *answers: str) -> str:
+        """Run a command on a terminal, type an answer at each prompt, close the terminal, and return the output."""
+        controller, terminal = os.openpty()
+        argv, output = ["setsid", "--ctty", "sh", "-c", f'{command}; echo "status $? at the end"'], ""
+        with (
+            subprocess.Popen(argv, cwd=self.ssh_dir, env=self.env, stdin=terminal, stdout=terminal, stderr=terminal),
+            os.fdopen(controller, "r+b", buffering=0) as stream,
+        ):
+            os.close(terminal)
+            while "at the end" not in output:
+                output += stream.read(4096).decode(errors="replace")
+                if output.endswith("Password: "):
+                    stream.write(f"{answers[output.count('Password: ') - 1]}\n".encode())
+        return output
 
     def start_agent(self) -> None:
         command = ["ssh-agent", "-D", "-a", self.env["SSH_AUTH_SOCK"]]

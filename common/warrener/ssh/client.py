@@ -14,7 +14,7 @@ import signal
 import stat
 import tempfile
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from subprocess import DEVNULL
@@ -246,6 +246,33 @@ async def run_program(argv: Sequence[str], env: Mapping[str, str] | None = None)
     except OSError as error:
         remedy = "; install the OpenSSH client (openssh-client)" if isinstance(error, FileNotFoundError) else ""
         raise UnavailableError(f"{argv[0]} cannot be started: {error.strerror}{remedy}") from error
+
+
+async def run_in_foreground(argv: Sequence[str]) -> int:
+    """Run `ssh` as a separate foreground job of the terminal, as a shell would, and return its exit status.
+
+    When `ssh` goes to the background, the process for its jump host stays in the original process group. In the
+    caller's group, it would be killed when the terminal closes, or by a later Ctrl-C.
+    """
+    with ExitStack() as stack:
+        is_foreground = False
+        with suppress(OSError):
+            stack.callback(os.close, terminal := os.open(os.ctermid(), os.O_RDWR))
+            is_foreground = os.tcgetpgrp(terminal) == os.getpgrp()
+        if not is_foreground:
+            return await (await asyncio.create_subprocess_exec(*argv)).wait()
+        # Taking the terminal back raises SIGTTOU. The job inherits the mask, because nothing could resume it.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU, signal.SIGTSTP})
+        stack.callback(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
+        process = await asyncio.create_subprocess_exec(*argv, process_group=0)
+        try:
+            with suppress(OSError):
+                os.tcsetpgrp(terminal, process.pid)
+                os.killpg(process.pid, signal.SIGCONT)  # It is stopped if it has already tried to read.
+            return await process.wait()
+        finally:
+            with suppress(OSError):
+                os.tcsetpgrp(terminal, os.getpgrp())
 
 
 def quote_output(output: str) -> str:

@@ -30,7 +30,15 @@ from typing import TYPE_CHECKING, Final, Self, cast
 
 from warrener.config.settings import Settings, SiteSettings
 from warrener.core.errors import UnavailableError, describe_error
-from warrener.ssh.client import SshClient, SshDestination, SshHost, get_control_dir, quote_output, run_program
+from warrener.ssh.client import (
+    SshClient,
+    SshDestination,
+    SshHost,
+    get_control_dir,
+    quote_output,
+    run_in_foreground,
+    run_program,
+)
 from warrener.ssh.login_limiter import FailedLogin, FailedLoginFile, get_next_login_s
 from warrener.ssh.session import SshSession
 
@@ -141,8 +149,7 @@ class SshConnectionPool:
                     return Path(path)
         path_for_login = _choose_socket(destination, "interactive")
         options = _build_master_options(path_for_login, INTERACTIVE_IDLE_HOURS * 3600)
-        process = await asyncio.create_subprocess_exec(*destination.build_argv(*options, "-oBatchMode=no"))
-        if await process.wait():
+        if await run_in_foreground(destination.build_argv(*options, "-oBatchMode=no")):
             raise UnavailableError(f"ssh could not log in to {destination.address}; see its message above")
         return path_for_login
 

@@ -74,7 +74,7 @@ class SshServer:
         (self.client / "known_hosts").write_text(f"[{HOST}]:{self.port} {host_key}")
         (self.client / "config").write_text(f"Host *\n  User {self._user}\n")
         (self.directory / "sshd_config").write_text(
-            f"ListenAddress {HOST}\nPort {self.port}\nHostKey {self.directory}/host_key\nPidFile none\nUsePAM no\n"
+            f"ListenAddress {HOST}\nPort {self.port}\nHostKey {self.directory}/host_key\nPidFile none\n"
             f"StrictModes no\nPermitRootLogin yes\nPasswordAuthentication no\n"
             f"AuthorizedKeysFile {self.directory}/authorized_keys\n{self._extra_config}"
         )
