@@ -120,12 +120,14 @@ def test_times_of_a_block_are_ordered_and_split_by_group(rows: list[tuple[int, f
         assert times.ends_s[n] == end_s
 
 
-async def test_resources_are_summed_by_group_from_the_latest_attempts(store: Store) -> None:
+@pytest.mark.parametrize(("elapsed_s", "run_s"), [(4, None), (60, 4)], ids=["plain", "suspended"])
+async def test_resources_are_summed_by_group_from_the_latest_attempts(store: Store, elapsed_s, run_s) -> None:
     shape = make_pipelines(40, ["fit"])
-    changes = simulate_run(shape, durations_s=dict.fromkeys(shape, 4))
+    changes = simulate_run(shape, durations_s=dict.fromkeys(shape, elapsed_s))
     (run,), requested = changes.runs.new, RequestedResources(cpus=2, memory_bytes=100)
     reports = [
-        (n, 1, ResourceUsage(cpu_s=2, memory_bytes=n, requested=requested).model_dump_json()) for n in range(1, 41)
+        (n, 1, ResourceUsage(cpu_s=2, run_s=run_s, memory_bytes=n, requested=requested).model_dump_json())
+        for n in range(1, 41)
     ]
     reports += [(1, 0, ResourceUsage(cpu_s=99).model_dump_json()), (0, 1, "corrupt")]
     changes.attempts.usage = [AttemptUsageRow(run.id, *report) for report in reports]

@@ -23,7 +23,7 @@ def build_resources_view(
     by_group = defaultdict[int, list[tuple[ResourceUsage, float | None]]](list)
     for n, text, run_s in reports:
         if snapshot.members[n] != NO_GROUP and (usage := parse_usage(text)) is not None:
-            by_group[snapshot.members[n]].append((usage, run_s))
+            by_group[snapshot.members[n]].append((usage, usage.run_s or run_s))
     groups = [_build_group_view(snapshot.grouping.groups[index], by_group[index]) for index in sorted(by_group)]
     return RunResourcesView(run=run, groups=groups)
 
