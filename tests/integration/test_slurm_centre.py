@@ -27,6 +27,7 @@ from warrener.worker.targets import create_provider
 from warrener_plugins.hpc.batch.base import BatchSystemCommand
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.testing.targets import REF, read_output, start_job, wait_for_end
+from warrener_services.cli.doctor.targets import run_test_job
 
 KILLS_ITS_RUNNER = "kill -KILL $PPID"
 WAITS = "touch started; until [ -e go ]; do sleep 0.1; done"
@@ -218,6 +219,16 @@ async def test_memory_is_requested_per_cpu_if_default_is(user) -> None:
     assert await user.get_output(await user.start("srun printenv SLURM_MEM_PER_CPU", **fields)) == "300"
 
 
+async def test_check_explains_a_job_that_is_still_in_its_prolog(slurm, user) -> None:
+    def on_wait(reason: str) -> None:
+        if reason == "Slurm has started it, and it has not reported yet":
+            (slurm.directory / "prolog.done").touch()
+
+    user.restart("--job-name=slow-prolog")
+    assert (await run_test_job(user.target, user.make_job("true"), 60, on_wait)).status == "ok"
+    assert (slurm.directory / "prolog.done").exists()
+
+
 async def test_suspended_time_does_not_count(slurm, user) -> None:
     job = await user.start(f"{WAITS}; sleep 0.3", timeout_s=6)
     await wait_until((user.directory / "started").exists)
@@ -229,6 +240,7 @@ async def test_suspended_time_does_not_count(slurm, user) -> None:
     slurm.run("scontrol", "resume", job_id)
     end = await wait_for_end(user.target, job)
     assert (end.exit_code, end.stop_reason) == (0, None)
+    assert end.duration_s < 6  # It kept its timeout. Time suggestions are based on this value.
 
 
 @pytest.mark.parametrize("partition", ["main", "requeue", "grace"])

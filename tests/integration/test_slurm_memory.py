@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -51,6 +54,17 @@ async def test_cause_of_failure_does_not_depend_on_exit_code(slurm, tmp_path: Pa
     worker = JobExecutorHarness(tmp_path, target=make_batch_target(tmp_path / "site", slurm.env, TIMEOUTS))
     failed = await worker.expect_failure(worker.make_assignment(script, resources={"memory": "64Mi"}))
     assert (failed.cause, failed.exit_code) == (cause, 1)
+
+
+@pytest.mark.timeout(300)
+def test_auto_memory_retries_with_more_when_a_job_outgrows_its_history(slurm, tmp_path: Path) -> None:
+    env = {**slurm.env, "PATH": os.environ["PATH"], "HOME": str(tmp_path)}
+    command = [sys.executable, "-m", "warrener_services.cli", "run", "w.yaml", "--target", "slurm"]
+    for script in ("true", GROWS):
+        task = {"shell": f"echo $SLURM_MEM_PER_NODE >>{tmp_path}/requests; {script}", "resources": {"memory": "auto"}}
+        (tmp_path / "w.yaml").write_text(json.dumps({"workflow": "w", "tasks": {"t": task}}))
+        subprocess.run(command, cwd=tmp_path, env=env, check=True)
+    assert (tmp_path / "requests").read_text().split() == ["1024", "256", "512"]
 
 
 async def test_measured_memory_is_that_of_all_processes_and_steps(slurm, tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from tests.support.servers.slurm import SlurmServer
 
 _TASK_PROLOG = """\
 #!/bin/sh
+[ "$SLURM_JOB_NAME" != slow-prolog ] || until [ -e "$0.done" ]; do sleep 0.1; done
 echo "export TMPDIR=/var/tmp"
 echo "export OMP_NUM_THREADS=7"
 """
