@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from warrener.client.local_server import LocalServerSession, is_gateway_configured, preload_server
 from warrener.client.state_directory import SERVER_LOG, STATE_DIR_NAME
 from warrener.config.config_file import Configuration, load_configuration
-from warrener.config.target_address import LOCAL_TYPE
+from warrener.config.target_address import LOCAL_TYPE, describe_target
 from warrener.core.errors import InvalidSettingsError, WarrenerError
 
 if TYPE_CHECKING:
@@ -113,7 +113,7 @@ def connect(
                 raise InvalidSettingsError("--batch-options needs --target, even if `warrener up` has a target")
             if keep_running:
                 session.keep_running()
-            description = settings.target + (f" with {settings.batch_options}" if settings.batch_options else "")
+            description = describe_target(settings.target, settings.batch_options)
             yield Connection(client, session.is_embedded, session.state_dir, session, name, is_chosen, description)
     finally:
         if session is not None:

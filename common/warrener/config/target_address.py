@@ -78,3 +78,20 @@ def list_registered_targets(state: Path) -> list[TargetAddress]:
         with suppress(OSError, ValueError, KeyError):
             found.append(parse_target_address(json.loads(path.read_bytes())["target"]))
     return found
+
+
+def describe_target(target: str, batch_options: str) -> str:
+    """Format a target and its batch options for messages, such as `slurm with --partition=long`."""
+    return f"{target} with {batch_options}" if batch_options else target
+
+
+def read_display_names(state: Path) -> dict[str, str]:
+    """Return the text to show for the generated name of each target of a state directory, and of its job worker."""
+    names = {}
+    for path in (state / TARGETS_DIR).glob("*.json"):
+        with suppress(OSError, ValueError, KeyError):
+            values = json.loads(path.read_bytes())
+            names[path.stem] = describe_target(values["target"], values.get("batch_options", ""))
+            address = parse_target_address(values["target"])
+            names[values["worker"]] = address.host or address.type
+    return names

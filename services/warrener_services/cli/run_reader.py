@@ -14,6 +14,7 @@ from warrener.client.connection import BlockingGatewayConnection
 from warrener.client.endpoints.run_queries import RunQueryApi
 from warrener.client.gateway_address import GatewayAddress
 from warrener.client.responses import OVERLOAD_TIMEOUT_S
+from warrener.config.target_address import read_display_names
 from warrener.core.errors import GatewayUnavailableError
 from warrener.core.json_utils import Json
 
@@ -72,6 +73,7 @@ class RunReader(BlockingWrapper[RunQueryApi]):
     """A blocking client that only reads runs, tasks and logs."""
 
     def __init__(self, address: GatewayAddress) -> None:
+        self._session = address.session
         self._connection = BlockingGatewayConnection(address, OVERLOAD_TIMEOUT_S, None)
         super().__init__(_JsonRunQueryApi(self._connection))
 
@@ -80,6 +82,10 @@ class RunReader(BlockingWrapper[RunQueryApi]):
 
     def __exit__(self, *_: object) -> None:
         self._connection.close()
+
+    def read_display_names(self) -> dict[str, str]:
+        """Return the text to show for the targets and workers of a local server. Call this after a request."""
+        return read_display_names(self._session.state_dir) if self._session and self._session.state_dir else {}
 
     list_runs = blocking(RunQueryApi.list_runs)
     get_status = blocking(RunQueryApi.get_status)

@@ -352,11 +352,11 @@ def status(
             if as_json:
                 print_json(needs)
             else:
-                print_graph(client.get_status(name, progress=True), needs)
+                print_graph(client.get_status(name, progress=True), needs, client.read_display_names())
         elif as_json:
             print_json(client.get_status(name))
         else:
-            print_run(client.get_status(name, max_tasks=MAX_LISTED_TASKS, progress=True))
+            print_run(client.get_status(name, max_tasks=MAX_LISTED_TASKS, progress=True), client.read_display_names())
 
 
 def _watch(run: str, *, as_json: bool) -> int:

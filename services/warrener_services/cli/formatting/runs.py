@@ -12,7 +12,7 @@ from rich.text import Text
 
 from warrener.client.audit_log import format_audit_action
 from warrener.client.job_locations import format_job, format_kept_files
-from warrener.client.map_progress import format_map_progress
+from warrener.client.map_progress import format_map_progress, get_active_state
 from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.durations import format_duration, format_elapsed
 from warrener.core.errors import FailureCause
@@ -90,9 +90,9 @@ _CONDITION_LABELS = {
 """Display labels for the dependency conditions whose internal names are not shown as they are."""
 
 
-def print_run(run: RunDetailView) -> None:
-    """Print a run and its tasks."""
-    print_headline(run)
+def print_run(run: RunDetailView, display_names: Mapping[str, str] = {}) -> None:
+    """Print a run and its tasks. `display_names` replaces the names of targets and workers."""
+    print_headline(run, display_names)
     if run.omitted:  # The table cannot show the states of all tasks.
         print_line(f"states   {format_state_counts(run)}")
     if run.params:
@@ -105,7 +105,7 @@ def print_run(run: RunDetailView) -> None:
         print_line("No scheduler has picked up this run yet.")
         return
     print_line()
-    print_tasks(run.tasks[:MAX_LISTED_TASKS])
+    print_tasks(run.tasks[:MAX_LISTED_TASKS], display_names)
     if more := len(run.tasks[MAX_LISTED_TASKS:]) + run.omitted:
         print_line(
             f"… and {more:,} more tasks (failed and running tasks are shown first); see `warrener tasks list {run.id}`"
@@ -120,14 +120,15 @@ def print_run(run: RunDetailView) -> None:
         print_line(line)
 
 
-def print_tasks(tasks: Sequence[TaskView]) -> None:
+def print_tasks(tasks: Sequence[TaskView], display_names: Mapping[str, str] = {}) -> None:
     """Print a table with one row per task."""
     notes = [format_task_note(task) for task in tasks]
     has_jobs = any(task.job_id for task in tasks)
     headings = ("TASK", "KIND", "STATE", "ATTEMPT", "WORKER", *["JOB"] * has_jobs, "TOOK")
     rows: list[Sequence[str | Text]] = [
         (
-            task.name, task.kind, _render_task_state(task), str(task.attempt or ""), task.worker or "",
+            task.name, task.kind, _render_task_state(task), str(task.attempt or ""),
+            display_names.get(task.worker, task.worker) if task.worker else "",
             *[format_one_line(format_job(task), 40)] * has_jobs, format_elapsed(task.started_at, task.finished_at),
         )
         for task in tasks
@@ -145,13 +146,15 @@ def print_tasks(tasks: Sequence[TaskView]) -> None:
 
 
 def _render_task_state(task: TaskView) -> Text:
+    if task.state == TaskState.DEFERRED and task.items is not None:
+        return render_state(get_active_state(task.items.counts) or TaskState.WAITING, sign=True)
     state = render_state(task.state, sign=True)
     return Text(state.plain.replace(task.state, "cached"), style=state.style) if task.cache_hit else state
 
 
-def print_graph(run: RunDetailView, needs: list[DependencyView]) -> None:
+def print_graph(run: RunDetailView, needs: list[DependencyView], display_names: Mapping[str, str] = {}) -> None:
     """Print a run's dependency graph, with each task below its dependencies."""
-    print_headline(run)
+    print_headline(run, display_names)
     print_line()
     tasks = {task.name: task for task in run.tasks if "[" not in task.name}  # Leave out the individual items of a map.
     edges = [(need.needs, need.task) for need in needs if need.needs in tasks and need.task in tasks]
@@ -193,7 +196,7 @@ def _format_audit_entry(entry: AuditEntryView) -> str:
     return f"{format_audit_action(entry)}{by} {format_age(entry.at)}{because}{problem}"
 
 
-def print_headline(run: RunDetailView) -> None:
+def print_headline(run: RunDetailView, display_names: Mapping[str, str]) -> None:
     """Print a run's state and its basic details."""
     counts = run.progress
     done = f"  {counts.succeeded}/{counts.total} tasks done" if counts is not None and counts.total else ""
@@ -208,7 +211,7 @@ def print_headline(run: RunDetailView) -> None:
         print_line(f"paused   {format_age(run.paused_at)}; to resume it: warrener runs resume {run.id}")
     print_line(f"owner    {run.owner}, key {run.key}, accepted {format_age(run.accepted_at)}{ended}")
     if run.target:
-        print_line(f"target   {run.target}")
+        print_line(f"target   {format_one_line(display_names.get(run.target, run.target), 400)}")
     if run.site not in (None, "local"):
         print_line(f"site     {run.site}")
     if run.parent is not None:

@@ -76,8 +76,12 @@ def test_no_timeout_ends_a_queued_job_and_its_wait_is_not_run_time() -> None:
     assert cluster.harness.engine.state.history.get_expected_s("w", "a") == 3
 
 
-def test_map_is_queued_while_its_items_are() -> None:
-    assert get_display_state(Cluster(for_each=[1]).task) == "queued"
+def test_map_is_queued_while_its_items_are(capsys: pytest.CaptureFixture[str]) -> None:
+    cluster = Cluster(for_each=[1])
+    assert get_display_state(cluster.task) == "queued"
+    print_run(cluster.client.get_status(cluster.run))
+    print_task(cluster.task)
+    assert capsys.readouterr().out.count("○ queued") == 2
 
 
 @pytest.mark.parametrize("cause", ["lost", "exit"])
