@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -132,6 +133,7 @@ def test_queued_job_is_explained_and_leaves_its_id_and_files_across_a_restart(
             up.terminate()
         up.communicate()
     assert f"{job} on n1" in status
+    assert (f"target   {CLUSTER}/" in status, " with --hold" in status, "hpc-" in status) == (True, True, False)
     kept = Path(failed["partial_output_dir"])
     assert (failed["attempt"], kept.is_relative_to(project.remote_home)) == (1, True)
     assert (kept / "solver.log").read_text() == "why\n"
@@ -309,6 +311,28 @@ def test_target_is_checked_by_its_url(project: Project) -> None:
     output = project.run("warrener", "admin", "targets", "check", f"{CLUSTER}:{project.remote_home}/jobs", "--job")
     assert f"{project.remote_home}/jobs" in output
     assert "no worker job-hpc-" in output
+
+
+@pytest.mark.root
+def test_full_disk_is_explained_and_the_advice_frees_it(project: Project, request: pytest.FixtureRequest) -> None:
+    (disk := project.remote_home / "warrener-jobs").mkdir()
+    if subprocess.call(["mount", "-t", "tmpfs", "-o", "size=8m", "small", disk]):
+        pytest.skip("this system does not allow mounts")
+    request.addfinalizer(lambda: subprocess.call(["umount", "--lazy", disk]))
+    project.write("w.yaml", tasks={"t": {"shell": "cat /dev/zero >large", "outputs": "large"}})
+
+    def expect_advice(exit_code: int) -> None:
+        output = project.run("warrener", "run", "w.yaml", "--target", "ssh://HPC", exit_code=exit_code)
+        assert re.search("No space left on device.*`warrener admin targets clean TARGET`", output)
+
+    project.run("cp", "/dev/zero", disk / "other", exit_code=1)
+    expect_advice(2)  # The helper cannot be installed.
+    (disk / "other").unlink()
+    expect_advice(1)  # The job fills the disk.
+    project.run("cp", "/dev/zero", disk / "other", exit_code=1)
+    expect_advice(2)  # The helper starts, but cannot write.
+    project.run("warrener", "admin", "targets", "clean", "ssh://HPC", "--older-than", "0s", "--yes")
+    assert shutil.disk_usage(disk).free > 4 * 2**20
 
 
 def test_batch_options_without_a_target_do_not_run_jobs_locally(project: Project) -> None:

@@ -17,6 +17,7 @@ Where a target keeps its files is an implementation detail. Callers read them th
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePath
@@ -213,9 +214,10 @@ class TargetUnreachable(JobPostponed):
     __slots__ = ()
 
 
+DISK_FULL_PATTERN = re.compile("Disk quota exceeded|No space left on device")
 DISK_FULL_ADVICE = (
-    "delete files there or ask for a larger quota; `warrener admin clean` and then `warrener admin targets clean` "
-    "remove the files of old runs"
+    "delete files there or ask for a larger quota; `warrener admin clean` and then "
+    "`warrener admin targets clean TARGET` remove the files of old runs"
 )
 
 

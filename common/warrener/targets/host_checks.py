@@ -106,7 +106,6 @@ class HostDiagnostics(NamedTuple):
     free_files: int | None
     has_links: bool
     is_private: bool
-    root: str = ""
     cpus: int = 1
 
 
@@ -123,7 +122,6 @@ def inspect_host(root: Path) -> HostDiagnostics:
         free_files=disk.f_favail if disk.f_files else None,
         has_links=_supports_hard_links(directory),
         is_private=any(not ancestor.stat().st_mode & 0o011 for ancestor in (directory, *directory.parents)),
-        root=str(root),
         cpus=len(os.sched_getaffinity(0)),
     )
 

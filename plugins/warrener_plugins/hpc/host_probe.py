@@ -29,6 +29,10 @@ class TargetProbe:
     def __init__(self, root: Path, channel: RemoteHelperRpcChannel | None = None) -> None:
         self._root, self.channel = root, channel
 
+    async def get_root(self) -> str:
+        """Return the absolute path of the job directory. Unlike `get_host_facts`, this works on a full disk."""
+        return await self._call(str, "get_root")
+
     async def get_host_facts(self) -> HostDiagnostics:
         return await self._call(HostDiagnostics, "inspect_host")
 

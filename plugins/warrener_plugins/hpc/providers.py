@@ -150,7 +150,7 @@ class SshTargetProvider(_HpcTargetProvider):
 
     async def prepare(self) -> None:
         if not self.site.root.is_absolute():
-            self._set_directory((await (await self._get_probe()).get_host_facts()).root)
+            self._set_directory(await (await self._get_probe()).get_root())
 
     def _set_directory(self, directory: str) -> None:
         url = self.settings.target_address._replace(directory=directory).format_url()

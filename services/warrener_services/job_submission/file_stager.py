@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import re
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -47,7 +46,15 @@ from warrener.fs.threads import acquire_in_thread, run_in_steps, run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
 from warrener.runtime.crash_points import crash_point
-from warrener.targets.base import DISK_FULL_ADVICE, ContainerMount, DiskFullError, Job, Target, TargetFileStore
+from warrener.targets.base import (
+    DISK_FULL_ADVICE,
+    DISK_FULL_PATTERN,
+    ContainerMount,
+    DiskFullError,
+    Job,
+    Target,
+    TargetFileStore,
+)
 from warrener.targets.provider import CrossSiteStager
 from warrener.transfers.base import TransferSourceFile
 from warrener.transfers.confined_paths import confine_to_run_dir
@@ -82,7 +89,6 @@ log = structlog.get_logger(__name__)
 
 _WATCH_MARKER = "watched-remotely"
 """Marks an attempt whose job uses inputs in place on a remote target."""
-_DISK_FULL_PATTERN = re.compile("Disk quota exceeded|No space left on device")
 _MAX_UPLOAD_ROUNDS = 4
 """The maximum number of upload rounds, in case files vanish from the remote cache before the job has its copies."""
 _MAX_CHECKED_ATTEMPTS = 10
@@ -272,7 +278,7 @@ class JobFileStager:
 
     async def explain_failure(self, dispatch: Dispatch, spec: JobSpec, error_text: str) -> str:
         """Return a hint if a job's error output reports a full disk or names an undeclared file, or else nothing."""
-        if self.remote_site is not None and (full := _DISK_FULL_PATTERN.search(error_text)):
+        if self.remote_site is not None and (full := DISK_FULL_PATTERN.search(error_text)):
             return f"the job reported '{full[0]}'; its files are in {self.remote_site.root}: {DISK_FULL_ADVICE}"
         if not error_text or (spec.directory is None and spec.code is None):
             return ""

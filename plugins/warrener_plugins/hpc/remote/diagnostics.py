@@ -24,6 +24,9 @@ class HostInspector:
     def __init__(self, root: Path) -> None:
         self._root = root
 
+    async def get_root(self) -> str:
+        return str(self._root)
+
     async def inspect_host(self) -> HostDiagnostics:
         return inspect_host(self._root)
 

@@ -185,7 +185,8 @@ class JobFileCache:
         if 0 < disk.total < incoming_bytes:  # Some file systems report a size of 0.
             raise OSError(
                 f"the files and their copies need {incoming_text}, "
-                f"but the disk's total size is {format_binary_size(disk.total)}"
+                f"but the disk's total size is {format_binary_size(disk.total)}; "
+                "choose a directory on a larger file system in the target's URL"
             )
         with self._reserve_lock:
             free_bytes = disk.free - (0 if attempt in self._reserved else sum(self._reserved.copy().values()))

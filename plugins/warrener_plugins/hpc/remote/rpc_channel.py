@@ -13,7 +13,7 @@ import structlog
 
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError, UnavailableError, describe_error
-from warrener.targets.base import DiskFullError
+from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, DiskFullError
 from warrener_plugins.hpc.remote import codec
 from warrener_plugins.hpc.remote.bootstrap import build_helper_archive
 
@@ -57,6 +57,11 @@ def translate_protocol_errors() -> Iterator[None]:
         raise ProtocolError("the remote host sent a malformed response") from error
 
 
+def _add_advice(message: str) -> str:
+    """Add the remedy to a helper's error if it reports a full disk, which can make any request fail."""
+    return f"{message}; {DISK_FULL_ADVICE}" if DISK_FULL_PATTERN.search(message) else message
+
+
 class RemoteHelperRpcChannel:
     """An RPC connection to a Warrener helper process on another host.
 
@@ -98,7 +103,7 @@ class RemoteHelperRpcChannel:
             raise UnavailableError(
                 f"Python 3.11 or newer is required on the remote host, but it has {old[:20]}; {remedy}"
                 if old != status
-                else shorten_reason(reason)
+                else _add_advice(shorten_reason(reason))
             )
         self._read_task = asyncio.create_task(self._read_responses())
 
@@ -136,7 +141,8 @@ class RemoteHelperRpcChannel:
         if "disk_full" in response:
             raise DiskFullError(shorten_reason(str(response["disk_full"])))
         if "error" in response:
-            raise (OSError if response.get("os_error") else RuntimeError)(f"on the remote host: {response['error']}")
+            message = _add_advice(f"on the remote host: {response['error']}")
+            raise (OSError if response.get("os_error") else RuntimeError)(message)
         return response["result"]
 
     def close(self) -> None:

@@ -58,7 +58,8 @@ targets = create_group("Manage the machines and clusters that run jobs.", _EPILO
 
 TargetArgument = Annotated[str, typer.Argument(metavar="NAME", help="A target, or `local` for jobs without a target.")]
 OwnTargetArgument = Annotated[
-    str | None, typer.Argument(metavar="NAME", help="Default: the target in this worker's settings.")
+    str | None,
+    typer.Argument(metavar="NAME", help="A name, or a URL as for --target. Default: the target in the settings."),
 ]
 
 
@@ -201,10 +202,7 @@ def login(
 
 @targets.command("check")
 def check(
-    name: Annotated[
-        str | None,
-        typer.Argument(metavar="NAME", help="A name, or a URL as for --target. Default: the target in the settings."),
-    ] = None,
+    name: OwnTargetArgument = None,
     *,
     job: Annotated[bool, typer.Option("--job", help="Also run a short test job.")] = False,
     wait: Annotated[str, typer.Option(metavar="DURATION", help="How long the test job may stay queued.")] = "10m",
@@ -216,7 +214,6 @@ def check(
 
     Example: warrener admin targets check --job
     """
-    from warrener.client.embedded import apply_target_flags
     from warrener_services.cli.doctor.runner import report_findings
     from warrener_services.cli.doctor.targets import check_target
     from warrener_services.cli.launch.target_workers import apply_worker_name
@@ -224,9 +221,8 @@ def check(
     within_s = parse_duration_option("--wait", wait).total_seconds()
     for number in (signal.SIGHUP, signal.SIGTERM):  # Treat these like Ctrl-C, which cancels the test job.
         signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
-    is_url = "://" in (name or "")
-    settings = apply_target_flags(_load_target_settings(None), name, None) if is_url else _load_target_settings(name)
-    found = check_target(apply_worker_name(settings, is_own=is_url), job_timeout_s=within_s if job else None)
+    settings = apply_worker_name(_load_target_settings(name), is_own="://" in (name or ""))
+    found = check_target(settings, job_timeout_s=within_s if job else None)
     raise typer.Exit(1 if report_findings(found, as_json=as_json) else 0)
 
 
@@ -250,7 +246,12 @@ def clean(
 
 
 def _load_target_settings(name: str | None) -> Settings:
-    """Return this host's settings. Raise `InvalidRequestError` if they configure a target other than `name`."""
+    """Return this host's settings, with the target `name` if that is a URL or `slurm`.
+
+    Raises:
+        InvalidRequestError: If `name` is the name of a target other than the configured one.
+    """
+    from warrener.client.embedded import apply_target_flags
     from warrener.config.settings import Settings
     from warrener.core.task_queues import LOCAL_TARGET
     from warrener.core.validation_messages import format_name
@@ -258,6 +259,8 @@ def _load_target_settings(name: str | None) -> Settings:
 
     configure_logs("error")
     settings = read_settings(Settings)
+    if "://" in (name or "") or (name == "slurm" and not settings.target_name):
+        return apply_target_flags(settings, name, None)
     if name not in (None, own := settings.target_name or LOCAL_TARGET):
         raise InvalidRequestError(
             f"the current settings are for the target {own}, not {format_name(name or '')}; run this on the "
