@@ -16,7 +16,7 @@ from warrener import Client
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow, pytest.mark.timeout(600)]
 
 
-def test_environment_and_kept_file_survive_a_killed_worker_and_a_purge(sshd: SshServer, tmp_path: Path) -> None:
+def test_environment_and_remote_file_survive_a_killed_worker_and_a_purge(sshd: SshServer, tmp_path: Path) -> None:
     wait = f"echo ran >> {tmp_path}/ran; until [ -e {tmp_path}/go ]; do sleep 0.2; done"
     tasks = {
         "make": {"shell": f'{wait}; head -c 1000000 /dev/zero > a; rm -r "$VIRTUAL_ENV"', "outputs": ["a"]},

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from tests.integration import test_kept_files
-from tests.integration.test_kept_files import Cluster
+from tests.integration import test_remote_files
+from tests.integration.test_remote_files import Cluster
 from tests.support.waiting import wait_until
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.fs.shared_files import PURGE_MARKER, apply_changes, copy_out, list_versions
@@ -23,7 +23,7 @@ from warrener_services.job_submission.external_inputs import _replace_paths
 from warrener_services.job_submission.remote_files import _is_data_file
 from warrener_services.job_submission.run_dir_sync import RunDirectorySync
 
-cluster = test_kept_files.cluster
+cluster = test_remote_files.cluster
 
 
 @asynccontextmanager

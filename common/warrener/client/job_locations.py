@@ -13,6 +13,6 @@ def format_job(attempt: TaskView | AttemptView) -> str:
     return " on ".join(filter(None, (attempt.job_id, attempt.node)))
 
 
-def format_kept_files(task: TaskView) -> str:
-    """Format where the files of a failed task are kept, as `DIRECTORY on HOST`. The text is empty if none are."""
+def format_partial_output(task: TaskView) -> str:
+    """Format where the partial output of a failed task is, as `DIRECTORY on HOST`. The text is empty if it has none."""
     return " on ".join(filter(None, (task.partial_output_dir, task.partial_output_host)))

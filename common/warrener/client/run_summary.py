@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from warrener.api.runs import RunDetailView
 from warrener.api.tasks import TaskView
-from warrener.client.job_locations import format_job, format_kept_files
+from warrener.client.job_locations import format_job, format_partial_output
 from warrener.client.published_files import list_published_files
 from warrener.client.run_progress import (
     clean_output_line,
@@ -205,7 +205,7 @@ def _read_failure(client: Client, run: RunDetailView) -> TaskFailure | None:
         reason,
         shorten_log(tail or details),
         has_log=bool(tail),
-        partial_output_location=clean_output_line(format_kept_files(task)),
+        partial_output_location=clean_output_line(format_partial_output(task)),
     )
 
 

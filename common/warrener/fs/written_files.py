@@ -3,7 +3,7 @@
 They are kept in `<site>/failed/<run>/<n>/` on the host of the job, where no job or cache lookup reads them. A task has
 at most one such directory, without copies of its inputs. It is removed when the task starts again, or with the run.
 
-Kept files are hard links, so the attempt's own directory stays as it is, and a restarted worker reaches the same
+Partial output is hard-linked, so the attempt's own directory is unchanged, and a restarted worker reaches the same
 outcome. This module also runs on SSH hosts. Everything in it blocks on disk I/O.
 """
 

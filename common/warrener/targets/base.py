@@ -448,7 +448,7 @@ class TargetFileStore(Protocol):
     ) -> Collection[str]:
         """Copy files from the cache into a directory, verifying each one.
 
-        A `FileKeepingTarget` also uses the files that it keeps, and may link those that `shared` names.
+        A `RemoteFileTarget` also uses the files that it keeps, and may link those that `shared` names.
 
         Returns:
             The digests that are missing from the cache. The directory is complete only after a call that returns none.
@@ -491,7 +491,7 @@ class TargetFileStore(Protocol):
 
 
 @runtime_checkable
-class FileKeepingTarget(TargetFileStore, Protocol):
+class RemoteFileTarget(TargetFileStore, Protocol):
     """A remote target on which files can stay until they are needed elsewhere. All methods may raise `OSError`."""
 
     async def connect(self) -> None:
@@ -513,7 +513,7 @@ class FileKeepingTarget(TargetFileStore, Protocol):
         ...
 
     async def locate_file(self, link: RemoteLink) -> str | None:
-        """Return the path of a kept file, or None if it was deleted or modified."""
+        """Return the path of a remote file, or None if it was deleted or modified."""
         ...
 
     async def release_files(self, links: Sequence[RemoteLink]) -> None:

@@ -30,7 +30,7 @@ from warrener.fs.job_files import JobFile, TransferProgress, WaitReporter, open_
 from warrener.fs.remote_files import MAX_EAGER_BYTES, RemoteStore, StoreReply, StoreTarget, install_download
 from warrener.fs.remote_links import DOWNLOADS_DIR, RemoteLink, read_remote_link
 from warrener.fs.threads import run_in_thread
-from warrener.targets.base import DISK_FULL_ADVICE, DiskFullError, FileKeepingTarget, Target
+from warrener.targets.base import DISK_FULL_ADVICE, DiskFullError, RemoteFileTarget, Target
 from warrener.targets.provider import TargetProvider
 from warrener.transfers.base import TransferSourceFile
 from warrener.transfers.confined_paths import confine_path, confine_to_run_dir
@@ -70,7 +70,7 @@ class RemoteFileManager:
     """
 
     def __init__(
-        self, target: FileKeepingTarget, store: RemoteStore, roots: Sequence[str] | None,
+        self, target: RemoteFileTarget, store: RemoteStore, roots: Sequence[str] | None,
         access: LocalAccess = LocalAccess(),  # noqa: B008 - it is immutable
     ) -> None:  # fmt: skip
         self._access, self._digests = access, FileDigestStore(store.site.digests_dir)
@@ -99,7 +99,7 @@ class RemoteFileManager:
     async def inspect(
         self, inputs: AbsoluteInputs, digest: str, watch: Path | None = None
     ) -> list[tuple[JobFile, str]]:
-        """List a job's absolute inputs on the host from which it gets each. See `FileKeepingTarget.inspect_inputs`."""
+        """List a job's absolute inputs on the host from which it gets each. See `RemoteFileTarget.inspect_inputs`."""
         local = await self.select_local(inputs)
         found = [item for name in local for item in await run_in_thread(self._inspect_local, name, digest)]
         rest = AbsoluteInputs(sorted({*inputs.declared} - {*local}), sorted({*inputs.named} - {*local}))
@@ -348,7 +348,7 @@ def register_store(provider: TargetProvider, target_name: str) -> RemoteStore:
     return store
 
 
-def create_file_manager(provider: TargetProvider, target: FileKeepingTarget) -> RemoteFileManager:
+def create_file_manager(provider: TargetProvider, target: RemoteFileTarget) -> RemoteFileManager:
     """Return the manager of the remote files of a provider's target. This blocks."""
     from warrener.transfers.ssh import AllowedSshDirectory, SshLocation
 
@@ -363,7 +363,7 @@ def create_file_manager(provider: TargetProvider, target: FileKeepingTarget) -> 
 @asynccontextmanager
 async def open_file_manager(provider: TargetProvider, target: Target) -> AsyncIterator[RemoteFileManager | None]:
     """Yield a running manager of the remote files of a provider's target, or None if the target does not keep files."""
-    if not isinstance(target, FileKeepingTarget):
+    if not isinstance(target, RemoteFileTarget):
         yield None
         return
     file_manager = await run_in_thread(create_file_manager, provider, target)

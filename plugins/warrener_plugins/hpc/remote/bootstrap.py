@@ -55,7 +55,7 @@ _SHIPPED_MODULES = {
         "hpc/remote/codec.py",
         "hpc/remote/diagnostics.py",
         "hpc/remote/file_cache.py",
-        "hpc/remote/kept_files.py",
+        "hpc/remote/remote_files.py",
         "hpc/remote/synced_run_dir.py",
     ),
 }

@@ -7,7 +7,7 @@
     work/<attempt>/files/         the job's working directory, with private copies of its inputs
 
 Every copy is verified, because jobs on the host may have modified the cache. The worker has the original of every
-cached file, so losing one only costs time. Files without such an original are in `kept_files.py`. A job gets a large
+cached file, so losing one only costs time. Files without such an original are in `remote_files.py`. A job gets a large
 one of those as a clone or else as a hard link, and fails if that has been modified when it ends.
 """
 
@@ -40,7 +40,7 @@ from warrener.fs.safe_io import open_directory, open_for_append, open_regular_fi
 from warrener.fs.shared_files import copy_out
 from warrener.fs.tree_removal import empty_trash, move_to_trash
 from warrener.targets.base import DiskFullError
-from warrener_plugins.hpc.remote.kept_files import KeptFiles, try_link, watch_input
+from warrener_plugins.hpc.remote.remote_files import RemoteFileStorage, try_link, watch_input
 
 DEFAULT_CACHE_BYTES: Final = 10 * 10**9
 """The maximum cache size, unless `WARRENER_INPUT_CACHE_SIZE` overrides it."""
@@ -55,7 +55,7 @@ class JobFileCache:
 
     def __init__(self, cache: Path, worker: str, max_bytes: int) -> None:
         self._cache, self._worker, self._max_bytes = cache, worker, max_bytes
-        self.kept = KeptFiles(cache.parent)
+        self.remote_files = RemoteFileStorage(cache.parent)
         self._used_bytes = max_bytes
         """An estimate of the cache size, so that the directory is scanned only when it may be full."""
         self._reserved: dict[Path, int] = {}
@@ -63,9 +63,9 @@ class JobFileCache:
         self._reserve_lock = threading.Lock()
 
     def fill_from_cache(self, directory: Path, files: Sequence[JobFile], shared: Container[str] = ()) -> list[str]:
-        """Put cached and kept files into a directory, and return the digests of those that are missing or damaged.
+        """Put cached and remote files into a directory, and return the digests of those that are missing or damaged.
 
-        Kept files whose names are in `shared` are not copied.
+        Remote files whose names are in `shared` are not copied.
         """
         with self._release_on_disk_full(directory), _lock_attempt_dir(directory.parent):
             if self._cache.with_name("attempts").joinpath(directory.parent.name).exists():
@@ -98,7 +98,7 @@ class JobFileCache:
     def _place_remote_file(self, directory: Path, file: JobFile, *, is_shared: bool) -> bool:
         return file.kind == "file" and any(
             (is_shared and _share(path, directory, file)) or copy_if_identical(path.parent, path.name, directory, file)
-            for path in self.kept.iter_copies(file.sha256, file.size_bytes)
+            for path in self.remote_files.iter_copies(file.sha256, file.size_bytes)
         )
 
     def get_received_bytes(self, directory: Path, sha256: str) -> int | None:
@@ -245,7 +245,7 @@ def copy_run_files(directory: Path, run_dir: Path, names: Sequence[str]) -> dict
 
 
 def _share(source: Path, directory: Path, file: JobFile) -> bool:
-    """Give a job a clone of a kept file or a hard link to it, and return whether that was possible."""
+    """Give a job a clone of a remote file or a hard link to it, and return whether that was possible."""
     with suppress(FileNotFoundError), open_regular_file(source) as opened:
         stats = os.fstat(opened.fileno())
         with open_parent(directory, file.name, create=True) as parent_fd, suppress(FileNotFoundError):

@@ -80,7 +80,7 @@ _MAX_PROGRESS_CHARS = 4_000
 class RemoteTarget:
     """Runs jobs on another host, by forwarding every call to a helper process there.
 
-    It implements `Target`, `FileKeepingTarget` and `FailoverStore`.
+    It implements `Target`, `RemoteFileTarget` and `FailoverStore`.
     """
 
     def __init__(self, connect: ChannelFactory, rng: Random) -> None:

@@ -42,7 +42,7 @@ from warrener_plugins.hpc.remote.file_cache import (
     hash_outputs,
     read_file_chunk,
 )
-from warrener_plugins.hpc.remote.kept_files import list_changed_inputs
+from warrener_plugins.hpc.remote.remote_files import list_changed_inputs
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
 from warrener_plugins.hpc.remote.synced_run_dir import ListingCache, SyncedRunDirectory
 
@@ -215,19 +215,19 @@ class _TargetRpcHandler:
         return await self._run_slow(hash_outputs, Path(directory), names)
 
     async def keep_files(self, files: list[Any], *, copy: bool) -> Any:
-        sources, keep = {RemoteLink(*link): source for link, source in files}, self._files.kept.keep
+        sources, keep = {RemoteLink(*link): source for link, source in files}, self._files.remote_files.keep
         return await self._run_slow(
             lambda: [link.sha256 for link in sources if not keep(link, sources[link], copy=copy)]
         )
 
     async def locate_file(self, link: list[Any]) -> Any:
-        return await self._run_slow(self._files.kept.locate, RemoteLink(*link))
+        return await self._run_slow(self._files.remote_files.locate, RemoteLink(*link))
 
     async def release_files(self, links: list[Any]) -> None:
-        await self._run_slow(self._files.kept.release, [RemoteLink(*link) for link in links])
+        await self._run_slow(self._files.remote_files.release, [RemoteLink(*link) for link in links])
 
     async def inspect_inputs(self, query: dict[str, Any], digest: str, watch: str | None) -> Any:
-        return await self._run_slow(self._files.kept.inspect_inputs, query, digest, watch)
+        return await self._run_slow(self._files.remote_files.inspect_inputs, query, digest, watch)
 
     async def list_changed_inputs(self, directory: str) -> Any:
         return await asyncio.to_thread(list_changed_inputs, Path(directory).parent)
@@ -247,7 +247,7 @@ class _TargetRpcHandler:
         return await self._apply_fenced(SyncedRunDirectory(self._root, Path(run_dir)).apply_changes, directory, changes)
 
     async def match_paths(self, pattern: str, roots: list[str] | None) -> Any:
-        return await asyncio.to_thread(self._files.kept.match_paths, pattern, roots)
+        return await asyncio.to_thread(self._files.remote_files.match_paths, pattern, roots)
 
     async def _run_slow(self, function: Callable[..., Any], *args: Any) -> Any:
         return await asyncio.get_running_loop().run_in_executor(self._slow_pool, function, *args)

@@ -152,11 +152,11 @@ def _open_cleaner(settings: Settings, remote: TargetProvider | None, *, dry_run:
 
 
 async def _release_unused_files(provider: TargetProvider) -> None:
-    """Delete the kept files of runs whose directories are gone, as the target's worker does whenever it runs."""
-    from warrener.targets.base import FileKeepingTarget
+    """Delete the remote files of runs whose directories are gone, as the target's worker does whenever it runs."""
+    from warrener.targets.base import RemoteFileTarget
     from warrener_services.job_submission.remote_files import RemoteFileManager, get_store
 
-    if isinstance(target := await provider.create_target(), FileKeepingTarget):
+    if isinstance(target := await provider.create_target(), RemoteFileTarget):
         try:
             await RemoteFileManager(target, get_store(provider), ()).release_unused()
         except OSError as error:

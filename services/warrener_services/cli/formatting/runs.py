@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from rich.text import Text
 
 from warrener.client.audit_log import format_audit_action
-from warrener.client.job_locations import format_job, format_kept_files
+from warrener.client.job_locations import format_job, format_partial_output
 from warrener.client.map_progress import format_map_progress, get_active_state
 from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.durations import format_duration, format_elapsed
@@ -243,7 +243,7 @@ def suggest_next_commands(run: RunDetailView) -> list[str]:
     """Return lines that suggest which commands to run next, if a task has failed or the run has made no progress."""
     failed = [task for task in run.tasks if task.state == TaskState.FAILED]
     if failed:
-        partial_outputs = [(task.name, format_kept_files(task)) for task in failed if task.partial_output_dir]
+        partial_outputs = [(task.name, format_partial_output(task)) for task in failed if task.partial_output_dir]
         files = [
             format_one_line(f"Files that {name} wrote: {directory}", 1_000) for name, directory in partial_outputs[:3]
         ]
@@ -365,7 +365,7 @@ def _list_task_fields(task: TaskDetailView) -> list[tuple[str, str]]:
             else "",
         ),
         ("code", str(task.exit_code or "")),
-        ("files", format_one_line(format_kept_files(task), 1_000)),
+        ("files", format_one_line(format_partial_output(task), 1_000)),
         (
             "output",
             f"{task.output_length:,} characters in total; see the individual items" if task.output_length else "",

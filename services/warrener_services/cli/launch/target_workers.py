@@ -327,7 +327,7 @@ async def _check_target(settings: Settings) -> dict[str, Any]:
     Raises:
         InvalidSettingsError: If the target cannot be used.
     """
-    from warrener.targets.base import FileKeepingTarget
+    from warrener.targets.base import RemoteFileTarget
     from warrener.worker.targets import create_provider
     from warrener_services.job_submission.remote_files import register_store
 
@@ -336,7 +336,7 @@ async def _check_target(settings: Settings) -> dict[str, Any]:
         async with asyncio.timeout(_CHECK_TIMEOUT_S), create_provider(settings) as provider:
             await provider.prepare()
             findings = await provider.check_readiness()
-            if provider.is_remote and isinstance(await provider.create_target(), FileKeepingTarget):
+            if provider.is_remote and isinstance(await provider.create_target(), RemoteFileTarget):
                 # The run's first stage task may start before the target's workers.
                 await asyncio.to_thread(register_store, provider, get_target_name(settings))
     except PluginError as error:

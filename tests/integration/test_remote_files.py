@@ -83,7 +83,7 @@ class Cluster:
         return sorted(name for name, _ in iter_remote_links(self.run_dir, ["."]))
 
     def list_remote_files(self) -> list[Path]:
-        return [Path(top, name) for top, _, names in os.walk(self.root / "kept") for name in names]
+        return [Path(top, name) for top, _, names in os.walk(self.root / "remote-files") for name in names]
 
 
 @pytest.fixture
@@ -235,7 +235,7 @@ async def test_update_in_place_is_applied_once_if_another_worker_repeats_it(clus
 
 async def test_staging_onto_a_full_disk_quotes_the_error(cluster: Cluster, small_disk: Path) -> None:
     await cluster.run("true")
-    (cluster.root / "kept").symlink_to(small_disk)
+    (cluster.root / "remote-files").symlink_to(small_disk)
     with pytest.raises(TaskFailedError, match="No space left on device; delete files there"):
         await cluster.stage((f"{cluster.url}/sample", "sample"))
     assert not cluster.list_links()

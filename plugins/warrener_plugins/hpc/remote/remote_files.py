@@ -1,10 +1,10 @@
-"""The files on a remote host of which the worker has no copy. All functions block on disk I/O.
+"""Remote files: the files on a remote host of which the worker has no copy. All functions block on disk I/O.
 
-    kept/<sha256>/<token>.<mtime>   a file of a run; each remote link at the worker's site has its own hard link to it
-    work/<attempt>/watched          the inputs that a job uses in place, and their versions before it started
+    remote-files/<sha256>/<token>.<mtime>   a file of a run; each remote link has its own hard link to it
+    work/<attempt>/watched                  the inputs that a job uses in place, and their versions before it started
 
-Neither cache eviction nor site cleanup looks at `kept`. A file there is trusted while it has the modification time in
-its name, and is hashed again otherwise.
+Neither cache eviction nor site cleanup looks at `remote-files`. A file there is trusted while it has the modification
+time in its name, and is hashed again otherwise.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ from warrener.workflows.job_inputs import AbsoluteInputs, match_source_paths, re
 _MAX_RECORD_BYTES = 128 * 1024 * 1024
 
 
-class KeptFiles:
+class RemoteFileStorage:
     """The files of runs below a target's directory `root`, and the users' own files on the same host."""
 
     def __init__(self, root: Path) -> None:
-        self._root, self._directory = root, root / "kept"
+        self._root, self._directory = root, root / "remote-files"
         self._digests = FileDigestStore(root / "digests")
         self._hash_locks = WeakValueDictionary[Path, Any]()
 
@@ -62,7 +62,7 @@ class KeptFiles:
                     yield path
 
     def locate(self, link: RemoteLink) -> str | None:
-        """Return the path of a kept file, or None if it was deleted or modified."""
+        """Return the path of a remote file, or None if it was deleted or modified."""
         return next(map(str, self.iter_copies(link.sha256, link.size_bytes, link.token)), None)
 
     def keep(self, link: RemoteLink, source: str, *, copy: bool) -> bool:
@@ -112,7 +112,7 @@ class KeptFiles:
                 directory.rmdir()
 
     def inspect_inputs(self, query: Mapping[str, Any], digest: str, watch: str | None) -> list[tuple[JobFile, str]]:
-        """See `FileKeepingTarget.inspect_inputs`."""
+        """See `RemoteFileTarget.inspect_inputs`."""
         names, access = AbsoluteInputs(query["declared"], query["named"]), self._get_access(query["roots"])
         found = []
         for file, path, *_ in resolve_absolute_inputs(names, access, query["host"]):
@@ -127,7 +127,7 @@ class KeptFiles:
         return found
 
     def match_paths(self, pattern: str, roots: Sequence[str] | None) -> list[str]:
-        """See `FileKeepingTarget.match_paths`."""
+        """See `RemoteFileTarget.match_paths`."""
         access = self._get_access(roots)
         access.resolve(pattern.partition("*")[0].rpartition("/")[0] or "/")
         for path in (paths := match_source_paths(Path("/"), pattern)):
