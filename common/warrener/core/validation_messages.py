@@ -398,7 +398,16 @@ def _list_model_fields(model: type[BaseModel], location: tuple[str | int, ...]) 
         fields = found.model_fields if (found := _find_model(annotation)) else {}
         annotation = next((field.annotation for name, field in fields.items() if step in (name, field.alias)), None)
     last = _find_model(annotation)
-    return [field.alias or name for name, field in last.model_fields.items()] if last else []
+    return list_public_fields(last) if last else []
+
+
+def list_public_fields(model: type[BaseModel]) -> list[str]:
+    """Return the fields that users can write, without the internal ones that the JSON Schema omits."""
+    return [
+        field.alias or name
+        for name, field in model.model_fields.items()
+        if not any(type(item).__name__ == "SkipJsonSchema" for item in field.metadata)
+    ]
 
 
 def _find_model(annotation: Any) -> type[BaseModel] | None:

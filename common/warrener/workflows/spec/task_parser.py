@@ -26,6 +26,7 @@ from warrener.core.validation_messages import (
     convert_validation_error,
     describe_value,
     format_name,
+    list_public_fields,
     suggest_name,
 )
 from warrener.scheduling.joins import FAILURE_CONDITIONS, JoinMode
@@ -70,6 +71,7 @@ from warrener.workflows.spec.task_kinds import (
     COMMAND_FIELDS,
     KIND_SPECS,
     UNRENDERED_CONTEXT,
+    JobSpec,
     ResourcesSpec,
     drop_auto_memory,
 )
@@ -202,6 +204,7 @@ TASK_NAME_RULE = NameSyntaxRule(
 _SINGLE_SHOT_KINDS = {TaskKind.SWITCH: "a switch", TaskKind.APPROVE: "an approval task"}
 _KIND_CHOICES = ", ".join(("shell", "argv", *KIND_FIELDS))
 _JOB_ONLY_FIELDS = tuple(sorted(JOB_FIELDS - TaskFieldsSpec.model_fields.keys()))
+_SUGGESTED_JOB_FIELDS = tuple(sorted({*_JOB_ONLY_FIELDS}.intersection(list_public_fields(JobSpec))))
 _MAX_GROUP_COMPARISONS = 10
 """The maximum number of group names that are checked for typos. Comparing one with hundreds takes about 20 ms."""
 
@@ -430,7 +433,7 @@ class TaskParser:
         text = repr(common_fields)
         defaults = {name: value for name, value in self.defaults.items() if name not in ("resources", "options")}
         validated = self._fields_cache.get(text) or validate_model(
-            TaskFieldsSpec, merge_defaults(defaults, common_fields), path, self.problems, _JOB_ONLY_FIELDS
+            TaskFieldsSpec, merge_defaults(defaults, common_fields), path, self.problems, _SUGGESTED_JOB_FIELDS
         )
         if validated is not None:
             self._fields_cache[text] = validated

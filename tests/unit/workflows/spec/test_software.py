@@ -96,3 +96,12 @@ def test_what_cannot_work_is_rejected_at_the_job(tmp_path: Path, job: dict[str, 
     assert "tasks.t0" in problem
     assert message in problem
     assert "s3cr3t" not in problem
+
+
+@pytest.mark.parametrize(
+    "task", ["env: {zzz: 1}", "env: {pined: 1}", "{shell: a, fingerprnt: 1}", "job: {shell: a, producd: 1}"]
+)
+def test_unknown_field_hint_names_no_internal_field(task: str) -> None:
+    with pytest.raises(InvalidWorkflowError, match="unknown field") as rejected:
+        load_workflow(f"workflow: w\ntasks:\n  a:\n    {task}\n")
+    assert not any(name in str(rejected.value.problems) for name in ("init", "pinned", "fingerprint", "produced"))
