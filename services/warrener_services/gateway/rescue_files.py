@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json, dump_json_unicode
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind, is_environment_task
 from warrener.core.task_states import TaskState
 from warrener.core.validation_messages import format_name, has_scheme
 from warrener.scheduling.critical_paths import build_successor_lists, find_downstream
@@ -177,6 +177,19 @@ def get_reusable_outputs(
     }
     rerun = _add_file_producers(plan, rerun)
     return {task.name: tasks[task.name].get("output") for task in plan.tasks if task.n not in rerun}
+
+
+def get_pinned_environments(plan: RunPlan, rescue: Mapping[str, Json], done: Collection[str]) -> dict[str, Json]:
+    """Return the earlier outputs of the env tasks that run again although some of their jobs are `done`, by name.
+
+    These tasks must provide the same software, so that the new run does not mix results of different versions.
+    """
+    needed = {plan.tasks[n].name for task in plan.tasks if task.name in done for n in task.needs}
+    return {
+        name: entry.get("output")
+        for name, entry in rescue["tasks"].items()
+        if name in needed and name not in done and is_environment_task(name)
+    }
 
 
 def _is_invalid_case(task: TaskPlan, output: Json) -> bool:

@@ -14,6 +14,7 @@ from warrener.workflows.planning.plan import RunAttributes, RunPlan
 from warrener.workflows.planning.revision import add_all_generated_tasks
 from warrener_services.gateway.rescue_files import (
     compute_task_digests,
+    get_pinned_environments,
     get_reusable_outputs,
     list_completed_tasks,
     plan_rescue,
@@ -63,6 +64,15 @@ def test_task_is_reused_if_it_and_its_dependencies_are_unchanged(tasks: dict[str
 def test_invalid_or_foreign_rescue_file_is_rejected(wrong: dict[str, Json]) -> None:
     with pytest.raises(InvalidWorkflowError, match="rescue: "):
         get_reusable_outputs(plan(TASKS), wrong)
+
+
+@pytest.mark.parametrize(("failed", "pinned"), [("", []), ("b", ["built"]), ("ab", [])])
+def test_environment_is_pinned_only_if_old_and_new_results_share_it(failed: str, pinned: list[str]) -> None:
+    planned = plan({name: {"argv": [name], "pip": ["six"]} for name in "ab"})
+    digests = compute_task_digests(planned)
+    tasks = {name: {"digest": digests[name], "output": "built"} for name in digests.keys() - {*failed}}
+    file = {"workflow": "w", "tasks": tasks}
+    assert [*get_pinned_environments(planned, file, get_reusable_outputs(planned, file)).values()] == pinned
 
 
 def test_digests_are_computed_for_long_dependency_chain() -> None:

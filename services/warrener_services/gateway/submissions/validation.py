@@ -41,7 +41,12 @@ from warrener.workflows.targets_config import (
 )
 from warrener_services.gateway.directory_checks import DirectoryNeed, list_directory_needs
 from warrener_services.gateway.request_errors import MalformedRequestError, parse_body
-from warrener_services.gateway.rescue_files import RescuePlan, get_reusable_outputs, plan_rescue
+from warrener_services.gateway.rescue_files import (
+    RescuePlan,
+    get_pinned_environments,
+    get_reusable_outputs,
+    plan_rescue,
+)
 
 _rng = SystemRandom()
 _yaml_definitions = TextCache[WorkflowDefinition](capacity_chars=1024 * 1024)
@@ -140,7 +145,8 @@ def parse_submission(
                 )
                 row.digest, row.final_task_count = definition.digest, definition.finally_count
                 row.paused_at = now  # Nothing may start until the completed tasks have been marked.
-                commands.append(NewRunCommand(row.id, "rescue", now, None, dump_json({"done": done})))
+                detail = {"done": done, "pinned": get_pinned_environments(plan, run_request.rescue, done)}
+                commands.append(NewRunCommand(row.id, "rescue", now, None, dump_json(detail)))
             if len(violations) <= MAX_PROBLEMS:
                 violations += [
                     prefix + violation for violation in _find_violations(plan, files, None if n else constrained_tasks)

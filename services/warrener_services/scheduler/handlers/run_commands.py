@@ -38,6 +38,7 @@ from warrener.workflows.planning.unresolved_spec import list_switch_cases
 from warrener_services.scheduler.lifecycle import admission
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.child_runs import halt_child, resume_child
+from warrener_services.scheduler.lifecycle.environments import pin_environment
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.pausing import (
     end_pause,
@@ -476,7 +477,10 @@ def _handle_rescue(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     rows = {row.name: tick.tasks.get_current(row) for row in tick.tx.tasks.list_by_run(run.id)}
     if len(rows) < run.tasks:
         return False  # Some of the run's tasks are not in the database yet.
-    for name, output in json.loads(command.detail or "{}")["done"].items():
+    detail = json.loads(command.detail or "{}")
+    for name in rows.keys() & detail.get("pinned", ()):
+        pin_environment(tick, rows[name], detail["pinned"][name])
+    for name, output in detail["done"].items():
         row = rows.get(name)
         # A map or an approval may already be open. That has had no effect, because the run is paused.
         if row is not None and row.state in (TaskState.WAITING, TaskState.DEFERRED) and not row.policy.is_finally:
