@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -12,6 +13,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+import httpx
 import pytest
 import yaml
 
@@ -127,6 +129,70 @@ def test_job_sees_only_its_files_and_reruns_when_its_tag_moves(engine, make_user
     assert 0 < downloads == registry.count_layer_downloads()
     assert run("two")[0] == "two"
     assert not list((user.home / "tmp").glob("warrener-container-*"))
+
+
+@pytest.mark.parametrize("engine", ENGINES[:2])
+def test_cleanup_removes_only_unused_images_that_warrener_pulled(engine, make_user, registry):
+    user = make_user(engine)
+    other = User(get_ordinary_account().make_directory(), user.env)  # Another project, with the same image store.
+
+    def push(name: str, version: int = 1) -> str:
+        return registry.push(f"clean-{name}:1", build_layer(texts={"/version": f"{name} {version}"}))
+
+    def resolve(name: str) -> str:
+        url, accept = (
+            f"http://{registry.address}/v2/clean-{name}/manifests/1",
+            "application/vnd.oci.image.manifest.v1+json",
+        )
+        digest = httpx.head(url, headers={"accept": accept}, trust_env=False).headers["docker-content-digest"]
+        return f"{registry.address}/clean-{name}@{digest}"
+
+    def use(project: User, *names: str) -> None:
+        project.run_workflow(tasks={f"t{n}": {"env": {"container": name}} for n, name in enumerate(names)})
+
+    def clean(project: User) -> set[str]:
+        project.warrener("admin", "clean", "--older-than", "0s", "--yes")
+        return {*re.findall(r"clean-(\w+)", user.run(engine, "images", "--format={{.Repository}}"))}
+
+    before = {*user.run(engine, "images", "--quiet").split()}
+    images = {name: push(name) for name in ("own", "untagged", "renamed", "moved", "digest", "shared", "busy")}
+    for name in (images["own"], resolve("untagged")):
+        user.run(engine, "pull", *["--tls-verify=false"] * (engine == "podman"), name)
+    use(user, *(images | {"digest": resolve("digest")}).values())
+    use(other, images["shared"], push("moved", 2))
+    user.run(engine, "tag", images["renamed"], "clean-mine")
+    user.run(engine, "create", "--name=busy", images["busy"])
+    assert clean(user) == {"own", "untagged", "mine", "shared", "moved", "busy"}
+    user.run(engine, "image", "inspect", images["shared"], images["moved"], images["busy"])
+    user.run(engine, "rm", "busy")
+    clean(other)
+    assert clean(user) == {"own", "untagged", "mine"}
+    assert len({*re.findall(r"\b[0-9a-f]{12}\b", user.run(engine, "images", "--quiet"))} - before) == 3
+
+
+def test_rescue_run_keeps_the_image_of_the_results_that_it_reuses(make_user, registry):
+    user = make_user("docker")
+
+    def submit(file: str, script: str, option: str, code: int) -> None:
+        image = registry.push("rescued:1", build_layer(texts={file: ""}))
+        tasks = {"a": {"shell": "true"}, "b": {"needs": ["a"], "shell": script}}
+        (user.home / "w.yaml").write_text(
+            json.dumps({"workflow": "w", "defaults": {"container": image}, "tasks": tasks})
+        )
+        user.warrener("submit", "w.yaml", "--watch", option, "done", code=code)
+
+    account = get_ordinary_account()
+    command = account.wrap_command(account.python, "-m", "warrener_services.cli", "up")
+    with subprocess.Popen(command, cwd=user.home, env=user.env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as up:
+        try:
+            assert any(b"http://" in line for line in up.stdout)
+            submit("/old", "false", "--rescue-to", 1)
+            submit("/new", "cat /old", "--rescue", 0)
+            user.warrener("admin", "clean", "--older-than", "0s", "--yes")
+        finally:
+            up.terminate()
+            up.communicate()
+    assert "rescued" not in user.run("docker", "images")
 
 
 @pytest.mark.parametrize("engine", ENGINES)

@@ -62,12 +62,15 @@ class EnvironmentBuildPlan:
             `TaskFailedError` with the cause `ENV` if it fails.
         python: The path of the Python interpreter relative to the environment, if it has one.
         details: Values that jobs need in order to use the environment.
+        retain: Records that the environment uses something outside its directory, such as an image in Docker's store.
+            It is called whenever the environment has been built or reused.
     """
 
     platform: str
     install: Callable[[EnvironmentBuildContext], Awaitable[Sequence[str]]]
     python: str | None = None
     details: Mapping[str, Json] = field(default_factory=dict)
+    retain: Callable[[EnvironmentBuildContext], Awaitable[None]] | None = None
 
 
 class EnvironmentBuilder(ABC):

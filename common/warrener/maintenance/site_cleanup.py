@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from warrener.core.ids import RunId, is_project_name
+from warrener.environments.images import release_image
 from warrener.environments.lifecycle import UNKNOWN_RUN, get_uses_dir, list_uses, lock_if_unused, record_use
 from warrener.fs.cache_eviction import is_in_use
 from warrener.fs.cleanup_policy import (
@@ -282,7 +283,7 @@ class LocalSiteCleaner:
                 return False
             self._write_removal_markers({run for run in used.uses if run in statuses and statuses[run].retriable})
             with lock_if_unused(used.directory, used.markers) as free:
-                return free and self._trash_entries(candidate.name)
+                return free and release_image(used.directory) and self._trash_entries(candidate.name)
         if self._is_still_needed(RunId(candidate.name), statuses, candidate) or self._has_running_job(candidate.name):
             return False
         if candidate.retriable:

@@ -53,14 +53,18 @@ async def get_or_build(
     key = compute_key(request, plan.platform)
     found = await _acquire(host, key, plan)
     directory, is_ready = Path(found["path"]), found["state"] == "ready"
-    if pinned and found.get("packages") != [*pinned] and (exact := builder.pin(request, pinned)) != request:
-        if not is_ready:
-            await host.call("discard", path=found["path"])
-        return await get_or_build(builder, exact, host)
-    if not is_ready:
+    exact = builder.pin(request, pinned) if pinned and found.get("packages") != [*pinned] else request
+    # What a plan retains needs its environment even if the run does not, because cleanup would not find it otherwise.
+    if not is_ready and exact != request and plan.retain is None:
+        await host.call("discard", path=found["path"])
+    elif not is_ready:
         found["packages"] = sorted(await plan.install(EnvironmentBuildContext(host, directory)))
         await EnvironmentBuildContext(host, directory).write_file(_get_stamp(found["packages"]), "")
         await host.call("publish", path=found["path"], key=key, packages=found["packages"])
+    if plan.retain is not None:
+        await plan.retain(EnvironmentBuildContext(host, directory))
+    if exact != request:
+        return await get_or_build(builder, exact, host)
     python = directory / plan.python if plan.python else None
     details = {**plan.details, "stamp": _get_stamp(found["packages"])}
     return BuiltEnvironment(directory, found["packages"], python, details, is_ready)

@@ -32,6 +32,7 @@ _SHIPPED_MODULES = {
         "core/sizes.py",
         "environments/__init__.py",
         "environments/agent.py",
+        "environments/images.py",
         "environments/lifecycle.py",
         "fs/*.py",
         "maintenance/__init__.py",

@@ -1,11 +1,12 @@
 """The builder for `container`, which chooses the target's engine, pulls the image and resolves its tag to a digest.
 
-Docker and Podman keep images in their own stores. For Apptainer, the environment's directory holds a SIF file, which is
-therefore created once per digest and removed like any other unused environment.
+Docker and Podman keep images in their own stores (see `warrener.environments.images`). For Apptainer, the environment's
+directory holds a SIF file, which is created once per digest and removed like any other unused environment.
 """
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 from collections.abc import Sequence
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.environments.base import EnvironmentBuilder, EnvironmentBuildPlan, EnvironmentRequest
 from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost, build_failure
+from warrener.environments.images import IMAGE_RECORD, format_usage_tag, parse_usage_tag
 
 if TYPE_CHECKING:
     from warrener.config.settings import SiteSettings
@@ -134,6 +136,7 @@ async def _plan_oci_image(host: EnvironmentHost, engine: str, name: str) -> Envi
     """Pull an image with Docker or Podman, unless it was built on the host or the host already has its digest."""
     program, reference = engine.removesuffix("-rootless"), ImageReference.parse(name)
     found, is_pulled = await _inspect(host, program, name), bool(reference.digest)
+    is_managed = found is None or _is_managed(found, reference)
     if found is None or (not reference.digest and reference.registry != "localhost" and _find_digest(found, reference)):
         pull = [
             program,
@@ -141,9 +144,12 @@ async def _plan_oci_image(host: EnvironmentHost, engine: str, name: str) -> Envi
             *["--tls-verify=false"] * (program == "podman" and reference.is_loopback),
             str(reference),
         ]
+        existing = await host.run([program, "images", "--all", "--quiet", "--no-trunc"])
         result = await host.run(pull, check=found is None, log=True, advice=_PULL_ADVICE.format(program))
         if is_pulled := result.code == 0:
             found = await _inspect(host, program, str(reference))
+            if found and found["Id"] in existing.stdout and not _list_pulled_names(found):
+                is_managed = False  # The user already had the image, under another name or without one.
         else:
             host.log("stderr", f"warning: {name} cannot be pulled, so the copy on this host is used\n")
     if found is None:
@@ -152,11 +158,35 @@ async def _plan_oci_image(host: EnvironmentHost, engine: str, name: str) -> Envi
     digest = reference.digest or _find_digest(found, reference)
     exact = str(reference._replace(digest=digest)) if digest else image_id
 
-    async def install(_: EnvironmentBuildContext) -> list[str]:
+    async def install(build: EnvironmentBuildContext) -> list[str]:
+        await build.write_file(IMAGE_RECORD, f"{program} {_compute_usage_id(build)}")
         return [exact]
 
+    async def retain(build: EnvironmentBuildContext) -> None:
+        tag = "" if reference.digest else reference.tag
+        usage_tag = format_usage_tag("/".join(reference[:2]), tag, _compute_usage_id(build))
+        await host.run([program, "tag", image_id, usage_tag], check=False, log=True)  # Jobs do not depend on the tag.
+
     # With its name, another node can pull the image too.
-    return EnvironmentBuildPlan(exact, install, details={"engine": engine, "image": exact if is_pulled else image_id})
+    details = {"engine": engine, "image": exact if is_pulled else image_id}
+    return EnvironmentBuildPlan(f"{program} {exact}", install, details=details, retain=retain if is_managed else None)
+
+
+def _compute_usage_id(build: EnvironmentBuildContext) -> str:
+    return hashlib.sha256(bytes(build.directory)).hexdigest()[:12]
+
+
+def _list_pulled_names(image: dict[str, Any]) -> list[str]:
+    """Return the names under which Warrener has pulled a local image."""
+    return [*filter(None, map(parse_usage_tag, image.get("RepoTags") or ()))]
+
+
+def _is_managed(image: dict[str, Any], reference: ImageReference) -> bool:
+    """Return whether Warrener, and not the user, has brought a local image and this name of it to the host."""
+    return any(
+        reference.digest or (name.endswith(f":{reference.tag}") and ImageReference.parse(name) == reference)
+        for name in _list_pulled_names(image)
+    )
 
 
 async def _inspect(host: EnvironmentHost, program: str, name: str) -> dict[str, Any] | None:
