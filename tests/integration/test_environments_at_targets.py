@@ -10,9 +10,12 @@ import shutil
 import subprocess
 import tarfile
 import zipfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from threading import Thread
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -129,6 +132,56 @@ async def test_conda_lock_file_is_verified_and_equals_the_solved_environment(
     assert set(run_in(locked, 'echo "$PATH"').split(":")) == {f"{locked['path']}/bin", "/bin"}
     with pytest.raises(TaskFailedError, match="does not have the checksum"):
         await build(local, conda={"lock": lock + "0" * 32})
+
+
+@pytest.fixture
+def mirror(tmp_path: Path) -> Iterator[str]:
+    """Serve the conda channel `lab` over HTTP, also as a proxy, and return the server's address."""
+
+    class Handler(SimpleHTTPRequestHandler):
+        def translate_path(self, path: str) -> str:
+            return f"{tmp_path}{urlsplit(path).path}"
+
+    (tmp_path / "lab").mkdir()
+    release_conda_package(tmp_path / "lab", 1)
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield f"127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+@pytest.mark.parametrize(
+    ("condarc", "conda"),
+    [
+        ("channels: [URL/lab]", ["tool"]),
+        ("channels: [lab]\nchannel_alias: URL/\ncustom_channels:\nauto_activate: false", ["lab::tool"]),
+        ("channels: [unused]\ncustom_channels: {lab: URL}", {"channels": ["lab"], "dependencies": ["tool"]}),
+        ("channels: [defaults]\ndefault_channels: [URL/lab]", ["tool"]),
+        ("custom_multichannels: {conda-forge: [URL/lab]}", ["tool"]),
+        ("mirrored_channels: {conda-forge: [URL/lab]}", ["conda-forge::tool >=1"]),
+        ("channels: [http://mirror.invalid/lab]\nproxy_servers: {http: URL}", ["tool"]),
+        ("channel_alias: URL", {"lock": "@EXPLICIT\nhttps://conda.anaconda.org/lab/noarch/tool-1-0.tar.bz2"}),
+    ],
+)
+async def test_condarc_leads_to_the_mirror(local, tmp_path, mirror, condarc, conda) -> None:
+    (tmp_path / ".condarc").write_text(condarc.replace("URL", f"http://me:s3cr3t@{mirror}"))
+    spec, lines = {"conda": conda, "init": [f"export HOME={tmp_path}"]}, []
+    built = await EnvironmentTaskExecutor(local).execute(assignment(local.site, spec, lines))
+    assert run_in(built, "echo $TOOL") == "1"
+    assert "s3cr3t" not in f"{built} {lines}"
+    assert run_in(built, 'grep -r s3cr3t "$CONDA_PREFIX"') == ""
+
+
+async def test_user_condarc_comes_before_that_of_the_installation(local: TargetProvider, tmp_path: Path) -> None:
+    spec = {"conda": ["tool"], "init": [f"export HOME={tmp_path} CONDA_EXE={tmp_path}/root/bin/conda"]}
+    (tmp_path / "root/condarc.d").mkdir(parents=True)
+    for version, file in ((2, tmp_path / "root/condarc.d/site.yml"), (1, tmp_path / ".condarc")):
+        release_conda_package(file.parent, version)
+        file.write_text(f"channels: [{file.parent}]")
+        assert run_in(await build(local, **spec), "echo $TOOL") == str(version)
+    file.write_text("channels: [")
+    with pytest.raises(TaskFailedError, match=r"\.condarc is invalid:\nline 1"):
+        await build(local, **spec)
 
 
 async def test_pylock_gives_the_same_packages_with_uv_and_pip(

@@ -143,8 +143,8 @@ class CondaSpec(SpecModel):
 
     model_config = ConfigDict(json_schema_extra=allow_templates)
 
-    channels: tuple[_Text, ...] = Field(default=("conda-forge",), min_length=1, max_length=100)
-    """The names or URLs of the channels, in order of priority."""
+    channels: tuple[_Text, ...] = Field(default=(), max_length=100)
+    """The names or URLs of the channels, in order of priority. Default: the target's `.condarc`, or conda-forge."""
     dependencies: tuple[Annotated[str, AfterValidator(partial(_validate_requirement, "conda"))], ...] = Field(
         default=(), max_length=_MAX_PACKAGES
     )

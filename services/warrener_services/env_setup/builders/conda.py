@@ -27,6 +27,7 @@ from warrener_services.env_setup.store import get_or_build
 
 if TYPE_CHECKING:
     from warrener.config.settings import SiteSettings
+    from warrener_services.env_setup.builders.conda_config import CondaConfig
 
 _REQUIREMENT_PATTERN = re.compile(r"(?:\w[^\s]*::)?\w[\w.-]*(?:[ =<>!~\[][ -~]*[\w*\]])?", re.ASCII)
 _PIP_PREFIX, _VARIABLE_PREFIX = "pip: ", "variable: "
@@ -49,8 +50,14 @@ class CondaBuilder(EnvironmentBuilder):
             raise ValueError(f"{requirement[:80]!r} is not a conda package such as samtools=1.21 or bioconda::bwa")
 
     async def plan(self, request: EnvironmentRequest, host: EnvironmentHost) -> EnvironmentBuildPlan:
+        from warrener_services.env_setup.builders.conda_config import load_conda_config
+
+        config = await load_conda_config(host)
+        request = replace(request, channels=request.channels or tuple(config.channels) or ("conda-forge",))
+        locations = config.model_dump(exclude={"channels", "proxy_servers", "ssl_verify"})
         overrides = sorted(item for item in host.environ.items() if item[0].startswith("CONDA_OVERRIDE_"))
-        return EnvironmentBuildPlan(json.dumps([host.platform, overrides]), partial(self._install, request))
+        platform = json.dumps([host.platform, overrides, None if request.text else [request.channels, locations]])
+        return EnvironmentBuildPlan(platform, partial(self._install, request, config))
 
     def pin(self, request: EnvironmentRequest, packages: Sequence[str]) -> EnvironmentRequest:
         wheels = [package.removeprefix(_PIP_PREFIX) for package in packages if package.startswith(_PIP_PREFIX)]
@@ -63,7 +70,9 @@ class CondaBuilder(EnvironmentBuilder):
             pip=request.pip and self._pip.pin(request.pip, wheels),
         )
 
-    async def _install(self, request: EnvironmentRequest, build: EnvironmentBuildContext) -> list[str]:
+    async def _install(
+        self, request: EnvironmentRequest, config: CondaConfig, build: EnvironmentBuildContext
+    ) -> list[str]:
         host, python = build.host, sys.executable
         if host.is_remote:
             from importlib.metadata import version
@@ -72,9 +81,12 @@ class CondaBuilder(EnvironmentBuilder):
             library = EnvironmentRequest("pip", (f"py-rattler=={version('py-rattler')}",))
             python = str((await get_or_build(self._pip, library, replace(host, python=helper_python))).python)
         host.log("stdout", f"building {build.directory.name} with py-rattler\n")
-        request_file = await build.write_file(".request.json", json.dumps(asdict(request)))
+        # The settings and the channels may contain credentials, so they are not written to the shared directory.
+        settings = json.dumps(config.model_dump() | {"channels": request.channels})
+        host.hidden_variables = sorted({*host.hidden_variables, *re.findall(r"\$\{?(\w+)", settings)})
+        request_file = await build.write_file(".request.json", json.dumps(asdict(replace(request, channels=()))))
         argv = [python, "-I", "-u", "-c", _read_installer(), request_file, ACTIVATION_SCRIPT]
-        result = await build.run(argv, advice=_ADVICE, tool="py-rattler")
+        result = await build.run(argv, {"CONDARC_JSON": settings}, advice=_ADVICE, tool="py-rattler")
         packages = re.findall(r"^ \+ (.+)$", result.stdout, re.MULTILINE)
         if request.pip is not None:
             before = await list_python_packages(build)

@@ -1,7 +1,8 @@
 """The script that solves and installs a conda environment. It may import only py-rattler and the standard library.
 
 Its arguments are a JSON file with an `EnvironmentRequest`, which is in the environment's directory, and the name of the
-activation script to write. It prints a line that starts with ` + ` for each installed package.
+activation script to write. It prints a line that starts with ` + ` for each installed package. The variable
+`CONDARC_JSON` has the host's `CondaConfig`, with the channels to use.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import asyncio
 import hashlib
 import json
 import os
+import re
 import shlex
 import sys
 from pathlib import Path
@@ -21,31 +23,87 @@ import rattler
 from rattler.package_streaming import download_to_path
 from rattler.shell import ActivationVariables, PathModificationBehavior, Shell, activate
 
-_CHANNEL_ALIASES = {
-    "defaults": ["https://repo.anaconda.com/pkgs/main", "https://repo.anaconda.com/pkgs/r"],
-    "nodefaults": [],
-}
+_PUBLIC_URL_PATTERN = re.compile(r"https://(?:conda\.anaconda\.org/(?!t/)|repo\.anaconda\.com/(?=pkgs/))")
+_CREDENTIALS_PATTERN = re.compile(r"(?<=://)[^/\s@]+(?=@)|(?<=/t/)[\w-]+(?=/)")
 _MAX_DOWNLOADS = 8
 _MD5_LENGTH = 32
 
 
-async def _solve(request: dict[str, Any], config: rattler.Config) -> list[rattler.RepoDataRecord]:
-    named = [spec.partition("::")[0] for spec in request["requirements"] if "::" in spec]
-    channels = [url for name in (*request["channels"], *named) for url in _CHANNEL_ALIASES.get(name, [name])]
+def _locate_channel(channel: str, condarc: dict[str, Any]) -> str:
+    """Return the URL or the path of a channel."""
+    name = os.path.expandvars(channel).rstrip("/")
+    if "://" in name or name.startswith(("/", "~")):
+        return name
+    if name.startswith("pkgs/"):
+        urls = [url for url in condarc["default_channels"] if url.rstrip("/").endswith(name.removeprefix("pkgs"))]
+        base = "https://repo.anaconda.com"
+    else:
+        urls, base = condarc["mirrored_channels"].get(name), condarc["channel_alias"]
+    custom = condarc["custom_channels"]
+    base = custom.get(name) or custom.get(name.partition("/")[0]) or base
+    return os.path.expandvars(urls[0].rstrip("/") if urls else f"{base.rstrip('/')}/{name}")
+
+
+def _expand_channel(channel: str, condarc: dict[str, Any]) -> list[str]:
+    """Return the locations of a channel, or of the members of a group such as `defaults`."""
+    groups = {"defaults": condarc["default_channels"], "nodefaults": [], **condarc["custom_multichannels"]}
+    return [_locate_channel(name, condarc) for name in groups.get(channel, [channel])]
+
+
+def _locate_package(url: str, condarc: dict[str, Any]) -> str:
+    """Return the URL from which this host gets a locked package. That of a public channel may have a mirror."""
+    if not (public := _PUBLIC_URL_PATTERN.match(url)):
+        return url
+    channel, *rest = url[public.end() :].rsplit("/", 2)
+    return "/".join((_locate_channel(channel, condarc), *rest))
+
+
+def _load_config(condarc: dict[str, Any]) -> rattler.Config:
+    """Return the library's configuration, and set the variables from which it reads proxies and certificates."""
+    for scheme in ("http", "https"):
+        if proxy := condarc["proxy_servers"].get(scheme):
+            os.environ[f"{scheme}_proxy"] = os.environ[f"{scheme.upper()}_PROXY"] = os.path.expandvars(proxy)
+    config = rattler.Config.load_from_default_locations("pixi")
+    config.set("allow-hard-links", "false")  # A job that edits its packages must not modify the shared cache.
+    verify = str(condarc["ssl_verify"])
+    if verify.lower() in ("false", "no", "off", "0"):
+        config.set("tls-no-verify", "true")
+    elif (certificates := Path(os.path.expandvars(verify)).expanduser()).is_absolute():
+        os.environ["SSL_CERT_DIR" if certificates.is_dir() else "SSL_CERT_FILE"] = str(certificates)
+    return config
+
+
+def _redact(text: str) -> str:
+    return _CREDENTIALS_PATTERN.sub("***", text)
+
+
+async def _solve(
+    request: dict[str, Any], config: rattler.Config, condarc: dict[str, Any]
+) -> list[rattler.RepoDataRecord]:
+    channels, specs = [url for name in condarc["channels"] for url in _expand_channel(name, condarc)], []
+    for requirement in request["requirements"]:
+        channel, _, spec = requirement.rpartition("::")
+        urls = _expand_channel(channel, condarc) if channel else []
+        channels += urls
+        specs.append(f"{urls[0]}::{spec}" if len(urls) == 1 else spec)
+    channels = [*dict.fromkeys(channels)]
+    sys.stdout.write(_redact(f"channels: {', '.join(channels)}\n"))
     return await rattler.solve(
-        [*dict.fromkeys(map(os.path.expandvars, channels))],
-        request["requirements"],
+        channels,
+        specs,
         gateway=rattler.Gateway.from_config(config),
         virtual_packages=rattler.VirtualPackage.detect(rattler.VirtualPackageOverrides.from_env()),
     )
 
 
-async def _fetch_locked(text: str, config: rattler.Config, downloads: Path) -> list[rattler.RepoDataRecord]:
+async def _fetch_locked(
+    text: str, config: rattler.Config, condarc: dict[str, Any], downloads: Path
+) -> list[rattler.RepoDataRecord]:
     """Download the packages of an explicit lock file, and verify their checksums and their platform."""
     client, limit = rattler.Client.from_config(config), asyncio.Semaphore(_MAX_DOWNLOADS)
 
     async def fetch(line: str) -> rattler.RepoDataRecord:
-        url, _, checksum = os.path.expandvars(line).partition("#")
+        url, _, checksum = _locate_package(os.path.expandvars(line), condarc).partition("#")
         path = Path(unquote(urlsplit(url).path))
         if not url.startswith("file:"):
             async with limit:
@@ -64,11 +122,13 @@ async def _fetch_locked(text: str, config: rattler.Config, downloads: Path) -> l
 
 
 async def _install(request: dict[str, Any], prefix: Path) -> list[rattler.RepoDataRecord]:
-    config = rattler.Config.load_from_default_locations("pixi")
-    config.set("allow-hard-links", "false")  # A job that edits its packages must not modify the shared cache.
+    condarc = json.loads(os.environ.pop("CONDARC_JSON"))
+    config = _load_config(condarc)
     with TemporaryDirectory(dir=prefix) as downloads:
         text = request["text"]
-        records = await (_fetch_locked(text, config, Path(downloads)) if text else _solve(request, config))
+        records = await (
+            _fetch_locked(text, config, condarc, Path(downloads)) if text else _solve(request, config, condarc)
+        )
         # Like conda, run the post-link scripts. Many Bioconductor packages are empty without them.
         await rattler.install(records, prefix, execute_link_scripts=True, show_progress=False, config=config)
     return records
@@ -92,6 +152,6 @@ if __name__ == "__main__":
     try:
         main(Path(sys.argv[1]), sys.argv[2])
     except Exception as error:  # noqa: BLE001 - the library's errors have no common base class
-        sys.stderr.write(f"{error}\n")
+        sys.stderr.write(_redact(f"{error}\n"))
         os._exit(1)
     os._exit(0)  # The library's threads can crash an interpreter that is shutting down.
