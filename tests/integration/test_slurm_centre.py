@@ -258,6 +258,20 @@ async def test_preempted_job_is_lost_even_if_it_handles_the_signal(slurm, user, 
         assert "DUE TO PREEMPTION" in (await read_output(user.target, job))["stderr"]
 
 
+@pytest.mark.parametrize("is_preempted", [True, False])
+async def test_step_that_exits_with_0_is_a_success_only_without_preemption(slurm, user, is_preempted: bool) -> None:
+    script = f"srun bash -c 'trap \"exit 0\" TERM; {WAITS}' 2>/dev/null"
+    job = await user.start(script, options={"partition": "grace", "exclusive": ""})
+    await wait_until((user.directory / "started").exists)
+    if is_preempted:
+        slurm.run("sbatch", "--partition=urgent", "--exclusive", "--output=/dev/null", "--wrap=true")
+    else:
+        (user.directory / "go").touch()
+    end = await wait_for_end(user.target, job)
+    assert isinstance(end, JobLost) == is_preempted
+    assert end.is_target_fault if is_preempted else (end.exit_code, end.error) == (0, None)
+
+
 async def test_accounting_shows_task_run_and_exit_code(slurm, user) -> None:
     end = await wait_for_end(user.target, await user.start("exit 3", name="genome.align[a b]"))
     await wait_until(

@@ -83,6 +83,8 @@ LEASE_GRACE_S = 2.0
 LEFTOVER_GRACE_S = 0.1  # A `tee` after the command may still be writing what it has read.
 BATCH_POLL_S = 1.0  # The start of a suspension is known with this precision.
 TERMINATION_WAIT_S = 1.0  # The longest expected time between a batch system's SIGCONT and its SIGTERM.
+PREEMPTION_QUERY_TIMEOUT_S = 30.0
+IN_OPEN = 0x20
 MIN_SAMPLE_INTERVAL_S = 0.05
 # The interval is long to spare the file server. It is shortened if the orphan timeout is short.
 WORKER_CHECK_INTERVAL_S = 300.0
@@ -290,6 +292,37 @@ class OrphanedJobDetector:
         return now - self._last_change >= self._orphan_after_s
 
 
+class StepPreemptionDetector:
+    """Finds out whether Slurm has terminated this job's steps at the start of a preemption's grace time.
+
+    The batch script gets no signal then, and a step that handles SIGTERM may exit with 0. The worker cannot ask later,
+    because accounting records such a job as completed. To spare the controller, it is asked only if `srun` may have
+    run, which inotify reports even if a program such as `mpirun` has started it.
+    """
+
+    def __init__(self) -> None:
+        self._events = LIBC.inotify_init1(os.O_CLOEXEC)
+        paths = [os.fsencode(f"{directory}/srun") for directory in os.get_exec_path()]
+        self._is_watching = max(LIBC.inotify_add_watch(self._events, path, IN_OPEN) for path in paths) >= 0
+
+    def is_preempted(self) -> bool:
+        """Return whether a step may have been cut short. The result is false if Slurm does not answer."""
+        if self._is_watching and not select.select([self._events], [], [], 0)[0]:
+            return False
+        import subprocess
+
+        job = f"{os.environ['SLURM_ARRAY_JOB_ID']}_{os.environ['SLURM_ARRAY_TASK_ID']}"
+        argv = ["squeue", "--all", "-h", "-t", "all", "-j", job, "-O", "PreemptTime"]
+        defaults = ("SQUEUE_", "SLURM_CLUSTERS", "SLURM_TIME_FORMAT")
+        env = {name: value for name, value in os.environ.items() if not name.startswith(defaults)}
+        try:
+            output = subprocess.check_output(argv, env=env, timeout=PREEMPTION_QUERY_TIMEOUT_S)  # noqa: S603
+        except (OSError, subprocess.SubprocessError) as error:
+            sys.stderr.write(f"warning: cannot check whether Slurm has preempted this job: {error}\n")
+            return False
+        return any(b"T" in line and line.translate(None, b"-T: ").isdigit() for line in output.splitlines())
+
+
 class JobRunner:
     """Runs one attempt, from reading its spec to writing its exit report."""
 
@@ -344,6 +377,7 @@ class JobRunner:
         self._error: str | None = None
         self._reserved_fd = reserve_space()
         self._is_batch_job = self._is_suspended = False
+        self._preemption: StepPreemptionDetector | None = None
         self._last_running = self._started  # The latest time at which the job is known not to have been suspended.
         self._continued = float("-inf")  # When the last SIGCONT arrived.
 
@@ -408,6 +442,7 @@ class JobRunner:
         """
         self._is_batch_job, self._env = True, {**os.environb, **self._env}
         self._usage.include_batch_job()
+        self._preemption = StepPreemptionDetector() if "SLURM_ARRAY_TASK_ID" in os.environ else None
         if is_time_reduced and self._timeout_s is not None:
             after_s = min(self._after_timeout_s or 0.0, self._timeout_s / 10)
             self._timeout_s -= min(self._checkpoint_grace_s + self._grace_s + after_s, self._timeout_s / 2)
@@ -441,7 +476,9 @@ class JobRunner:
         """
         while signal.SIGTERM not in RECEIVED_SIGNALS and time.monotonic() < self._continued + TERMINATION_WAIT_S:
             time.sleep(MIN_SAMPLE_INTERVAL_S)
-        if signal.SIGTERM in RECEIVED_SIGNALS:
+        if signal.SIGTERM in RECEIVED_SIGNALS or (
+            self._get_exit_code() == 0 and self._preemption is not None and self._preemption.is_preempted()
+        ):
             self._stop_reason, self._error = "", EXTERNAL_STOP_MESSAGE
 
     def _run_part(self, part: str) -> int:
