@@ -22,9 +22,11 @@ from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener.db.store import open_store
+from warrener.environments.lifecycle import get_uses_dir
 from warrener.fs.cleanup_policy import SiteCleanupPolicy, select_removals
 from warrener.fs.safe_io import get_filesystem_time_s
 from warrener.fs.site_layout import SiteLayout
+from warrener.maintenance.site_cleanup import list_environments
 from warrener.messages.base import decode, encode
 from warrener.messages.control import RunCompletionRequest, RunCompletionResponse, RunCompletionStatus
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner, create_keys, read_keys, read_verifier
@@ -187,3 +189,24 @@ async def test_run_retried_after_scan_keeps_its_remote_directory(tmp_path: Path)
         (active,) = select_removals(await asyncio.to_thread(cleaning.scan, retention), retention, 0)
         assert (await asyncio.to_thread(cleaning.remove, [active])).removed == []
     assert there.get_run_dir(run).exists()
+
+
+@pytest.mark.usefixtures("sshd")
+async def test_only_runs_of_this_project_can_count_as_abandoned_on_a_remote_host(tmp_path: Path) -> None:
+    there, loop = SiteLayout("there", tmp_path / "there"), asyncio.get_running_loop()
+    active, archived, foreign = (new_run_id(NOW, 1, Random(n)) for n in range(3))
+    for run in (active, archived, foreign):
+        (uses := get_uses_dir(environment := there.environments_dir / run.encode().hex())).mkdir(parents=True)
+        environment.mkdir()
+        (uses / run).touch()
+        os.utime(uses / run, (1, 1))
+    policy = SiteCleanupPolicy(older_than_s=0)
+    async with create_provider(make_ssh_settings(tmp_path)) as provider:
+        for known in ([active, archived], [active]):
+            async with provider.open_cleaner(
+                lambda _, known=known: {run: RunCompletionStatus(run=run) for run in known},
+                lambda query: asyncio.run_coroutine_threadsafe(query, loop).result(),
+            ) as cleaner:
+                removals = select_removals(await asyncio.to_thread(cleaner.scan, policy), policy, 0)
+                await asyncio.to_thread(cleaner.remove, removals)
+    assert {run for environment in list_environments(there) for run in environment.uses} == {active, foreign}

@@ -19,6 +19,7 @@
 <root>/removed/<run>                  marks a retryable run whose directory was removed by site cleanup
 <root>/cross-site/<worker>/           a worker's attempts that also have a directory at another site
 <root>/remote/<store>/                the records of the files that are kept on a remote target
+<root>/remote-runs/<target>           the runs on a remote target that cleanup has recognized as this site's
 <root>/site-id                        a unique ID of this directory, independent of the site's name
 <root>/spool/<worker>/                reports that have not been acknowledged yet
 """
@@ -67,6 +68,10 @@ class SiteLayout:
 
     def get_failed_dir(self, ref: AttemptRef) -> Path:
         return self.failed_dir / ref.run / str(ref.n)
+
+    @property
+    def remote_runs_dir(self) -> Path:
+        return self.root / "remote-runs"
 
     @property
     def removed_runs_dir(self) -> Path:

@@ -188,7 +188,8 @@ class SshTargetProvider(_HpcTargetProvider):
     @asynccontextmanager
     async def open_cleaner(self, get_statuses: RunStatusLookup, wait: CoroutineRunner) -> AsyncIterator[Cleaner]:
         with closing(await self.build_connector(module=cleanup_server.__name__, root_must_exist=True)()) as channel:
-            yield RemoteSiteCleaner(channel, get_statuses, wait)
+            local_site = SiteLayout(self.settings.site, self.settings.site_dir)
+            yield RemoteSiteCleaner(channel, get_statuses, wait, local_site, self.settings.target)
 
     def open_environment_agent(self) -> AbstractAsyncContextManager[AgentCall]:
         return self._environment_agents.open()
