@@ -25,8 +25,8 @@ def search(how: str, path: Path, directory: Path) -> int:
     assert path.read_text() == "x"
     return len({
         "given": lambda: [*directory.glob("*.txt"), *glob.glob("*.none")],
-        "glob": lambda: glob.glob("data/*.txt"),
-        "walk": lambda: [*os.walk("data")],
+        "exists": lambda: [Path("data/a.txt").exists()],
+        "index": lambda: [path.with_name("y").exists()],
         "module": lambda: [*(Path(__file__).parent / "data").rglob("*.txt")],
     }[how]())
 
@@ -98,6 +98,7 @@ async def test_file_parameter_is_sent_and_other_results_are_errors(laptop: Lapto
         ({"t": {"inputs": [f"{ref}/both"], "shell": "cat {{ inputs }}"}}, "exists both on"),
         ({"t": {"inputs": [f"{ref}/y"], "shell": "true"}}, "gets another path"),
         ({"t": {"shell": "sed -i s/a/b/ {{ params.f }}"}}, "only a copy"),
+        ({"t": {"shell": f"index() {{ touch $1.bai; }}; index {ref}/y"}}, f"changed {ref}/y.bai"),
     ]:
         workflow = {"workflow": "w", "params": {"f": {"type": "file", "default": "data/a.txt"}}, "tasks": tasks}
         (laptop.project / "w.yaml").write_text(json.dumps(workflow))
@@ -106,7 +107,8 @@ async def test_file_parameter_is_sent_and_other_results_are_errors(laptop: Lapto
 
 async def test_function_fails_if_it_finds_less_than_it_would_locally(laptop: Laptop, tmp_path: Path) -> None:
     (laptop.project / "flow.py").write_text(FLOW)
-    for how in ("given", "glob", "walk", "module"):
+    for how in ("given", "exists", "index", "module"):
         params = ("-p", f"how={how}", "-p", f"path={tmp_path}/ref/it's x")
         output = await laptop.call("run", "flow.py", laptop.target, *params, succeeds=how == "given")
-        assert ("the function looked for data/" in output) == (how != "given")
+        missing = f"{tmp_path}/ref/y" if how == "index" else "data/"
+        assert (f"the function looked for {missing}" in " ".join(output.split())) == (how != "given")

@@ -267,13 +267,11 @@ def test_python_tasks_run_on_a_cluster_without_warrener(project: Project) -> Non
 
 
 SOURCES_FLOW = """
-import os
 from pathlib import Path
 from warrener import task, workflow
 
 @task
 def read(path: Path, others: dict) -> Path:
-    assert not os.path.exists("unnamed.txt")
     paths = [path, Path(others["text"]), *others["directory"].glob("*.txt")]
     Path("large").write_text("".join(path.read_text() for path in paths).ljust(1_000_000))
     with path.open("a") as file:

@@ -6,10 +6,13 @@ directory does not prevent them, which is for absolute paths, and where a missin
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import stat
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from _thread import get_ident
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Any
@@ -19,7 +22,10 @@ _MAX_ARGUMENT_VALUES = 10_000
 _LISTING_EVENTS = frozenset({"os.listdir", "os.scandir"})
 _PATH_EVENTS = frozenset({"open", "sqlite3.connect", "glob.glob", "pathlib.Path.glob", *_LISTING_EVENTS})
 _GLOB_EVENTS = frozenset({"glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob"})
-_MAX_LISTINGS, _MAX_REPORTED_LISTINGS, _MAX_PATTERN_LENGTH = 1_000, 20, 300
+_PROCESS_EVENTS = frozenset({"subprocess.Popen", "os.system"})
+_LOOKUP_EVENTS = frozenset({"open", "stat", *_GLOB_EVENTS, *_LISTING_EVENTS, *_PROCESS_EVENTS})
+_LISTING_PROGRAMS = frozenset({"ls", "find", "du"})
+_MAX_REPORT_BYTES, _MAX_WORD_LENGTH, _MIN_SECRET_LENGTH = 16_000, 300, 8
 _CODE_SUFFIXES = (".py", ".pyc", ".egg-info", ".dist-info")
 
 
@@ -151,57 +157,176 @@ class ReadWatcher:
                 yield found
 
 
-class ListingWatcher:
-    """Records the globs and listings of a function on a host that lacks the workflow's directory.
+class LookupWatcher:
+    """Records the files that a function looks for on a host that lacks the workflow's directory.
 
-    A missing file raises no error there, so the worker has to compare them with that directory.
+    A missing file need not raise an error, so the worker compares the numbers of matches with its own files. Globs,
+    listings and the function's own checks are counted at once. A path that a library checks, or that is passed to a
+    child process, may be about to be written, so it is counted when the function has returned.
 
     Args:
-        workflow_dir: The workflow's directory on the worker's host.
-        stand_ins: The directories that the function takes for it: its working directory, and that of its code.
+        roots: The directories to watch, each with the path that it stands for on the worker's host. That path is empty
+            for those that the function takes for the workflow's directory.
+        is_private: Whether the function has a private directory, which would lack the same files in a local job.
     """
 
-    def __init__(self, workflow_dir: str, stand_ins: Sequence[str]) -> None:
-        self._workflow_dir, self._roots = workflow_dir, [*sorted(stand_ins, key=len, reverse=True), workflow_dir]
-        self._patterns: set[tuple[str, str]] = set()
+    def __init__(self, roots: Mapping[str, str], *, is_private: bool) -> None:
+        import glob
+
+        self._escape, self._is_private = glob.escape, is_private
+        self._roots = {root: roots[root] for root in sorted(roots, key=len, reverse=True)}
+        self._counts: dict[tuple[str, str], int | None] = {}
+        self._missing: dict[tuple[str, str], bool] = {}
+        """The paths that did not exist, each with whether the function's own code has checked it."""
+        self._busy_threads: set[int] = set()
         self._is_active = True
         sys.addaudithook(self._record)
+        for name in ("stat", "lstat", "access"):
+            _ObservedFunction(name, self._record).install()
 
     def _record(self, event: str, args: tuple[Any, ...]) -> None:
-        if not (event in _GLOB_EVENTS or event in _LISTING_EVENTS) or not self._is_active:
+        if event not in _LOOKUP_EVENTS or not self._is_active or get_ident() in self._busy_threads:
             return
-        with suppress(TypeError, ValueError, OSError):  # The argument may be a file descriptor, for example.
-            path = os.fsdecode(args[0] or ".")
-            if event in _LISTING_EVENTS:
-                caller = sys._getframe(1)  # noqa: SLF001
-                module = str(caller.f_globals.get("__name__"))
-                is_internal = "importlib" in module or module.partition(".")[0] in (
-                    "glob",
-                    "pathlib",
-                    "pkgutil",
-                    "warrener",
-                )
-                if is_internal and caller.f_code.co_name != "iterdir":
-                    return
-                path = os.path.join(path, "*")
-            elif event == "glob.glob/2":
-                path = os.path.join(args[2] or "", path if args[1] else path.replace("**", "*"))
-            else:
-                path = os.path.join(path, "**" if event.endswith("rglob") else "", args[1])
-            for root in self._roots if len(self._patterns) < _MAX_LISTINGS else ():
-                if (name := _get_name(os.path.abspath(path), [root])) is not None:
-                    self._patterns.add((root, name))
-                    break
+        self._busy_threads.add(get_ident())
+        try:
+            with suppress(TypeError, ValueError, OSError):  # The argument may be a file descriptor, for example.
+                caller = sys._getframe(2 if event == "stat" else 1)  # noqa: SLF001
+                if event == "os.system":
+                    self._record_command(["sh", "-c", args[0]], "")
+                elif event == "subprocess.Popen":
+                    self._record_command(args[1], os.fsdecode(args[2] or ""))
+                elif event not in ("open", "stat"):
+                    self._record_listing(event, args, caller)
+                elif event == "stat" or (args[1] is not None and not args[2] & os.O_CREAT):
+                    self._record_check(os.fsdecode(args[0]), caller)
+        finally:
+            self._busy_threads.discard(get_ident())
+
+    def _locate(self, path: str, *, is_listing: bool = False) -> tuple[str, str] | None:
+        path = os.path.abspath(path)
+        for root, original in self._roots.items():
+            if (name := _get_name(path, [root])) is not None:
+                return (root, name) if name.isprintable() and (is_listing or original or not self._is_private) else None
+        return None
+
+    def _record_check(self, path: str, caller: Any) -> None:
+        if path.endswith(_CODE_SUFFIXES) or os.path.lexists(path) or (key := self._locate(path)) is None:
+            return
+        while caller.f_back and _get_package(caller) in ("pathlib", "genericpath", "posixpath"):
+            if caller.f_code.co_name in ("resolve", "realpath"):
+                return
+            caller = caller.f_back
+        is_own = caller.f_code.co_filename.startswith(tuple(self._roots))
+        self._missing[key] = is_own or self._missing.get(key, False)
+
+    def _record_listing(self, event: str, args: tuple[Any, ...], caller: Any) -> None:
+        path = os.fsdecode(args[0] or ".")
+        if event in _LISTING_EVENTS:
+            package = _get_package(caller)
+            is_internal = "importlib" in package or package in ("glob", "pathlib", "pkgutil", "warrener")
+            if is_internal and caller.f_code.co_name not in ("iterdir", "walk"):
+                return
+            path = os.path.join(path, "*")
+        elif event == "glob.glob/2":
+            path = os.path.join(args[2] or "", path if args[1] else path.replace("**", "*"))
+        else:
+            path = os.path.join(path, "**" if event.endswith("rglob") else "", args[1])
+        if (key := self._locate(path, is_listing=True)) is not None and self._counts.get(key) is None:
+            self._counts[key] = len(list_data_matches(*key))
+
+    def _record_command(self, argv: Sequence[Any], directory: str) -> None:
+        words = [*map(os.fsdecode, argv)]
+        for value in os.environ.values():  # The job's answer is written to disk, and secrets arrive in variables.
+            if len(value) >= _MIN_SECRET_LENGTH and not any(value in root for root in self._roots):
+                words[1:] = [word.replace(value, "\0") for word in words[1:]]
+        for pattern in _iter_command_patterns(words, directory):
+            if (key := self._locate(pattern)) is None:
+                continue
+            if re.search(r"[*?[]", key[1]):
+                self._counts.setdefault(key, None)
+            elif not os.path.lexists(pattern):
+                self._missing.setdefault(key, False)
 
     def finish(self) -> dict[str, int]:
-        """Stop watching, and return the patterns with the fewest matches, each with their number."""
-        self._is_active = False
-        counts = sorted(
-            (len(list_data_matches(root, name)), f"{root}/{name}" if root == self._workflow_dir else name)
-            for root, name in self._patterns
-            if len(name) <= _MAX_PATTERN_LENGTH and name.isprintable()
+        """Stop watching, and return the patterns, each with its number of matches.
+
+        If they are too many for the job's answer, broader patterns replace them, so that none goes unchecked.
+        """
+        self._is_active, counts = False, dict(self._counts)
+        for (root, name), is_own in [*self._missing.items()]:
+            path = os.path.join(root, name)
+            if not (os.path.isdir(path) if is_own else os.path.lexists(path)):
+                counts[root, self._escape(name)] = 0
+        # If both hosts share the workflow's directory, the worker also finds what the function has written since.
+        counts.update({key: None for key in counts if self._roots[key[0]] == key[0]})
+        broadenings: Iterator[Callable[[str], str]] = iter((
+            lambda name: os.path.join(os.path.dirname(name), "*" + os.path.splitext(name)[1]),
+            lambda name: f"{name.partition('/')[0]}/**/{os.path.basename(name)}" if "/" in name else name,
+            lambda _: "**/*",
+        ))  # fmt: skip
+        while len(json.dumps([[self._roots[root], name] for root, name in counts])) > _MAX_REPORT_BYTES:
+            broaden = next(broadenings)
+            counts = {(root, broaden(name)): None for root, name in counts}
+        found = sorted(
+            (len(list_data_matches(root, name)) if count is None else count, os.path.join(self._roots[root], name))
+            for (root, name), count in counts.items()
         )
-        return {pattern: count for count, pattern in reversed(counts[:_MAX_REPORTED_LISTINGS])}
+        return {pattern: count for count, pattern in reversed(found)}
+
+
+class _ObservedFunction:
+    """Reports the calls of a function of `os` that has no audit event. Like a built-in, it never becomes a method."""
+
+    def __init__(self, name: str, record: Callable[[str, tuple[Any, ...]], None]) -> None:
+        self.__name__, self.__module__, self.__wrapped__, self._record = name, "os", getattr(os, name), record
+
+    def install(self) -> None:
+        for functions in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks, os.supports_effective_ids):
+            if self.__wrapped__ in functions:
+                functions.add(self)
+        # Before Python 3.11, pathlib has its own references.
+        for owner in (os, getattr(sys.modules.get("pathlib"), "_NormalAccessor", None)):
+            if hasattr(owner, self.__name__):
+                setattr(owner, self.__name__, self)
+
+    def __call__(self, path: Any, *args: Any, **options: Any) -> Any:
+        if options.get("dir_fd") is None:
+            self._record("stat", (path,))
+        return self.__wrapped__(path, *args, **options)
+
+    def __reduce__(self) -> str:
+        return self.__name__
+
+
+def _get_package(frame: Any) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
+
+
+def _iter_command_patterns(argv: Sequence[str], directory: str) -> Iterator[str]:
+    """Yield the paths and globs that a child process may look for, judging by its arguments."""
+    import shlex
+
+    words, program = [*argv], ""
+    if words and words[0].endswith("sh") and any(re.fullmatch("-[a-z]*c", word) for word in words):
+        script = " ".join(word for word in words[1:] if word[:1] != "-").replace("\n", "\n; ")
+        lexer = shlex.shlex(script, posix=True, punctuation_chars=True)
+        lexer.whitespace_split = True
+        with suppress(ValueError):
+            words = [*lexer]
+    for word in words:
+        if word and not word.strip(";|&()"):
+            program = ""
+        elif not program:
+            program = os.path.basename(word)
+        elif "\0" not in word:
+            embedded = [part for part in re.findall(r"[\w./*?+-]+", word) if re.search(r"\w/|\.\w", part)]
+            for name in [word] if os.path.lexists(os.path.join(directory, word)) else [word, *embedded]:
+                if len(name) <= _MAX_WORD_LENGTH and name[:1] not in ("", "-"):
+                    yield (path := os.path.join(directory, name))
+                    if program in _LISTING_PROGRAMS and os.path.isdir(path):
+                        yield os.path.join(path, "*" if program == "ls" else "**/*")
+            if program == "cd":
+                directory = os.path.join(directory, word)
 
 
 def list_data_matches(directory: str, pattern: str) -> list[str]:

@@ -12,6 +12,7 @@ variable is limited to 128 KiB:
     is_private  whether the current directory is deleted after the job
     is_item     whether the task is an item of a map
     note        why the function does not run in the workflow's directory
+    originals   on a remote target, the directories that stand for those of the worker's host; see `LookupWatcher`
     outputs     the declared outputs
     watch       the arguments of a `ReadWatcher`, if the function runs in a private directory beside the workflow's
 
@@ -32,7 +33,7 @@ from typing import Any
 
 from warrener.sdk.conversion import describe_type, find_object, get_field_types
 from warrener.sdk.encoding import TAG, VALUE, VALUES_DIR, SerializationError, get_tag
-from warrener.sdk.file_access import ListingWatcher, ReadWatcher, is_declared, list_file_versions, list_written_files
+from warrener.sdk.file_access import LookupWatcher, ReadWatcher, is_declared, list_file_versions, list_written_files
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.sdk.storage import ValueStore, list_tree
 
@@ -104,8 +105,8 @@ class _Call:
     def run(self) -> Any:
         """Call the function, and return its encoded result."""
         self._prepare_imports()
-        absent_dir = self._request.get("absent_dir")
-        stand_ins = [self._directory, self._code, os.path.realpath(self._code)] if absent_dir else []
+        if roots := self._request.get("originals"):
+            roots |= dict.fromkeys([self._directory, self._code, os.path.realpath(self._code)], "")
         function = self._load_function()
         plain = getattr(function, "function", function)
         while hasattr(plain, "__wrapped__"):
@@ -121,7 +122,7 @@ class _Call:
             importlib.import_module("logging")
         _configure_logging()
         # Globs at import time are not watched, because they usually serve to build the workflow.
-        listings = ListingWatcher(absent_dir, stand_ins) if absent_dir else None
+        listings = LookupWatcher(roots, is_private=self._is_private) if roots else None
         result = _call(function, code, kwargs)
         del kwargs
         if hasattr(type(result), "__await__"):

@@ -50,7 +50,7 @@ class ExternalInputSender:
             names = [name for name in spec.inputs if name.startswith("../")]
             names += await self._file_manager.select_local(candidates, report_outage)
             if names:
-                directory = self._get_directory(dispatch.ref)
+                directory = self._stager.get_copies_dir(dispatch.ref)
                 await run_in_thread(self._validate, spec, names, directory)
                 copies = await run_in_thread(self._list_copies, command, names)
                 await self._stager.upload_copies(dispatch, copies, directory, report_wait)
@@ -65,27 +65,29 @@ class ExternalInputSender:
 
         with translate_os_errors("cannot stage the job's inputs"):
             await run_in_thread(write)
-            await self._stager.watch_copies(ref, [f"{self._get_directory(ref)}/{_get_copy_name(n)}" for n in names])
+            # What a local job writes beside an absolute input stays, so the directories above those copies count too.
+            copies = {_get_copy_name(name) for name in names}
+            copies |= {"".join(PurePosixPath(name).parent.parts[1:2]) for name in names if name.startswith("/")}
+            await self._stager.watch_copies(
+                ref, [str(self._stager.get_copies_dir(ref) / name) for name in sorted(copies)]
+            )
 
     def redirect(self, ref: AttemptRef, spec: JobSpec) -> JobSpec:
         """Return a job that refers to the copies which have been recorded for it. This blocks."""
         names = self._read_record(ref)
-        return _replace_paths(spec, names, self._get_directory(ref)) if names else spec
+        return _replace_paths(spec, names, self._stager.get_copies_dir(ref)) if names else spec
 
     def list_mounts(self, ref: AttemptRef, spec: JobSpec) -> list[ContainerMount]:
         """Return the mounts through which a container reads its external inputs. This blocks."""
         sent = {*self._read_record(ref)}
         paths = [name for name in spec.inputs if name.startswith("/") and name not in sent]
-        return [ContainerMount(path, "") for path in paths + ([str(self._get_directory(ref))] if sent else [])]
+        return [ContainerMount(path, "") for path in paths + ([str(self._stager.get_copies_dir(ref))] if sent else [])]
 
     def _read_record(self, ref: AttemptRef) -> list[str]:
         try:
             return [*json.loads(read_regular_file(self._work_dir / ref.file_name / _RECORD_NAME, _MAX_RECORD_BYTES))]
         except (OSError, ValueError):
             return []
-
-    def _get_directory(self, ref: AttemptRef) -> Path:
-        return self._stager.get_work_dir(ref).with_name("external")
 
     def _list_candidates(self, spec: JobSpec) -> AbsoluteInputs:
         words = [word for word in list_job_words(spec) if word.text.startswith("/")]

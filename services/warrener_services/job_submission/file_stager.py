@@ -131,6 +131,10 @@ class JobFileStager:
         """Return the working directory for an attempt whose job declares its files."""
         return AttemptWorkDirectory((self.remote_site or self._site).work_dir, ref).files_dir
 
+    def get_copies_dir(self, ref: AttemptRef) -> Path:
+        """Return the directory on a remote target with the copies of an attempt's absolute and `../` inputs."""
+        return self.get_work_dir(ref).with_name("external")
+
     def locate_job(self, job: Job, ref: AttemptRef, spec: JobSpec) -> Job:
         """Return a job, which was built for the run directory, with the directories that staging uses for it."""
         if spec.has_private_dir:
@@ -262,8 +266,10 @@ class JobFileStager:
         if changed and changed[0].startswith(f"{self.get_work_dir(ref).parent}/"):
             raise TaskFailedError(
                 FailureCause.REJECTED,
-                f"the job changed {changed[0]}, which is only a copy on {self.file_manager.store.host}, "
-                "so the change would be lost; write to a declared output instead, or give the task `target: local`",
+                f"the job changed {changed[0].removeprefix(str(self.get_copies_dir(ref)))}, but it has only a copy of "
+                f"its input on {self.file_manager.store.host}, so the change would be lost; write to a declared output "
+                "instead, or give the task `target: local`; if the file is an index, "
+                "create it first and add it to inputs",
             )
         if changed:
             advice = (

@@ -93,7 +93,7 @@ class FunctionJobs:
             "is_private": spec.has_private_dir,
             "outputs": spec.outputs,
             "watch": self._build_watch_request(spec),
-            "absent_dir": spec.directory if self._stager.remote_site is not None else None,
+            "originals": self._get_originals(dispatch, spec),
             "is_item": dispatch.task_name.endswith("]"),
             "note": note,
         }
@@ -117,6 +117,12 @@ class FunctionJobs:
             mounts.append(ContainerMount(directory, directory, is_writable=True))
             mounts += [ContainerMount(str(path), "", True) for path in inside if inside.isdisjoint(path.parents)]
         return mounts
+
+    def _get_originals(self, dispatch: Dispatch, spec: JobSpec) -> dict[str, str]:
+        """Return the directories on a remote target that stand for directories of this host, each with that path."""
+        if self._stager.remote_site is None or spec.directory is None:
+            return {}
+        return {spec.directory: spec.directory, str(self._stager.get_copies_dir(dispatch.ref)): "/"}
 
     def _build_watch_request(self, spec: JobSpec) -> Json:
         """Return the arguments of the job's `ReadWatcher`, or None if it needs none."""
@@ -161,7 +167,7 @@ class FunctionJobs:
         ]
 
     def check_listings(self, spec: JobSpec, listed: Mapping[str, int]) -> list[str]:
-        """Compare what a remote function has listed with the workflow's directory. This blocks.
+        """Compare what a remote function has looked for with the files of this host. This blocks.
 
         Args:
             spec: The job.
@@ -176,7 +182,7 @@ class FunctionJobs:
         missed = []
         for pattern, count in listed.items():
             name, found = pattern.removeprefix(f"{spec.directory}/"), []
-            if not name.startswith("/") and ".." not in name.split("/"):
+            if ".." not in name.split("/"):
                 with suppress(TaskFailedError, ValueError):
                     directory = self._stager.access.resolve_workflow_directory(spec.directory, spec.directory_inode)
                     self._stager.access.resolve(directory / name.partition("*")[0])
@@ -186,9 +192,9 @@ class FunctionJobs:
             if not spec.has_private_dir or name != pattern:
                 raise TaskFailedError(
                     FailureCause.REJECTED,
-                    f"the function looked for {pattern}, and found {count} of the {len(found)} matches in the "
-                    "workflow's directory, which its target does not have; pass their directory as an argument, add "
-                    "them to inputs and use a relative path, or run the task with the target `local`",
+                    f"the function looked for {pattern}, and found {count} of the {len(found)} matches that a local "
+                    "job would find, because the others were not sent to its target; pass them or their directory as "
+                    "an argument, add them to inputs and use a relative path, or run the task with the target `local`",
                 )
             if name != "*" and not has_overlap(found, (*spec.inputs, *spec.outputs)):
                 missed.append(name)

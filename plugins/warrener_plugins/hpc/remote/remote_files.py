@@ -163,17 +163,20 @@ def watch_input(attempt: Path, name: str, path: Path, stats: os.stat_result) -> 
 
 
 def list_changed_inputs(attempt: Path) -> list[str]:
-    """Return the names of an attempt's watched inputs that have been modified or deleted."""
+    """Return the names of an attempt's watched inputs that have been modified or deleted, and of new entries."""
     try:
         lines = read_regular_file(attempt / "watched", _MAX_RECORD_BYTES).splitlines()
     except FileNotFoundError:
         return []
     watched = {name: (Path(path), version) for name, path, version in map(json.loads, lines)}
-    return [
-        name
-        for name, (path, old) in watched.items()
-        if not path.exists() or _get_watched_version(path, path.stat()) != old
-    ]
+    changed = []
+    for name, (path, old) in watched.items():
+        if not path.exists():
+            changed.append(name)
+        elif (new := _get_watched_version(path, path.stat())) != old:
+            added = {*new.split("/")} - {"", *old.split("/")} if path.is_dir() else ()
+            changed.append(f"{name}/{min(added)}" if added else name)
+    return changed
 
 
 def _get_watched_version(path: Path, stats: os.stat_result) -> str:
