@@ -210,6 +210,22 @@ async def test_exit_of_duplicate_submission_does_not_end_attempt(slurm, make_tar
     assert (await read_output(target, started))["stdout"] == "1\n"
 
 
+async def test_later_worker_cancels_requeued_duplicate_that_ran_the_attempt(slurm, make_target, job) -> None:
+    first = make_target(options=["--hold"])
+    started = await start_job(first, job("true"))
+    (stored,) = first._store.iter_batches()
+    copy = await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_submit_command(stored.batch))
+    get_state = partial(slurm.run, "squeue", "-h", "-t", "all", "-o", "%T", "-j", copy.id)
+    slurm.run("scontrol", "release", copy.id)
+    await wait_for_end(first, started)
+    await first.clean_up(started)
+    await wait_until(get_state, lambda state: "COMPLETED" in state)
+    slurm.run("scontrol", "requeuehold", f"{copy.id}_0")
+    later = make_target(options=["--hold"])
+    other = await start_job(later, job("true"), ref=REF._replace(attempt=REF.attempt + 1))
+    await wait_until(lambda: later.poll([other], 0.2), lambda _: "CANCELLED" in get_state())
+
+
 async def test_attempt_requeued_by_slurm_is_lost(slurm, make_target, job) -> None:
     target = make_target()
     started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))

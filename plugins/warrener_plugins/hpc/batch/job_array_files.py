@@ -145,6 +145,13 @@ class JobArrayFileStore:
         try:
             with open_directory(self._directory / name) as dir_fd:
                 write_atomically(dir_fd, "submitted", number.encode(), sync=True)
+        except OSError as error:
+            log.warning("cannot save the job ID of a batch", batch=name, error=str(error))
+        self.add_recent_id(name, number)
+
+    def add_recent_id(self, name: str, number: str) -> None:
+        """Save an ID of a job array, so that later worker processes recognize its jobs after its directory is gone."""
+        try:
             with open_directory(self._directory) as top, os.fdopen(open_for_append(_JOB_IDS, dir_fd=top), "wb") as file:
                 file.write(f"{name} {number}\n".encode())
         except OSError as error:

@@ -64,6 +64,9 @@ class BatchQueueCache:
         if batch_id:
             self._ids.setdefault(batch, set()).add(batch_id)
 
+    def has_id(self, batch: str, batch_id: str) -> bool:
+        return batch_id in self._ids.get(batch, ())
+
     def get_job_id(self, member: JobArrayMember) -> str:
         """Return the job ID of a member, or an empty string if its submission is unconfirmed."""
         ids = self._ids.get(member.batch)

@@ -314,6 +314,11 @@ class BatchJobPoller:
             await asyncio.to_thread(_read_all_status_files, tracked_attempts),
             strict=True,
         ):
+            owner = status_files.owner
+            if owner is not None and owner.batch_id and not self._queue.has_id(owner.member.batch, owner.batch_id):
+                # The array was submitted twice, and the batch system may requeue this copy after `owner` is deleted.
+                await asyncio.to_thread(self._store.add_recent_id, owner.member.batch, owner.batch_id)
+                self._queue.add_id(owner.member.batch, owner.batch_id)
             attempt.status_files, attempt.events_read = status_files, event_count
             # An earlier worker process requested the stop.
             if status_files.stop_requested and attempt.stop_requested_s is None:
@@ -439,7 +444,6 @@ class BatchJobPoller:
     ) -> Sequence[BatchJobStatus]:
         """Return the batch system's status of the job that started an attempt, or else of all jobs submitted for it."""
         if status_files.owner is not None:
-            self._queue.add_id(status_files.owner.member.batch, status_files.owner.batch_id)
             return [
                 row
                 for row in self._queue.get_member_statuses(status_files.owner.member)
