@@ -141,7 +141,7 @@ async def _run_ui(options: argparse.Namespace, directory: Path) -> None:
     sizes = UiOptions(options.on, options.tasks or 100_000, options.runs, options.seconds or 30, options.viewer_rounds)
     directory.chmod(0o755)  # The PostgreSQL user must be able to reach its data directory.
     for part in dict.fromkeys(options.part):
-        async with asyncio.timeout(max(options.timeout, 1_800)):
+        async with asyncio.timeout(options.timeout):
             async for metrics in PARTS[part](sizes, directory / part):
                 _print_metrics(options, {"part": part, **metrics})
 
@@ -155,7 +155,7 @@ _STANDALONE_BENCHMARKS: Mapping[str, Any] = {
 
 
 async def _run_site(options: argparse.Namespace, directory: Path) -> None:
-    async with asyncio.timeout(max(options.timeout, 1_800)):
+    async with asyncio.timeout(options.timeout):
         metrics = await site(options.tasks or DEFAULT_TASKS[SITE], directory, by_ssh=options.ssh)
         print(json.dumps({"bench": SITE, **metrics}), flush=True)
 
@@ -239,15 +239,15 @@ def _parse_options() -> argparse.Namespace:
     )
     parser.add_argument("--minutes", type=float, default=60, help="soak: the duration (default 60)")
     parser.add_argument("--rate", type=float, default=20, help="soak: runs per second (default 20)")
-    parser.add_argument(
-        "--timeout", type=float, default=300, help="abort after this many seconds (default 300; ui and site 1,800)"
-    )
+    parser.add_argument("--timeout", type=float, help="abort after this many seconds (default 300; ui and site 1,800)")
     parser.set_defaults(missed=False)
     return _validate_options(parser)
 
 
 def _validate_options(parser: argparse.ArgumentParser) -> argparse.Namespace:
     options = parser.parse_args()
+    if options.timeout is None:
+        options.timeout = 1_800 if options.name in ("ui", SITE) else 300
     if (options.name in (MAKESPAN, "locality")) != bool(options.files):
         parser.error("makespan and locality need at least one FILE, and the other benchmarks take none")
     if not options.minutes > 0 or not 0 < options.rate <= _MAX_RUNS_PER_S:

@@ -10,7 +10,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final
@@ -34,6 +34,7 @@ from warrener_services.job_submission.factory import open_executor
 _STEADY_S: Final = 120
 _SETTLES_S: Final = 25
 _TIMEOUT_S: Final = 1800
+_CLOSE_TIMEOUT_S: Final = 30
 _IDLE_SAMPLES: Final = 5
 _RELEASED: Final = 1000
 _RPC_COUNT_PATTERN: Final = re.compile(
@@ -49,24 +50,42 @@ class _SlurmWorker:
         self._run, self._site = RunId("0000000000000001"), get_site(settings)
         self._executor = executor
         self.assignments: list[AssignedAttempt] = []
+        self._executions: list[asyncio.Task[str]] = []
 
-    async def run_job(self, *argv: str) -> str:
-        """Run a job, and return its outcome."""
+    def start_job(self, *argv: str) -> asyncio.Task[str]:
+        """Start a job, and return a task whose result is its outcome.
+
+        Await it with `asyncio.shield`. The executor defers cancellations, so a direct `await` would defer a timeout.
+        """
         dispatch = Dispatch(
             run=self._run, n=len(self.assignments), attempt=1, task_name="t", workflow="w", task_kind=TaskKind.JOB,
             body={"argv": argv},
         )  # fmt: skip
         assignment = AssignedAttempt(dispatch, self._site, "0" * 32, InstanceId("boot"), None, lambda *_: None)
         self.assignments.append(assignment)
+        self._executions.append(asyncio.create_task(self._execute(assignment)))
+        return self._executions[-1]
+
+    async def aclose(self) -> None:
+        """Abandon the unfinished jobs, as a worker does when it shuts down."""
+        for assignment, execution in zip(self.assignments, self._executions, strict=True):
+            assignment.stop_reason = None
+            execution.cancel()
+        if self._executions:
+            await asyncio.wait(self._executions, timeout=_CLOSE_TIMEOUT_S)
+
+    async def _execute(self, assignment: AssignedAttempt) -> str:
+        outcome = "succeeded"
         try:
             await self._executor.execute(assignment)
         except TaskFailedError as error:
-            return str(error.cause)
+            outcome = str(error.cause)
         except asyncio.CancelledError:
-            return "cancelled"
-        finally:
-            await self._executor.clean_up(assignment.ref)
-        return "succeeded"
+            if assignment.stop_reason is None:
+                raise  # A cleanup would wait forever for servers that have been stopped.
+            outcome = "cancelled"
+        await self._executor.clean_up(assignment.ref)
+        return outcome
 
 
 async def site(tasks: int, directory: Path, *, by_ssh: bool) -> Mapping[str, Any]:
@@ -88,8 +107,9 @@ async def site(tasks: int, directory: Path, *, by_ssh: bool) -> Mapping[str, Any
         async with (
             create_provider(settings) as provider,
             open_executor(provider, await provider.create_target()) as executor,
+            aclosing(_SlurmWorker(settings, executor)) as opened,
         ):
-            yield _SlurmWorker(settings, executor)
+            yield opened
 
     async with run_server(slurm), run_server(sshd):
         async with worker("alone", "") as alone:
@@ -104,7 +124,7 @@ async def _measure_idle(directory: Path, worker: _SlurmWorker) -> Mapping[str, f
     starts_s, ends_s = [], []
     for _ in range(_IDLE_SAMPLES):
         submitted_s = time.time()
-        await worker.run_job("/bin/sh", "-c", f"date +%s.%N >{times}; sleep 1; date +%s.%N >>{times}")
+        await asyncio.shield(worker.start_job("/bin/sh", "-c", f"date +%s.%N >{times}; sleep 1; date +%s.%N >>{times}"))
         started_s, ended_s = map(float, times.read_text().split())
         starts_s.append(started_s - submitted_s)
         ends_s.append(time.time() - ended_s)
@@ -115,7 +135,7 @@ async def _measure_under_load(
     worker: _SlurmWorker, slurm: SlurmServer, sshd: SshServer, tasks: int
 ) -> Mapping[str, Any]:
     before, started_s, idle_mib = _count_rpcs(slurm), time.monotonic(), get_rss_mib(os.getpid())
-    executions = [asyncio.create_task(worker.run_job("/bin/true")) for _ in range(tasks)]
+    executions = [worker.start_job("/bin/true") for _ in range(tasks)]
     await wait_until(lambda: _count_jobs(slurm), lambda number: number >= tasks, timeout_s=_TIMEOUT_S)
     submitted_s, submitted = time.monotonic() - started_s, _count_rpcs(slurm) - before
     await asyncio.sleep(_SETTLES_S)
@@ -139,7 +159,7 @@ async def _measure_under_load(
         if not task.done():
             assignment.stop_reason = "cancelled"
             task.cancel()
-    ends = Counter(await asyncio.gather(*executions))
+    ends = Counter(await asyncio.shield(asyncio.gather(*executions)))
     cancelled = _count_rpcs(slurm) - before
     return {
         "jobs": tasks, "ends": dict(ends), "submissions": submitted["REQUEST_SUBMIT_BATCH_JOB"],
