@@ -11,9 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.isolation import IsolationError, isolate_process
+from tests.support.isolation import IsolationError, find_system_ssh, isolate_process
 from tests.support.waiting import wait_until_sync
 from warrener.client.state_directory import read_record
+from warrener.config.settings import Settings
+from warrener.ssh.connections import SshConnectionPool
 
 ROOT = Path(__file__).parents[2]
 KILLED_TEST = """
@@ -42,6 +44,15 @@ def test_killed_test_has_used_its_own_server_and_leaves_nothing_behind(tmp_path:
     assert is_embedded
     wait_until_sync(lambda: not Path(home).exists(), timeout_s=90)
     assert read_record(tmp_path / "state") is None
+
+
+@pytest.mark.skipif(find_system_ssh() is None, reason="ssh is not installed")
+async def test_default_ssh_settings_use_no_file_of_the_developer(tmp_path: Path) -> None:
+    pool = SshConnectionPool.from_settings(Settings(state=tmp_path))
+    assert pool.client.directory is None
+    destination = await pool.resolve(("127.0.0.1", None))
+    assert destination.options["identityfile"] == [f"{Path.home()}/.ssh/id_ed25519"]
+    assert destination.options["userknownhostsfile"] == [f"{Path.home()}/.ssh/known_hosts"]
 
 
 @pytest.mark.parametrize("name", ["warrener.toml", ".warrener/server.lock"])

@@ -8,6 +8,8 @@ replaced, so the tests refuse to run if they would find something there.
 from __future__ import annotations
 
 import os
+import shlex
+import shutil
 import tempfile
 from pathlib import Path
 
@@ -18,6 +20,7 @@ from warrener.config.config_file import CONFIG_FILE, list_search_directories
 _CHECKOUT = Path(__file__).parents[2]
 _KEPT_VARIABLES = ("WARRENER_LOAD_THROTTLE",)
 _SHARED_WITH_REAL_HOME = (".cache", ".config/pip", ".docker", ".gitconfig", ".pip")
+_SSH_WRAPPER_DIR = "isolated-ssh"
 
 
 class IsolationError(Exception):
@@ -25,7 +28,7 @@ class IsolationError(Exception):
 
 
 def isolate_process() -> None:
-    """Give this process an empty home directory and state directory, and remove Warrener's variables.
+    """Give this process an empty home directory, state directory and ~/.ssh, and remove Warrener's variables.
 
     When the process has exited, the embedded servers that it has left behind are stopped, and the home is deleted.
 
@@ -53,3 +56,25 @@ def isolate_process() -> None:
     os.environ.pop("XDG_CACHE_HOME", None)
     os.environ["HOME"] = os.environ[HOME_VARIABLE] = str(home)
     os.environ["WARRENER_STATE"] = str(get_default_state_dir())
+    _isolate_ssh(home)
+
+
+def find_system_ssh() -> str | None:
+    """Return the path of the `ssh` that reads the account's real ~/.ssh, or `None` if it is not installed."""
+    directories = [name for name in os.get_exec_path() if Path(name).name != _SSH_WRAPPER_DIR]
+    return shutil.which("ssh", path=os.pathsep.join(directories))
+
+
+def _isolate_ssh(home: Path) -> None:
+    """Put a wrapper for `ssh` on PATH, because `ssh` finds ~/.ssh through the password database and ignores HOME."""
+    for name in ("SSH_AUTH_SOCK", "SSH_ASKPASS", "SSH_ASKPASS_REQUIRE"):
+        os.environ.pop(name, None)
+    if (ssh := find_system_ssh()) is None:
+        return
+    (directory := home / _SSH_WRAPPER_DIR).mkdir()
+    config, wrapper = directory / "config", directory / "ssh"
+    config.write_text(f'IdentityFile "{home}/.ssh/id_ed25519"\nUserKnownHostsFile "{home}/.ssh/known_hosts"\n')
+    wrapper.write_text(f'#!/bin/sh\nexec {shlex.join([ssh, "-F", str(config)])} "$@"\n')  # A later -F overrides this.
+    wrapper.chmod(0o755)
+    home.chmod(0o711)  # Processes of other accounts inherit PATH.
+    os.environ["PATH"] = os.pathsep.join([str(directory), *os.get_exec_path()])

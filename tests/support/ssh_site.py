@@ -15,6 +15,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from tests.support.account import get_ordinary_account
+from tests.support.isolation import find_system_ssh
 from tests.support.servers.process import ManagedProcess, ServerError, find_program
 from tests.support.servers.sshd import SshServer
 
@@ -49,7 +50,9 @@ class SshSite(ExitStack):
         (self.ssh_dir / "config").write_text(
             f"{self.config}\nHost Hpc bastion\nHostName 127.0.0.1\nHost *\nPort {self.server.port}\nUser ada\n"
         )
-        ssh = shlex.join([*self.server.wrapper, str(find_program("ssh", package="openssh-client"))])
+        ssh = shlex.join(
+            [*self.server.wrapper, find_system_ssh() or str(find_program("ssh", package="openssh-client"))]
+        )
         write_script(self.directory / "bin/ssh", f'exec {ssh} "$@"')
         write_script(self.directory / "askpass", f"echo {PASSWORD}")
         self.env.update(HOME=str(self.ssh_dir.parent), PATH=f"{self.directory}/bin:{self.env['PATH']}")

@@ -75,7 +75,7 @@ class SshServer:
         (self.client / "config").write_text(f"Host *\n  User {self._user}\n")
         (self.directory / "sshd_config").write_text(
             f"ListenAddress {HOST}\nPort {self.port}\nHostKey {self.directory}/host_key\nPidFile none\n"
-            f"StrictModes no\nPermitRootLogin yes\nPasswordAuthentication no\n"
+            f"StrictModes no\nPermitRootLogin yes\nPasswordAuthentication no\nPermitUserRC no\n"
             f"AuthorizedKeysFile {self.directory}/authorized_keys\n{self._extra_config}"
         )
         if os.geteuid() == 0:
