@@ -129,11 +129,14 @@ class SubmittingCampaign(TrialRecorder):
 
     key_count: int = 0
 
-    async def submit(self, client: AsyncClient, tasks: dict[str, Any], owner: str | None = None, **top: Any) -> str:
-        """Submit a run that must succeed, and return its ID. `top` holds additional top-level workflow fields."""
+    async def submit(
+        self, client: AsyncClient, tasks: dict[str, Any], owner: str | None = None, *, expected: str = "succeeded",
+        **top: Any,
+    ) -> str:  # fmt: skip
+        """Submit a run that must end in the state `expected`, and return its ID. `top` holds more workflow fields."""
         key = f"run-{self.key_count}"
         self.key_count += 1
-        self.history.append("submitted", key=key, expected=["succeeded"])
+        self.history.append("submitted", key=key, expected=[expected])
         submit = partial(client.submit, {"workflow": "chaos", "tasks": tasks, **top}, key=key, owner=owner)
         run = await wait_until(submit, ignore=(UnavailableError,))
         self.history.append("accepted", key=key, run=run.id)

@@ -26,7 +26,7 @@ SMALL_DISK_BYTES = 4 * 1024 * 1024
 async def inject_full_disks(campaign: Campaign) -> None:
     """Repeatedly fill the disks of two worker hosts completely, and then free the space."""
     hosts = campaign.installation.worker_hosts[:2]
-    for _ in range(campaign.get_trial_count(20, 2) // len(hosts)):
+    for _ in range(0, campaign.get_trial_count(20, 2), len(hosts)):
         trials = {host: campaign.begin_trial("disk full", host.name) for host in hosts}
         for host in hosts:
             await asyncio.to_thread(_fill_disk, campaign.installation.get_state_dir(host))

@@ -1,21 +1,25 @@
 """The `sites` campaign: jobs with files run on Slurm over SSH, while every component on the way fails.
 
-Each run has two jobs. The first writes a random file, and the second verifies it. A full disk or a dead node may cause
-a retry, but every run must eventually succeed.
+Each run has two jobs. The first writes two random files, and the second verifies them. The small file is downloaded and
+passes through the host's cache, and the large one stays on the host. A full disk or a dead node may cause a retry, but
+every run must eventually succeed. The exception is a run whose large file is damaged: no other copy exists, so the task
+that needs it must fail with that reason.
 """
 
 from __future__ import annotations
 
 import asyncio
+import shlex
 import subprocess
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 from typing import Any
 
+from tests.chaos.audit import DatabaseInspector
 from tests.chaos.campaign import CampaignOptions
 from tests.chaos.campaigns.failover import FailoverCampaign, FailoverGroup
 from tests.support.history.checker import check_history
@@ -24,14 +28,23 @@ from tests.support.history.report import CampaignReport
 from tests.support.servers.process import ServerError, run_server
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.virtual_hosts import VirtualNetwork
+from tests.support.waiting import wait_until
+from warrener.fs.remote_files import MAX_EAGER_BYTES
 
 DESCRIPTION = "jobs with files run on Slurm over SSH while workers, connections, host, Slurm, nodes and disk fail"
 MINUTES = 25.0
 _END_TIMEOUT_S = 900.0
 """A job that a killed controller has forgotten is declared lost only after several minutes."""
-_DISK_BYTES = 256 * 1024 * 1024
+_DISK_BYTES = 512 * 1024 * 1024
+"""The large file of every run stays on this disk, which adds up to about 200 MiB in the full campaign."""
 _NODES = ("n1", "n2")
-_PRODUCE_SCRIPT = "head -c 1500000 /dev/urandom > data && sha256sum data > sum || exit;"
+_PRODUCE_SCRIPT = (
+    f"head -c {MAX_EAGER_BYTES + 1} /dev/urandom > large && head -c {MAX_EAGER_BYTES // 2} /dev/urandom > small"
+    " && sha256sum large small > sum || exit;"
+)
+_FILES = ["large", "small", "sum"]
+_DAMAGE_COMMANDS = ('printf wrong 1<> "$file"', 'rm -f "$file"')
+"""The first one does not change the size of the file."""
 _WRONG_FILE = 9
 _VERIFY_SCRIPT = f"sha256sum --status -c sum || exit {_WRONG_FILE};"
 _RETRY = {"count": 10, "delay": 3, "backoff": 1, "not_on": [f"exit:{_WRONG_FILE}"]}
@@ -40,12 +53,13 @@ _RETRY = {"count": 10, "delay": 3, "backoff": 1, "not_on": [f"exit:{_WRONG_FILE}
 @dataclass(slots=True, kw_only=True)
 class _RemoteSiteCampaign(FailoverCampaign):
     slurm: SlurmServer
+    damaged_runs: list[str] = field(default_factory=list)
 
     def make_tasks(self) -> dict[str, Any]:
         return {
-            "make": {"job": {**self.make_job(_PRODUCE_SCRIPT), "outputs": ["data", "sum"]}, "retry": _RETRY},
+            "make": {"job": {**self.make_job(_PRODUCE_SCRIPT), "outputs": _FILES}, "retry": _RETRY},
             "check": {
-                "job": {**self.make_job(_VERIFY_SCRIPT), "inputs": ["data", "sum"]},
+                "job": {**self.make_job(_VERIFY_SCRIPT), "inputs": _FILES},
                 "retry": _RETRY,
                 "needs": ["make"],
             },
@@ -56,6 +70,7 @@ class _RemoteSiteCampaign(FailoverCampaign):
             "connection reset": (6, self._reset), "host down": (2, self._drop_host), "disk full": (2, self._fill_disk),
             "cache damaged": (3, self._damage_cache), "controller frozen": (2, self._freeze_controller),
             "controller killed": (1, self._kill_controller), "node down": (1, self._take_node_down),
+            "remote file damaged": (2, self._damage_remote_file),
         }  # fmt: skip
         if self.rng.random() < 0.2:
             await FailoverCampaign.run_trial(self)
@@ -96,11 +111,35 @@ class _RemoteSiteCampaign(FailoverCampaign):
         filler.unlink()
 
     async def _damage_cache(self) -> None:
-        for n, cached in enumerate(list(self.group.remote_dir.glob("inputs/[!.]*"))):
+        """Delete or replace the cached files, of which the worker has the originals."""
+        files = await wait_until(lambda: list(self.group.remote_dir.glob("inputs/[!.]*")), timeout_s=_END_TIMEOUT_S)
+        for n, cached in enumerate(files):
             with suppress(OSError):
                 cached.unlink()
+                self.count("cached_files_damaged")
                 if n % 2:
                     cached.write_text("wrong")
+
+    async def _damage_remote_file(self) -> None:
+        """Submit a run in which a third job modifies or deletes the large file between the other two."""
+        storage, tasks = shlex.quote(str(self.group.remote_dir / "remote-files")), self.make_tasks()
+        command = _DAMAGE_COMMANDS[len(self.damaged_runs) % len(_DAMAGE_COMMANDS)]
+        job = self.make_job(f"for file in {storage}/$(head -c 64 sum)/*; do {command} || exit; done;")
+        tasks["damage"] = {"job": {**job, "inputs": ["sum"]}, "retry": _RETRY, "needs": ["make"]}
+        tasks["check"]["needs"] = ["make", "damage"]
+        async with self.group.make_client() as client:
+            self.damaged_runs.append(await self.submit(client, tasks, expected="failed"))
+
+    async def audit_damaged_runs(self) -> None:
+        """Check that each run with a damaged remote file has failed for that reason."""
+        inspector = DatabaseInspector(self.group.fleet.store_url)
+        query = "SELECT count(*) FROM tasks WHERE run = $1 AND message LIKE '%large%deleted or modified%'"
+        for run in self.damaged_runs:
+            if await inspector.count(query, run):
+                self.count("remote_file_damage_reported")
+            else:
+                self.record_violation(f"{run}: no task has reported the damaged file")
+        await inspector.close()
 
     async def _freeze_controller(self) -> None:
         self.slurm.controller.freeze()
@@ -137,6 +176,7 @@ async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignRep
             campaign = _RemoteSiteCampaign(history=history, group=worker_group, rng=Random(options.seed), slurm=slurm)
             repairing = tasks.create_task(campaign.repair_forever())
             await campaign.run_trials(options.trials or (8 if options.short else 200), _END_TIMEOUT_S)
+            await campaign.audit_damaged_runs()
             repairing.cancel()
     history.append("ended", faults=campaign.trial_count, seconds=round(time.monotonic() - begun, 1))
     return check_history(history.path)

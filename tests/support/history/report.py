@@ -89,7 +89,7 @@ class CampaignReport:
 
     def format_table(self) -> str:
         """Return the report as a human-readable table."""
-        bound = "-" if self.bound is None else f"{100 * self.bound:.2g} %"
+        bound = "-" if self.bound is None else f"{float(format(100 * self.bound, '.2g')):g} %"
         rows = [("trials", f"{self.trials}"), *((kind, f"{len(values)}") for kind, values in self.violations.items())]
         rows += [("failures below (95 %)", bound), ("runs, tasks", f"{self.runs:,}, {self.tasks:,}")]
         rows += [("ended as", ", ".join(f"{end} {self.final_states[end]:,}" for end in FINAL_STATES))]
