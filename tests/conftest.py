@@ -23,6 +23,7 @@ from tests.support.isolation import IsolationError, isolate_process
 from tests.support.recorded_migrations import replay_migrations
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL, temporary_database, temporary_vhost
+from tests.support.servers.kubernetes import KubernetesCluster, Namespace, get_shared_cluster
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.rabbitmq import RABBITMQ_4, RabbitMQNode
 from tests.support.servers.serf import SerfAgent
@@ -191,6 +192,21 @@ def slurm() -> SlurmServer:
 def sshd() -> SshServer:
     """Provide the SSH server that the tests of this process share."""
     return get_shared_sshd()
+
+
+@pytest.fixture(scope="session")
+def kubernetes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> KubernetesCluster:
+    """Provide the Kubernetes cluster that all processes of this test run share."""
+    if hasattr(request.config, "workerinput"):  # This is a worker of pytest-xdist.
+        return get_shared_cluster(tmp_path_factory.getbasetemp().parent, os.getppid())
+    return get_shared_cluster(tmp_path_factory.getbasetemp(), os.getpid())
+
+
+@pytest.fixture
+def kubernetes_namespace(kubernetes: KubernetesCluster) -> Iterator[Namespace]:
+    """Provide an empty namespace, and a kubeconfig file that has only a worker's Role in it."""
+    with kubernetes.create_namespace() as namespace:
+        yield namespace
 
 
 @pytest.fixture

@@ -19,6 +19,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.servers import kubernetes
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL
 from tests.support.servers.process import ManagedProcess, MissingProgramError
 from tests.support.servers.rabbitmq import RABBITMQ_4
@@ -141,6 +142,9 @@ REQUIREMENTS = {
         Tier.ALL,
         programs=("dockerd", "docker-registry"),
         skip_reason=lambda: _unless_container_tools() or _unless_root(),
+    ),
+    "kubernetes": Requirement(
+        "needs a Kubernetes cluster", Tier.ALL, ("kubernetes",), skip_reason=cache(kubernetes.get_skip_reason)
     ),
     "root": Requirement(
         "mounts file systems or creates network namespaces", Tier.ALL, ("small_disk",), skip_reason=_unless_root
