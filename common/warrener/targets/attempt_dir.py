@@ -184,7 +184,7 @@ def create_attempt_dir(
         FencedError: If another worker has become the active one.
     """
     output = get_output_path(directory)
-    spec_bytes = _encode_spec(prepare_checkpoint(job), output, cgroup_dirs) + encode_records(
+    spec_bytes = encode_spec(prepare_checkpoint(job), output, cgroup_dirs) + encode_records(
         [*_build_polling_records(stop_poll_interval_s, event_file, lease_dir), f"metadata={metadata}"]
     )
     if directory.exists():
@@ -264,7 +264,8 @@ def get_output_path(directory: Path) -> Path:
     return directory.parent.with_name("out") / directory.name / _OUTPUT_FILE
 
 
-def _encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
+def encode_spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
+    """Return the runner's spec for a job, its result file and its cgroups. Raises `OSError` if it contains NUL."""
     env = {**job.env, "WARRENER_OUTPUT": str(output), "WARRENER_PROGRESS": str(output.with_name(PROGRESS_FILE))}
     records = [
         *(f"argv={argument}" for argument in job.argv),

@@ -98,7 +98,6 @@ END_BYTES = 4096  # Reserved for `exit.json`, so that a full disk cannot prevent
 SPEC_BYTES = 16 * 1024 * 1024  # More than the kernel accepts for arguments and environment.
 PARTS = (("before", "before"), ("main", "argv"), ("after", "after"))  # Each step, with the spec key of its command.
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36
-COMMAND_OOM_SCORE = b"500"  # The OOM killer should choose the command rather than its runner.
 RLIMIT_LOCKS = 10  # The `resource` module does not define this constant.
 LIMITS = {"max_memory_bytes": resource.RLIMIT_DATA, "max_file_bytes": resource.RLIMIT_FSIZE}
 ERRNO_MESSAGES = {
@@ -203,12 +202,17 @@ class ResourceUsageMonitor:
         self._peak_bytes = self._read_bytes = self._written_bytes = 0
         self._cpu_s = 0.0
         self._oom_kills = 0
-        self._batch_groups: list[str] = []
+        self._outer_groups: list[str] = []
 
     def include_batch_job(self) -> None:
         """Also measure the cgroup in which Slurm keeps all steps of this job on this node, if there is one."""
         job, is_in_step, _ = find_memory_cgroup(os.getpid()).rpartition("/step_batch")
-        self._batch_groups = [job] if is_in_step else []
+        self._outer_groups = [job] if is_in_step else []
+
+    def include_container(self) -> None:
+        """Also measure the cgroup of the container in which this process runs."""
+        roots = (find_memory_cgroup(os.getpid()), "/sys/fs/cgroup/memory", "/sys/fs/cgroup")
+        self._outer_groups = [root for root in roots if root and os.access(f"{root}/memory.stat", os.R_OK)][:1]
 
     def inspect_batch_output(self, chunk: bytes) -> None:
         """Notice that a step has run out of memory. It may be on another node, and Slurm calls the job just FAILED."""
@@ -231,7 +235,7 @@ class ResourceUsageMonitor:
 
     def sample(self, now: float) -> None:
         """Sample the memory usage if a sample is due."""
-        if (self._groups or self._batch_groups) and now >= self._next:
+        if (self._groups or self._outer_groups) and now >= self._next:
             # The page cache is not counted, because the kernel keeps files in memory as long as there is space.
             used_bytes = self._sum_counters("memory.stat", (b"total_rss", b"total_shmem"))  # These are of cgroup v1.
             used_bytes = used_bytes or self._sum_counters("memory.stat", (b"anon", b"shmem"))
@@ -240,7 +244,7 @@ class ResourceUsageMonitor:
 
     def get_next_sample_delay_s(self, now: float) -> float:
         """Return the time until the next sample is due."""
-        return max(0.0, self._next - now) if self._groups or self._batch_groups else MAX_POLL_S
+        return max(0.0, self._next - now) if self._groups or self._outer_groups else MAX_POLL_S
 
     def check_out_of_memory(self) -> bool:
         """Return whether the OOM killer has killed a process in the cgroups."""
@@ -264,7 +268,7 @@ class ResourceUsageMonitor:
 
     def _sum_counters(self, name: str, keys: tuple[bytes, ...]) -> int:
         """Sum the values of the given keys in the named file of every cgroup."""
-        groups = self._groups or self._batch_groups
+        groups = self._groups or self._outer_groups
         lines = [line.split() for group in groups for line in read_bytes(f"{group}/{name}", SMALL_BYTES).split(b"\n")]
         return sum(int(line[1]) for line in lines if len(line) == 2 and line[0] in keys)  # noqa: PLR2004
 
@@ -325,6 +329,8 @@ class StepPreemptionDetector:
 
 class JobRunner:
     """Runs one attempt, from reading its spec to writing its exit report."""
+
+    _command_oom_score = b"500"  # The OOM killer should choose the command rather than its runner.
 
     def __init__(self, spec: dict[str, list[bytes]], secrets: list[bytes], wakeup: int) -> None:
         self._parts = {part: spec[name] for part, name in PARTS if name in spec}
@@ -394,11 +400,7 @@ class JobRunner:
                 sync_paths(b".")
             if self._deletions_file:
                 self._check_run_dir()
-            before = self._run_part("before") if "before" in self._parts else 0
-            if before == 0:
-                self._run_part("main")
-            if "after" in self._parts and (before == 0 or (self._after_always and before != self._skip_exit)):
-                self._run_after(ran=before == 0)
+            self._run_steps()
             if self._deletions_file and self._stop_reason != "purged":
                 self._record_deletions()
         except Exception as error:  # The exit report must be written in every case. The traceback goes to the log.
@@ -410,6 +412,13 @@ class JobRunner:
         if has_lease and time.monotonic() - started >= MIN_SYNCED_DURATION_S:
             sync_paths(b"spec", b"exit.json", b".", b"..")
         return report
+
+    def _run_steps(self) -> None:
+        before = self._run_part("before") if "before" in self._parts else 0
+        if before == 0:
+            self._run_part("main")
+        if "after" in self._parts and (before == 0 or (self._after_always and before != self._skip_exit)):
+            self._run_after(ran=before == 0)
 
     def _check_run_dir(self) -> None:
         """Stop the job if its directory has lost files. Otherwise, announce that it may delete files from now on."""
@@ -563,7 +572,7 @@ class JobRunner:
             for number in IGNORED_SIGNALS + HANDLED_SIGNALS:
                 signal.signal(number, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_SETMASK, ())
-            set_oom_score(COMMAND_OOM_SCORE)
+            set_oom_score(self._command_oom_score)
             set_process_marker(0, self._marker)
             os.dup2(out, 1)
             os.dup2(err, 2)
@@ -785,21 +794,24 @@ class JobRunner:
             except OSError as error:
                 self._error = self._error or f"the job's output cannot be written to disk: {error.strerror}"
 
-    def _finish(self, *, sync: bool) -> str:
-        self._close()
-        if self._recorder is not None:
-            self._recorder.close()
-        self._sync_result()
+    def _format_report(self) -> str:
         code, parts = (
             self._get_exit_code(),
             f', "parts": [{", ".join(self._part_results)}]' if len(self._parts) > 1 else "",
         )
         seconds = max(0.0, self._ended - self._started) if self._status is not None else 0.0
-        end = (
+        return (
             f'{{"exit_code": {code}, "duration_s": {seconds:.3f}, '
             f'"stop_reason": {_quote_json(self._stop_reason)}, "error": {_quote_json(self._error)}{parts}, '
             f"{self._usage.close()}}}\n"
         )
+
+    def _finish(self, *, sync: bool) -> str:
+        self._close()
+        if self._recorder is not None:
+            self._recorder.close()
+        self._sync_result()
+        end = self._format_report()
         if write_reserved(self._reserved_fd, "exit.json", end, sync=sync):
             return end
         try:
@@ -1172,8 +1184,13 @@ def _quote_json(text: str | None) -> str:
 
 def read_spec() -> dict[str, list[bytes]]:
     """Return the values of each key in the `spec` file."""
+    return parse_spec(read_bytes("spec", SPEC_BYTES))
+
+
+def parse_spec(records: bytes) -> dict[str, list[bytes]]:
+    """Return the values of each key in a spec."""
     spec: dict[str, list[bytes]] = {}
-    for key, value in map(_split_pair, _split_records(read_bytes("spec", SPEC_BYTES))):
+    for key, value in map(_split_pair, _split_records(records)):
         spec.setdefault(key.decode(), []).append(value)
     return spec
 

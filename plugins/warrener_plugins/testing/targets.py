@@ -267,10 +267,10 @@ class TargetTestSuite(_JobFixtures):
         assert failed.value.cause is FailureCause.ERROR
 
     async def test_job_receives_env_variables_and_secrets(self, target: Target, job: JobFactory) -> None:
-        script = 'echo "$PLAIN $PASSWORD"'
+        script = 'echo "$PLAIN $PASSWORD" | tr c C'  # A target may redact the secret itself.
         started = await start_job(target, job(*shell(script), env={"PLAIN": "ü"}, secrets={"PASSWORD": "canary"}))
         await _wait_for_result(target, started)
-        assert (await read_output(target, started))["stdout"].encode("latin-1").decode() == "ü canary\n"
+        assert (await read_output(target, started))["stdout"].encode("latin-1").decode() == "ü Canary\n"
 
     async def test_result_is_read_up_to_size_limit(self, target: Target, job: JobFactory) -> None:
         started = await start_job(target, job(*shell('printf 1234567 > "$WARRENER_OUTPUT"')))

@@ -44,6 +44,7 @@ from warrener.targets.base import (
     TargetUnreachable,
 )
 from warrener.targets.host_checks import get_base_env
+from warrener.targets.redaction import SecretRedactor
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.command_words import list_stderr_targets
@@ -69,7 +70,6 @@ from warrener_services.job_submission.outcome import (
 )
 from warrener_services.job_submission.poller import JobStatusPoller
 from warrener_services.job_submission.progress import JobProgressTracker, get_run_time_s, report_job, report_wait
-from warrener_services.job_submission.redaction import SecretRedactor
 from warrener_services.job_submission.run_dir_sync import RunDirectorySync
 from warrener_services.job_submission.undeclared_files import WrittenFiles, format_names
 

@@ -19,8 +19,8 @@ from warrener.core.ids import AttemptRef
 from warrener.fs.safe_io import get_filesystem_time_s, open_atomic_writer, open_directory, open_regular_file
 from warrener.messages.reports import MAX_LOG_CHUNK_CHARS, FullLogChunk, FullLogPage
 from warrener.targets.base import JobOutputReader
+from warrener.targets.redaction import SecretRedactor, StreamRedactor
 from warrener.worker.executor import AssignedAttempt
-from warrener_services.job_submission.redaction import SecretRedactor, StreamRedactor
 
 MAX_LOG_BYTES: Final = 128 * 1024 * 1024
 """The maximum size of one full log, even if the job has tampered with its log files."""

@@ -25,9 +25,9 @@ from warrener.core.sizes import format_binary_size
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.scheduling.retries import to_shell_exit_code
 from warrener.targets.base import DEFAULT_RESOURCES, JobFinished, JobLost, JobOutputReader, JobResources, JobStepResult
+from warrener.targets.redaction import SecretRedactor
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MESSAGE
-from warrener_services.job_submission.redaction import SecretRedactor
 
 _LOST_MESSAGES: Final = {
     "lease": "the job was stopped because its lease expired: the worker got no response from a scheduler",

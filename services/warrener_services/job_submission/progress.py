@@ -18,8 +18,8 @@ from warrener.scheduling.attempt_progress import (
     update_progress,
 )
 from warrener.targets.base import JobActive, JobFinished, JobLost, JobOutputReader, JobStatusUnknown
+from warrener.targets.redaction import SecretRedactor
 from warrener.worker.executor import AssignedAttempt
-from warrener_services.job_submission.redaction import SecretRedactor
 
 T = TypeVar("T")
 _POLL_INTERVAL_S: Final = 2.0

@@ -9,9 +9,9 @@ import pytest
 
 from warrener.core.ids import AttemptRef, RunId
 from warrener.targets.base import JobOutputChunk
+from warrener.targets.redaction import SecretRedactor
 from warrener_services.job_submission import logs as whole_logs
 from warrener_services.job_submission.logs import FullLogStore
-from warrener_services.job_submission.redaction import SecretRedactor
 
 MINUTE = timedelta(minutes=1)
 REF = AttemptRef(RunId("0123456789abcdef"), 2, 1)

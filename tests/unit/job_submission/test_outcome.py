@@ -11,8 +11,8 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.targets import attempt_dir
 from warrener.targets.base import JobFinished, JobLost
 from warrener.targets.output_reader import LocalOutputReader
+from warrener.targets.redaction import SecretRedactor
 from warrener_services.job_submission.outcome import get_job_output
-from warrener_services.job_submission.redaction import SecretRedactor
 
 NOTHING_SECRET = SecretRedactor([])
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.fs.secrets import read_secret
-from warrener_services.job_submission.redaction import SecretRedactor, StreamRedactor
+from warrener.targets.redaction import SecretRedactor, StreamRedactor
 
 
 @pytest.fixture
