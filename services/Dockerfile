@@ -25,6 +25,7 @@ RUN python -m pip --python /opt/warrener/bin/python install -q --no-deps --no-bu
  && rm -f /opt/warrener/bin/uvx \
  && find /opt/warrener -name direct_url.json -delete \
  && /opt/warrener/bin/python -m compileall -q --invalidation-mode unchecked-hash /opt/warrener/lib \
+ && /opt/warrener/bin/python -m warrener_plugins.kubernetes.runtime /opt/warrener/pod-runtime \
  && find /opt/warrener -exec touch --no-dereference --date=@0 {} +
 
 FROM ${BASE}

@@ -1,0 +1,1 @@
+"""The Kubernetes target, which runs each attempt as a Job."""
