@@ -26,6 +26,7 @@ from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL, tempora
 from tests.support.servers.kubernetes import KubernetesCluster, Namespace, get_shared_cluster
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.rabbitmq import RABBITMQ_4, RabbitMQNode
+from tests.support.servers.s3 import Bucket, MinioServer
 from tests.support.servers.serf import SerfAgent
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.sshd import SshServer
@@ -103,6 +104,25 @@ def _fast_migrations(request: pytest.FixtureRequest) -> Iterator[None]:
     """Create the tables of empty databases from recorded SQL, unless the test is marked `alembic`."""
     with nullcontext() if request.node.get_closest_marker("alembic") else replay_migrations():
         yield
+
+
+@pytest.fixture(scope="session")
+def minio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MinioServer]:
+    """Provide one S3 server for all tests."""
+    server = MinioServer(tmp_path_factory.mktemp("minio"))
+    try:
+        server.start()
+        yield server
+    finally:
+        server.stop()
+
+
+@pytest.fixture
+def bucket(minio: MinioServer, monkeypatch: pytest.MonkeyPatch) -> Bucket:
+    """Provide an empty bucket, and set the AWS variables of this process to its server and credentials."""
+    for name, value in minio.env.items():
+        monkeypatch.setenv(name, value)
+    return minio.create_bucket()
 
 
 @pytest.fixture(scope="session")

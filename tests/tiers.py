@@ -23,6 +23,7 @@ from tests.support.servers import kubernetes
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL
 from tests.support.servers.process import ManagedProcess, MissingProgramError
 from tests.support.servers.rabbitmq import RABBITMQ_4
+from tests.support.servers.s3 import S3_PROGRAMS
 
 MAX_FLAKY_TESTS = 5
 _TESTS = Path(__file__).parent
@@ -74,6 +75,12 @@ def _unless_installed(name: str, program: str, setup: str, url_variable: str = "
 
 def _unless_root() -> str:
     return "" if os.geteuid() == 0 else "These tests need root. Run them with sudo."
+
+
+def _unless_s3_servers() -> str:
+    if (S3_PROGRAMS / "minio").exists():
+        return ""
+    return "MinIO is not installed. Install micromamba, and run `scripts/setup s3`."
 
 
 @cache
@@ -133,6 +140,7 @@ REQUIREMENTS = {
     "ssh": Requirement(
         "needs an SSH server", Tier.ALL, ("sshd",), ("sshd",), _unless_installed("OpenSSH's server", "sshd", "cluster")
     ),
+    "s3": Requirement("needs MinIO or SeaweedFS", Tier.ALL, ("minio",), ("minio", "weed"), _unless_s3_servers),
     "rabbitmq4": Requirement(
         "needs RabbitMQ 4", Tier.ALL, ("rabbitmq4", "rabbitmq_cluster"), skip_reason=cache(RABBITMQ_4.get_skip_reason)
     ),

@@ -50,8 +50,9 @@ def isolate_process() -> None:
         if os.path.exists(real := Path.home() / name):  # noqa: PTH110 - `Path.exists` raises without permission
             (home / name).symlink_to(real)
     for name in list(os.environ):
-        if name.upper().startswith(("WARRENER_", "OTEL_")) and name not in _KEPT_VARIABLES:
+        if name.upper().startswith(("WARRENER_", "OTEL_", "AWS_")) and name not in _KEPT_VARIABLES:
             del os.environ[name]
+    os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
     os.environ.pop("XDG_CONFIG_HOME", None)
     os.environ.pop("XDG_CACHE_HOME", None)
     os.environ["HOME"] = os.environ[HOME_VARIABLE] = str(home)

@@ -255,6 +255,13 @@ def _validate_ssh_key_reference(text: str) -> str:
     return text
 
 
+def _validate_bucket_url(text: str) -> str:
+    url = text.removesuffix("/")
+    if text and (not re.fullmatch(r"s3://[\w.-]+(/[^/*]+)*", url) or {".", ".."} & {*url.split("/")}):
+        raise ValueError("write s3://BUCKET or s3://BUCKET/PREFIX")
+    return url
+
+
 class SiteSettings(CommonSettings):
     """Settings for a worker's site: its directories and the locations from which it may stage files."""
 
@@ -262,6 +269,11 @@ class SiteSettings(CommonSettings):
     """The name of the worker's site. All workers of a site share a file system."""
     site_root: OptionalPath = None
     """The site's root directory on this host. The default is `<state>/site`."""
+    storage: Annotated[str, AfterValidator(_validate_bucket_url)] = ""
+    """The location in a bucket, as `s3://BUCKET/PREFIX`, where Warrener may keep its own files. The default is none.
+
+    Workflows cannot refer to anything below it. The server and the credentials come from the usual AWS configuration.
+    """
     stage_roots: Annotated[tuple[Path, ...], BeforeValidator(_parse_stage_roots)] = ()
     """A colon-separated list of directories that workflows may use for job inputs, `publish`, `file:` URLs and sensors.
 

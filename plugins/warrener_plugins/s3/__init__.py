@@ -1,0 +1,1 @@
+"""Files in S3 and in compatible object stores. This needs the extra `s3`."""
