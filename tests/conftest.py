@@ -222,6 +222,14 @@ def kubernetes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPath
     return get_shared_cluster(tmp_path_factory.getbasetemp(), os.getpid())
 
 
+@pytest.fixture(scope="session")
+def runner_image(kubernetes: KubernetesCluster) -> str:
+    """Provide the name of an image in the cluster that has this checkout's Pod runtime, Python and Bash."""
+    from tests.support.servers.pod_images import import_warrener_image
+
+    return import_warrener_image(kubernetes)
+
+
 @pytest.fixture
 def kubernetes_namespace(kubernetes: KubernetesCluster) -> Iterator[Namespace]:
     """Provide an empty namespace, and a kubeconfig file that has only a worker's Role in it."""

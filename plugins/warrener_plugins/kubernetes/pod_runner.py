@@ -211,9 +211,7 @@ class PodJobRunner(runner.JobRunner):
         if error is None or b"/" in self._argv[0] or not error.endswith(runner.ERRNO_MESSAGES[2]):
             return error
         if self._argv[0] == b"python3":
-            return (
-                "the task's image has no python3; set `container` to an image with Python, such as python:3.12-slim"
-            )
+            return "the task's image has no python3; set `container` to an image with Python, such as python:3.12-slim"
         return f"{error} in the image; check its name, or set `container` to an image that contains it"
 
     def _check_stop(self, *, signalled: bool) -> None:
