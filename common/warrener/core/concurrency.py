@@ -13,8 +13,12 @@ A cancellation can get lost in two ways, after which the task keeps running and 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
+from typing import TypeVar
+
+T = TypeVar("T")
+R = TypeVar("R")
 
 RECANCEL_INTERVAL_S = 7.0
 """How long to wait before cancelling a task again. It is long enough not to interrupt the task's cleanup."""
@@ -58,3 +62,19 @@ def unwrap_single_error() -> Iterator[None]:
         if len(group.exceptions) == 1:
             raise group.exceptions[0] from None
         raise
+
+
+async def map_concurrently(function: Callable[[T], Awaitable[R]], items: Iterable[T], limit: int = 8) -> list[R]:
+    """Return the results of up to `limit` concurrent calls, in order. The first error cancels the other calls."""
+    pending, results = enumerate(items), dict[int, R]()
+
+    async def work() -> None:
+        for index, item in pending:
+            results[index] = await function(item)
+
+    tasks = [asyncio.create_task(work()) for _ in range(limit)]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        await cancel_and_wait(*tasks)
+    return [results[index] for index in range(len(results))]
