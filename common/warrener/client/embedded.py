@@ -183,6 +183,20 @@ def apply_target_flags(settings: Settings, target: str | None, batch_options: st
         raise InvalidSettingsError(message.replace("WARRENER_BATCH_OPTIONS:", "--batch-options:")) from error
 
 
+def resolve_target_settings(settings: Settings) -> Settings:
+    """Apply `TargetProvider.resolve_settings`. Raise `InvalidSettingsError` if the target cannot be used."""
+    if not settings.target_config:  # Importing a plug-in would slow down the commands for other targets.
+        return settings
+    from warrener.core.errors import UnavailableError
+    from warrener.plugins import PluginError
+    from warrener.targets.provider import TARGET_PROVIDERS
+
+    try:
+        return TARGET_PROVIDERS.load(settings.target_address.type).resolve_settings(settings)
+    except (PluginError, UnavailableError) as error:
+        raise InvalidSettingsError(f"cannot use the target {settings.target}: {error}") from error
+
+
 def _choose_shared_target(configuration: Configuration, target: str | None, batch_options: str | None) -> str | None:
     """Return the name of the target to request from a shared server, whose workers only its administrators set up."""
     # Outside a profile, the setting is meant for the workers or the embedded server on this host.
@@ -201,7 +215,8 @@ def _choose_own_target(
 ) -> str | None:
     """Make the target available on the user's own server, and return its name, or `None` for the server's default."""
     if not settings.target_address.is_local:
-        return session.add_target(settings.dump_target_settings(), 0 if read_only else min(slots or 1, _MAX_SLOTS))
+        values = resolve_target_settings(settings).dump_target_settings()
+        return session.add_target(values, 0 if read_only else min(slots or 1, _MAX_SLOTS))
     # `warrener up` got its target on purpose. An embedded server has that of whichever command came first.
     if session.settings["target"] != LOCAL_TYPE and not (is_chosen or session.is_embedded):
         return None

@@ -12,6 +12,7 @@ before it starts the embedded server.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import warnings
@@ -322,6 +323,8 @@ def _locate_keys(text: str) -> Iterator[tuple[tuple[str, ...], int]]:
 
 def _format_value(key: str, value: object, base: Path) -> str:
     """Convert a TOML value to the text of an environment variable, and make the paths in it absolute."""
+    if key == "target_config" and isinstance(value, dict):
+        return json.dumps(value, default=str)
     items = value if isinstance(value, list) else [value]
     if not all(isinstance(item, (str, int, float)) for item in items):
         raise ValueError("expected a string, a number, a boolean or a list; the only sections are [profiles.NAME]")

@@ -10,6 +10,7 @@ The docstrings of the classes and fields are shown to users by the CLI and in th
 from __future__ import annotations
 
 import difflib
+import json
 import os
 import re
 import shlex
@@ -67,10 +68,16 @@ class WorkerSettings(CommonSettings):
     The worker runs only that account's jobs. It logs in as that user, unless `WARRENER_TARGET` specifies another.
     """
     target: str = LOCAL_TYPE
-    """Where jobs run: `local`, `slurm`, `ssh://HOST`, `slurm+ssh://HOST`, or the name or URL scheme of a plug-in.
+    """Where jobs run: `local`, `slurm`, `ssh://HOST`, `slurm+ssh://HOST`, `kubernetes`, or the name of a plug-in.
 
     To specify a user, a port and a directory, write `ssh://ada@hpc.example.org:2222/scratch/warrener`. The default
     directory is below `~/warrener-jobs`. With Slurm, `WARRENER_SLOTS` limits how many jobs may be queued or running.
+    To specify a context and a namespace, write `kubernetes://CONTEXT/NAMESPACE`.
+    """
+    target_config: str = ""
+    """The settings that are specific to the type of `WARRENER_TARGET`, such as the images for Kubernetes.
+
+    Write a table in `warrener.toml`, or a JSON object in the variable.
     """
     target_python: str = "python3"
     """The name or path of Python 3.11 or newer on the host given by `WARRENER_TARGET`.
@@ -228,6 +235,17 @@ class WorkerSettings(CommonSettings):
     def _validate_target(cls, text: str) -> str:
         parse_target_address(text := text or LOCAL_TYPE)
         return text
+
+    @field_validator("target_config")
+    @classmethod
+    def _validate_target_config(cls, text: str) -> str:
+        try:
+            values = json.loads(text or "{}")
+        except ValueError as error:
+            raise ValueError(f"this is not valid JSON: {error}") from None
+        if not isinstance(values, dict):
+            raise ValueError('write a JSON object, such as {"image": "debian:12"}')  # noqa: TRY004
+        return json.dumps(values, sort_keys=True) if values else ""  # The name of a target depends on this text.
 
     @field_validator("batch_options")
     @classmethod

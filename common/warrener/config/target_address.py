@@ -12,7 +12,10 @@ from urllib.parse import quote, unquote
 LOCAL_TYPE = "local"
 TARGETS_DIR = "targets"
 """The part of a single user's state directory that has the settings of each target, in `NAME.json`."""
-TARGET_FORMS = "local, slurm, ssh://HOST or slurm+ssh://HOST, where HOST can also be USER@HOST:PORT/DIRECTORY"
+TARGET_FORMS = (
+    "local, slurm, ssh://HOST or slurm+ssh://HOST, where HOST can also be USER@HOST:PORT/DIRECTORY; "
+    "or kubernetes, or kubernetes://CONTEXT/NAMESPACE"
+)
 _PATTERN = re.compile(
     r"(?P<type>[a-z][a-z0-9+.-]*)"
     r"(://((?P<user>\w[\w.@-]*)@)?(?P<host>\w[\w.+-]*|\[[0-9A-Fa-f:]+\])?"

@@ -17,6 +17,8 @@ _NOISY_LOGGERS = (
     "asyncio",
     "httpx",
     "httpcore",
+    "httpx2",
+    "httpcore2",
     "uvicorn.access",
     "asyncssh",
     "sqlalchemy",

@@ -171,7 +171,7 @@ class WorkflowFunction(Generic[P, R_co]):
         They apply to `run`, and not to a call from another workflow or to `Client.submit`.
 
         Args:
-            target: Where jobs run: `local`, `slurm`, `ssh://HOST` or `slurm+ssh://HOST`.
+            target: Where jobs run: `local`, `slurm`, `ssh://HOST`, `slurm+ssh://HOST` or `kubernetes`.
             batch_options: Options for every submission to the batch system, such as `--partition=long`.
             profile: The profile of `warrener.toml` to use.
             jobs: The maximum number of tasks that run at once.

@@ -114,7 +114,7 @@ class TargetProvider(ABC, AsyncCloseable):
     supports_batch_options: bool = False
     """Whether jobs may set `options` and request several nodes or tasks. `warrener admin targets check` uses this."""
 
-    is_remote: ClassVar[bool] = False
+    is_remote: bool = False
     """Whether jobs cannot see the worker's files. If so, set `site`, and implement `TargetFileStore` in the target."""
 
     connection_error: str = ""
@@ -125,6 +125,16 @@ class TargetProvider(ABC, AsyncCloseable):
         self.worker = worker
         self.site = SiteLayout(settings.site, settings.site_dir)
         self.default_slots = settings.slots
+
+    @classmethod
+    def resolve_settings(cls, settings: Settings) -> Settings:
+        """Return the settings with what they take from the user's environment, such as kubectl's current context.
+
+        A single user's commands call this before they store a target that has a `target_config`, so that a run stays
+        where it was started. It must be idempotent, and must not connect to anything.
+        It may raise `InvalidSettingsError` and `UnavailableError`.
+        """
+        return settings
 
     async def prepare(self) -> None:
         """Complete `settings` and `site` with what only the target knows, such as a home directory. It is idempotent.

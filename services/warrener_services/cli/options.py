@@ -38,7 +38,9 @@ EnvOption = Annotated[
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 ProfileOption = Annotated[str | None, typer.Option(metavar="NAME", help="The profile of warrener.toml to use.")]
-TargetOption = Annotated[str | None, typer.Option(help="Where jobs run: local, slurm, ssh://HOST or slurm+ssh://HOST.")]
+TargetOption = Annotated[
+    str | None, typer.Option(help="Where jobs run: local, slurm, ssh://HOST, slurm+ssh://HOST or kubernetes.")
+]
 BatchOptionsOption = Annotated[
     str | None, typer.Option(metavar="TEXT", help="Options for sbatch, such as '--partition=long --account=lab'.")
 ]

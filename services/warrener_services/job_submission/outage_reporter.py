@@ -33,7 +33,7 @@ _MIN_OUTAGE_POLLS: Final = 5
 @asynccontextmanager
 async def report_target_outages(provider: TargetProvider, broker: Broker | None) -> AsyncIterator[None]:
     """Report a remote target's `connection_error` while the context is open."""
-    if not provider.is_remote:
+    if provider.settings.target_address.is_local:
         yield
         return
     task = asyncio.create_task(_watch(provider, broker))

@@ -246,7 +246,7 @@ def clean(
 
 
 def _load_target_settings(name: str | None) -> Settings:
-    """Return this host's settings, with the target `name` if that is a URL or `slurm`.
+    """Return this host's settings, with the target `name` if that is a URL, `slurm` or `kubernetes`.
 
     Raises:
         InvalidRequestError: If `name` is the name of a target other than the configured one.
@@ -259,7 +259,7 @@ def _load_target_settings(name: str | None) -> Settings:
 
     configure_logs("error")
     settings = read_settings(Settings)
-    if "://" in (name or "") or (name == "slurm" and not settings.target_name):
+    if "://" in (name or "") or (name in ("slurm", "kubernetes") and not settings.target_name):
         return apply_target_flags(settings, name, None)
     if name not in (None, own := settings.target_name or LOCAL_TARGET):
         raise InvalidRequestError(

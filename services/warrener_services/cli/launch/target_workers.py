@@ -58,16 +58,16 @@ _BUSY_EXPIRY_S = 7 * 86_400.0
 def get_target_name(settings: Settings) -> str:
     """Return the name under which runs refer to the target of these settings, such as `slurm` or `hpc-3fa2c1d0`.
 
-    Each set of batch options has its own name, so that a run keeps its options. The name of a remote target also
+    Each set of batch options and `target_config` has its own name, so that a run keeps them. A remote target's name
     depends on the project, so that a copy of a project does not use the original's remote directory.
     """
     address = settings.target_address
     if settings.target_name:
         return settings.target_name
     label = re.sub("[^a-z0-9]+", "-", (address.host or address.type).lower())[:24].strip("-") or "target"
-    if label == settings.target and not settings.batch_options:
+    if label == settings.target and not (settings.batch_options or settings.target_config):
         return label
-    identity = [address, settings.batch_options, _get_project_id(settings)]
+    identity = [address, settings.batch_options + settings.target_config, _get_project_id(settings)]
     return f"{label}-{hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:8]}"
 
 

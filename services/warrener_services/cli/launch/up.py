@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.broker.factory import open_broker
 from warrener.client import state_directory as states
-from warrener.client.embedded import apply_target_flags
+from warrener.client.embedded import apply_target_flags, resolve_target_settings
 from warrener.client.local_server import find_state_dir
 from warrener.client.state_directory import ServerClaim
 from warrener.config.config_file import load_configuration
@@ -210,6 +210,8 @@ def _run(
     min_slots: int = 1,
 ) -> int:
     if not settings.target_address.is_local:
+        with suppress(InvalidSettingsError):  # The check of the target reports this, if a command needs the target.
+            settings = resolve_target_settings(settings)
         settings = settings.model_copy(update={"target_name": get_target_name(settings)})
         control.default_target = settings.default_target
 
