@@ -8,10 +8,10 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
-from tests.support.servers.s3 import Bucket
-from warrener_plugins.s3.client import S3Client, S3Error, S3Object
 
+from tests.support.servers.s3 import Bucket
 from warrener_plugins.s3.blobs import BlobStore
+from warrener_plugins.s3.client import S3Client, S3Error, S3Object
 
 DIGEST = hashlib.sha256(b"data").hexdigest()
 

@@ -19,9 +19,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from warrener_plugins.s3.client import S3Client, S3NotFoundError
-
 from warrener.core.concurrency import map_concurrently
+from warrener_plugins.s3.client import S3Client, S3NotFoundError
 
 _MAX_SWEEP_S = 300
 """A collection deletes nothing later than this after its announcement."""
