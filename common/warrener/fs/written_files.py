@@ -12,12 +12,13 @@ from __future__ import annotations
 import json
 import os
 import shutil
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from contextlib import suppress
+from itertools import accumulate
 from pathlib import Path, PurePosixPath
 
 from warrener.core.ids import AttemptRef
-from warrener.fs.job_files import open_parent
+from warrener.fs.job_files import JobFile, open_parent
 from warrener.fs.safe_io import open_directory, open_for_append, open_regular_file, read_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.tree_removal import generate_trash_name
@@ -25,6 +26,15 @@ from warrener.sdk.file_access import list_file_versions, list_written_files
 
 _RECORD_NAME = "placed"
 _MAX_RECORD_BYTES = 128 * 1024 * 1024
+_MAX_PARTIAL_BYTES = 100 * 1024 * 1024
+_MAX_PARTIAL_FILES = 1_000
+
+
+def select_partial_output(files: Iterable[JobFile]) -> list[JobFile]:
+    """Return those files of a failed job that are worth transferring if its host cannot keep them: the smallest."""
+    ordered = sorted(files, key=lambda file: file.size_bytes)[:_MAX_PARTIAL_FILES]
+    totals = accumulate(file.size_bytes for file in ordered)
+    return [file for file, total in zip(ordered, totals, strict=True) if total <= _MAX_PARTIAL_BYTES]
 
 
 class WrittenFileTracker:

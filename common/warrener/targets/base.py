@@ -148,6 +148,8 @@ class Job:
     """Inline files, keyed by their path in the working directory. They are written before the command runs."""
     subdirectories: Sequence[str] = ()
     """Directories to create below the working directory before the command runs."""
+    outputs: Sequence[str] = ()
+    """The paths and patterns of the declared outputs, which an `EphemeralFileTarget` saves when the job ends."""
     source_dir: str = ""
     """A directory on a remote target whose files must first be moved here with `install_source_copies`."""
     deletions_file: str = ""
@@ -559,6 +561,22 @@ class RemoteFileTarget(TargetFileStore, Protocol):
 
     async def match_paths(self, pattern: str, roots: Sequence[str] | None) -> list[str]:
         """Return the paths that match an absolute pattern. Raise `TaskFailedError` for any outside given `roots`."""
+        ...
+
+
+@runtime_checkable
+class EphemeralFileTarget(RemoteFileTarget, Protocol):
+    """A remote target on which each job has its own disk, which disappears when the job ends.
+
+    Jobs cannot share a run directory there, so each gets a copy: `run_dir` is always inside an attempt's directory, and
+    stands for `Job.directory`. Files that no attempt or link refers to may be deleted at any time.
+    """
+
+    async def list_written_files(self, ref: AttemptRef) -> Sequence[JobFile]:
+        """Return the files that an ended job has created or modified in `Job.directory`, except for returned files.
+
+        Only those with a digest can be downloaded. After a failure, they include what `select_partial_output` selects.
+        """
         ...
 
 

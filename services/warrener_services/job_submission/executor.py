@@ -21,6 +21,7 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
+from warrener.fs.written_files import select_partial_output
 from warrener.messages.cache import CACHE_ATTEMPT_FIELD, CacheProbeRequest, CacheProbeResponse
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import FullLogPage
@@ -31,6 +32,7 @@ from warrener.scheduling.attempt_progress import AttemptProgressSample
 from warrener.sdk.file_access import is_declared
 from warrener.targets.base import (
     EnvironmentProvidingTarget,
+    EphemeralFileTarget,
     Job,
     JobActive,
     JobFinished,
@@ -51,7 +53,7 @@ from warrener.workflows.command_words import list_stderr_targets
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.cache_attempts import CacheProber, ResultCacheFileHandler
 from warrener_services.job_submission.external_inputs import ExternalInputSender
-from warrener_services.job_submission.file_stager import JobFileStager
+from warrener_services.job_submission.file_stager import JobFileStager, translate_os_errors
 from warrener_services.job_submission.functions import (
     FunctionJobs,
     get_source_spec,
@@ -91,6 +93,7 @@ system.
 """
 _MAX_CONCURRENT_BUILDS = 100
 _ERROR_FILE_LINES = 15
+_PARTIAL_OUTPUT_TIMEOUT_S = 120.0
 _ERROR_FILE_TIMEOUT_S = 30.0
 _SLOW_START_S = 5.0
 _NO_JOB = Job((), Path())
@@ -134,6 +137,7 @@ class JobExecutor:
     ) -> None:
         self._target, self._host = target, host
         self.enforces_lease = isinstance(target, LeaseEnforcingTarget)
+        self._ephemeral = target if isinstance(target, EphemeralFileTarget) else None
         self._poller = JobStatusPoller(target)
         self._stager = stager or JobFileStager(target, site)
         remote_site = self._stager.remote_site
@@ -262,17 +266,22 @@ class JobExecutor:
     async def _keep_written_files(self, assignment: AssignedAttempt, redactor: SecretRedactor, errors: str) -> None:
         """Keep what a failed job has written. If its errors went to a file, add the end of that file to its log."""
         spec = assignment.parse_spec(JobSpec)
-        site, assignment.partial_output_host = self._remote_site or self._site, self._host
+        remote_site = None if self._ephemeral else self._remote_site
+        site, assignment.partial_output_host = remote_site or self._site, self._host
         if not spec.has_private_dir:
             # This is not the run directory that the user knows.
-            if self._remote_site is not None and assignment.job is not None and assignment.job.phase != "queued":
+            if remote_site is not None and assignment.job is not None and assignment.job.phase != "queued":
                 assignment.partial_output_dir = site.get_run_dir(assignment.dispatch.run, assignment.dispatch.project)
             return
         written = WrittenFiles(self._site, assignment.ref, spec)
         targets = [] if errors else list_stderr_targets(spec.argv, spec.env)
-        if self._remote_site is not None and (
-            declared := [name for name in targets if is_declared(name, spec.outputs)]
-        ):
+        if self._ephemeral is not None:
+            with contextlib.suppress(TaskFailedError, OSError):
+                async with asyncio.timeout(_PARTIAL_OUTPUT_TIMEOUT_S):
+                    saved = [file for file in await self._ephemeral.list_written_files(assignment.ref) if file.sha256]
+                    names = [file.name for file in select_partial_output(saved)]
+                    await self._stager.download_outputs(assignment.dispatch, names)
+        elif remote_site is not None and (declared := [name for name in targets if is_declared(name, spec.outputs)]):
             with contextlib.suppress(TaskFailedError, UnavailableError, TimeoutError):
                 async with asyncio.timeout(_ERROR_FILE_TIMEOUT_S):
                     await self._stager.download_outputs(assignment.dispatch, declared)
@@ -282,10 +291,27 @@ class JobExecutor:
         with contextlib.suppress(OSError):  # The job's own failure is what must be reported.
             if await (
                 self._target.keep_written_files(assignment.ref, spec.files)
-                if isinstance(self._target, TargetFileStore)
+                if isinstance(self._target, TargetFileStore) and self._ephemeral is None
                 else run_in_thread(written.keep)
             ):
                 assignment.partial_output_dir = site.get_failed_dir(assignment.ref).absolute()
+
+    async def _list_undeclared(self, ref: AttemptRef, spec: JobSpec) -> list[str]:
+        if self._ephemeral is None:
+            return await run_in_thread(WrittenFiles(self._site, ref, spec).list_undeclared)
+        with translate_os_errors("cannot list the job's files"):
+            written = await self._ephemeral.list_written_files(ref)
+        return [file.name for file in written if not is_declared(file.name, spec.outputs)]
+
+    async def _reject_lost_files(self, dispatch: Dispatch, spec: JobSpec) -> None:
+        """Fail a function whose files are gone, although it would have left them in the workflow's directory."""
+        is_affected = self._ephemeral is not None and self._functions.get_source_dir(dispatch, spec)
+        if is_affected and (names := await self._list_undeclared(dispatch.ref, spec)):
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"the function wrote {format_names(names)}, but its target keeps only declared and returned files; "
+                "return the Path, add it to outputs, write it to a temporary directory, or use the target `local`",
+            )
 
     async def _check_undeclared(self, assignment: AssignedAttempt, spec: JobSpec, found: UndeclaredFiles) -> bool:
         """Report the files that a successful job has used without declaring them. Return whether it can be cached.
@@ -295,7 +321,7 @@ class JobExecutor:
         """
         written, (count, names) = WrittenFiles(self._site, assignment.ref, spec), found.written
         if spec.function is None:
-            names = await run_in_thread(written.list_undeclared)
+            names = await self._list_undeclared(assignment.ref, spec)
         if names:
             await run_in_thread(written.reject_lost_changes, names, self._stager.access)
         warnings = [f"discarded {format_names(names, count)}; to keep a file, add it to outputs"] if names else []
@@ -336,6 +362,7 @@ class JobExecutor:
             await _shield_from_stop(assignment, self._stager.check_inputs(assignment.ref))
         dispatch = assignment.dispatch
         await self._pull_run_files(assignment)
+        await self._reject_lost_files(dispatch, spec)
         if undeclared.listed:
             checking = run_in_thread(self._functions.check_listings, spec, undeclared.listed)
             missed = await _shield_from_stop(assignment, checking)
@@ -435,7 +462,7 @@ class JobExecutor:
     async def clean_up(self, ref: AttemptRef) -> None:
         self._redactors.pop(ref, None)
         if self._sync is not None:
-            self._sync.remove_job(ref)
+            await self._sync.clean_up(ref)
         # Inputs may have been staged even if the job never started.
         await self._clean_up_job(self._handles.pop(ref, JobHandle(ref, "")))
 

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
-from warrener.targets.base import Target
+from warrener.targets.base import EphemeralFileTarget, Target
 from warrener.targets.host_checks import get_base_env
 from warrener.targets.provider import TARGET_PROVIDERS, CrossSiteStager, TargetProvider
 from warrener.transfers.local_access import LocalAccess
@@ -47,6 +47,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
     """Yield the executor that runs jobs on a provider's target."""
     settings, site = provider.settings, get_site(provider.settings)
     remote_site = provider.site if provider.is_remote else None
+    has_job_host = provider.is_remote and not isinstance(target, EphemeralFileTarget)
     async with open_cross_site_stager(provider) as cross_site, open_file_manager(provider, target) as file_manager:
         yield JobExecutor(
             target,
@@ -63,7 +64,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
                 file_manager=file_manager,
             ),
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
-            host=settings.target_address.host if provider.is_remote else settings.host,
+            host=settings.target_address.host if has_job_host else settings.host,
             remote_python=settings.target_python,
             inherit_env=settings.inherit_env,
         )

@@ -51,6 +51,7 @@ from warrener.targets.base import (
     DISK_FULL_PATTERN,
     ContainerMount,
     DiskFullError,
+    EphemeralFileTarget,
     Job,
     Target,
     TargetFileStore,
@@ -512,6 +513,11 @@ class JobFileStager:
         for file, job_input in files.items():
             async with acquire_in_thread(partial(open_file, *job_input.location), BufferedReader.close) as opened:
                 await remote_store.upload(directory, file, opened.fileno(), partial(progress.update, file))
+        if self.file_manager is not None and isinstance(remote_store, EphemeralFileTarget):
+            # Such a target has no cache, so these links keep the files there until the run's directory is removed.
+            uploads = {file._replace(name=file.sha256): "" for file in files}
+            with suppress(OSError):  # Another attempt may be creating the same links.
+                await self.file_manager.keep(dispatch.run, self._site.replaced_dir / dispatch.run / "uploads", uploads)
 
     def _get_local_work_dir(self, ref: AttemptRef) -> AttemptWorkDirectory:
         return AttemptWorkDirectory(self._site.work_dir, ref)

@@ -117,6 +117,7 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
         directory=directory,
         files=spec.files,
         subdirectories=_get_output_dirs(spec.outputs),
+        outputs=spec.outputs,
         env={**base, **env, **task_env},
         container=container,
         secrets={name: read_secret(spec.secrets[name], secrets) for name in sorted(secret)},

@@ -7,6 +7,9 @@ entry had on both hosts after its last transfer are recorded in `<site>/replaced
 
 The host detects purges (see `synced_run_dir.py` in the HPC plug-in), but not all of those that happen while a job runs.
 A file that was deleted there is therefore never destroyed here, but moved to `<site>/replaced/<run>/deleted/`.
+
+If jobs cannot share a directory on their target, each attempt has its own copy and its own record. Two jobs that change
+the same file at the same time then conflict, and the second one to end fails.
 """
 
 from __future__ import annotations
@@ -42,6 +45,7 @@ from warrener.fs.shared_files import (
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
+from warrener.targets.base import EphemeralFileTarget
 from warrener.workflows.job_inputs import JobInput
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.file_stager import JobFileStager, translate_os_errors
@@ -81,12 +85,14 @@ class RunDirectorySync:
     def __init__(self, stager: JobFileStager, file_manager: RemoteFileManager, remote_site: SiteLayout) -> None:
         self._stager, self._file_manager = stager, file_manager
         self._site, self._remote_site = file_manager.store.site, remote_site
-        self._runs = WeakValueDictionary[RunId, _RunState]()
+        self.is_per_attempt = isinstance(file_manager.target, EphemeralFileTarget)
+        self._runs = WeakValueDictionary[RunId | AttemptRef, _RunState]()
+        self._install_lock = asyncio.Lock()
         self._states: dict[AttemptRef, _RunState] = {}
 
     def add_job(self, ref: AttemptRef) -> None:
         """Note that a job may change the remote directory, until `remove_job`."""
-        self._states[ref] = self._runs.setdefault(ref.run, _RunState())
+        self._states[ref] = self._get_state(ref)
         self._states[ref].jobs.add(ref)
 
     def remove_job(self, ref: AttemptRef) -> None:
@@ -95,6 +101,16 @@ class RunDirectorySync:
             state.jobs.remove(ref)
             if not state.jobs:
                 state.values.clear()
+
+    async def clean_up(self, ref: AttemptRef) -> None:
+        """Forget an attempt whose result has been reported."""
+        self.remove_job(ref)
+        if self.is_per_attempt:
+            with suppress(OSError):
+                await run_in_thread(self._get_record_path(ref).unlink)
+
+    def _get_state(self, ref: AttemptRef) -> _RunState:
+        return self._runs.setdefault(ref if self.is_per_attempt else ref.run, _RunState())
 
     def get_deletions_file(self, ref: AttemptRef) -> Path:
         """Return the `deletions_file` of an attempt's job."""
@@ -111,10 +127,10 @@ class RunDirectorySync:
         Raises:
             TaskFailedError: If a file cannot be transferred.
         """
-        state, asked_s, skipped = self._runs.setdefault(dispatch.run, _RunState()), time.monotonic(), list[str]()
+        state, asked_s, skipped = self._get_state(dispatch.ref), time.monotonic(), list[str]()
         run_dir = self._stager.get_run_dir(dispatch)
         with translate_os_errors("cannot send the run's files to the target"):
-            if await run_in_thread(lambda: self._get_record_path(dispatch).exists() or any(run_dir.glob("*"))):
+            if await run_in_thread(lambda: self._get_record_path(dispatch.ref).exists() or any(run_dir.glob("*"))):
                 await self._file_manager.wait_for_connection(report_outage)
                 async with state.lock:
                     if state.pushed_s <= asked_s:
@@ -146,7 +162,7 @@ class RunDirectorySync:
                 old_here[name], old_there[name] = batch[name], versions[name]
             await run_in_thread(self._write_record, dispatch, old_here, old_there)
         if is_purged:
-            await self._send_values(dispatch, {*self._runs[dispatch.run].values}, report_wait)
+            await self._send_values(dispatch, {*self._get_state(dispatch.ref).values}, report_wait)
             there, _ = await self._list_remote(dispatch, is_complete=True)
             for name in old_there.keys() - there.keys():  # The purge may still be in progress.
                 old_here[name] = old_there[name] = ""
@@ -207,7 +223,7 @@ class RunDirectorySync:
         run_dir, source = self._stager.get_run_dir(dispatch), self._get_remote_transfer_dir(dispatch)
         directory, host = self._get_transfer_dir(dispatch), self._file_manager.store.host
         deleted_dir = self._site.replaced_dir / dispatch.run / "deleted" / f"{dispatch.n}-{dispatch.attempt}"
-        jobs, deleted = [*self._runs[dispatch.run].jobs], list[str]()
+        jobs, deleted = [*self._get_state(dispatch.ref).jobs], list[str]()
 
         def install(batch: _Versions) -> None:
             here, accepted, error = list_versions(run_dir), {}, ""
@@ -224,11 +240,14 @@ class RunDirectorySync:
                     if not version and is_file_version(here.get(name)):
                         _keep_deleted(run_dir, name, deleted_dir)
                         deleted.append(name)
-                elif _are_equal(name, directory, version, run_dir, here[name]):
+                elif _are_equal(name, directory, version, run_dir, here[name]) and not (
+                    self.is_per_attempt and _are_separate_writes(version, here[name])
+                ):
                     old_here[name] = here[name]
                 elif version:
+                    where = "in this job's copy of the run directory" if self.is_per_attempt else f"on {host}"
                     error = (
-                        f"{name} was changed both on {host} and by a task elsewhere; "
+                        f"{name} was changed both {where} and by a task elsewhere; "
                         "order the tasks that write it with `needs`, or let them write different files"
                     )
             for ref in jobs if error else ():  # Any of the jobs may have made the change that is lost.
@@ -245,7 +264,8 @@ class RunDirectorySync:
                 copied = {name: versions[name] for name in files if is_file_version(versions.get(name))}
                 await run_in_thread(lambda: self._site.work_dir.mkdir(mode=0o700, parents=True, exist_ok=True))
                 await self._stager.download_files(dispatch, [*copied], source, directory, may_keep=True)
-            await run_in_thread(install, {n: v for n, v in batch.items() if not is_file_version(v)} | copied)
+            async with self._install_lock:
+                await run_in_thread(install, {n: v for n, v in batch.items() if not is_file_version(v)} | copied)
         if deleted:
             log(f"note: deleted on {host}: {format_names(sorted(deleted))}; the local copies are in {deleted_dir}\n")
         return skipped
@@ -271,7 +291,7 @@ class RunDirectorySync:
             self._get_remote_dir(dispatch), is_complete=is_complete
         )
         shared = await run_in_thread(lambda: {n: text for n, text in versions.items() if is_shared_name(n)})
-        if shared and not await run_in_thread(self._get_record_path(dispatch).exists):
+        if shared and not await run_in_thread(self._get_record_path(dispatch.ref).exists):
             await run_in_thread(self._write_record, dispatch, {}, {})  # Or `push` might never repair a purge.
         return shared, PURGE_MARKER not in versions
 
@@ -279,23 +299,26 @@ class RunDirectorySync:
         return self._site.work_dir / dispatch.ref.file_name / _TRANSFER_DIR
 
     def _get_remote_dir(self, dispatch: Dispatch) -> Path:
+        if self.is_per_attempt:
+            return self._stager.get_work_dir(dispatch.ref).with_name("run")
         return self._remote_site.get_run_dir(dispatch.run, dispatch.project)
 
     def _get_remote_transfer_dir(self, dispatch: Dispatch) -> Path:
         return self._stager.get_work_dir(dispatch.ref).with_name(_TRANSFER_DIR)
 
-    def _get_record_path(self, dispatch: Dispatch) -> Path:
-        return self._site.replaced_dir / dispatch.run / f"{self._file_manager.store.name}.synced"
+    def _get_record_path(self, ref: AttemptRef) -> Path:
+        name = ref.file_name if self.is_per_attempt else self._file_manager.store.name
+        return self._site.replaced_dir / ref.run / f"{name}.synced"
 
     def _read_record(self, dispatch: Dispatch) -> tuple[_Versions, _Versions]:
         with suppress(FileNotFoundError, ValueError, TypeError):
-            here, there = json.loads(read_regular_file(self._get_record_path(dispatch), _MAX_RECORD_BYTES))
+            here, there = json.loads(read_regular_file(self._get_record_path(dispatch.ref), _MAX_RECORD_BYTES))
             return dict(here), dict(there)
         return {}, {}
 
     def _write_record(self, dispatch: Dispatch, here: _Versions, there: _Versions) -> None:
         record = [{name: version for name, version in side.items() if version} for side in (here, there)]
-        _write_file(self._get_record_path(dispatch), json.dumps(record).encode())
+        _write_file(self._get_record_path(dispatch.ref), json.dumps(record).encode())
 
 
 def _write_file(path: Path, data: bytes) -> None:
@@ -368,6 +391,15 @@ def _split(changes: _Versions) -> list[_Versions]:
     names = sorted(changes)
     items = [(n, "") for n in reversed(names) if not changes[n]] + [(n, changes[n]) for n in names if changes[n]]
     return [dict(items[start : start + _BATCH_FILES]) for start in range(0, len(items), _BATCH_FILES)]
+
+
+def _are_separate_writes(version: str, other_version: str) -> bool:
+    """Return whether two equal files may each have had the same text appended, so that both changes are needed.
+
+    A file from an interrupted pull has the modification time of its original.
+    """
+    size_and_time, other = version.split()[2:4], other_version.split()[2:4]
+    return is_file_version(version) and size_and_time[:1] != ["0"] and size_and_time[1:] != other[1:]
 
 
 def _are_equal(name: str, directory: Path, version: str, other_directory: Path, other_version: str) -> bool:
