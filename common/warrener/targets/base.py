@@ -101,7 +101,8 @@ class JobContainer(NamedTuple):
 
     Attributes:
         image: A reference with a digest, the ID of a local image, or the path of a SIF file on the target.
-        engine: `docker`, `docker-rootless`, `podman`, `apptainer` or `singularity`.
+        engine: `docker`, `docker-rootless`, `podman`, `apptainer` or `singularity`. It is empty for a target that
+            starts containers itself.
         env: The variables of the job's commands. They also get `Job.secrets`, and the `WARRENER_` variables of
             `Job.env`. The rest of `Job.env` is for the engine's client, and must not come from a workflow.
         mounts: What the job sees of the host, besides its directory and its result and progress files.

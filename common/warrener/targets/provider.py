@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path
-from typing import Any, ClassVar, Final, Protocol
+from typing import Any, ClassVar, Final, NamedTuple, Protocol
 
 from pydantic import BaseModel, ConfigDict
 
@@ -42,6 +42,20 @@ class TargetTypeConfig(BaseModel):
     """The base class for the `config` section of a target in the targets file. An unknown field is an error."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
+
+
+class ResolvedImage(NamedTuple):
+    """An image whose tag a target has resolved.
+
+    Attributes:
+        reference: The name that jobs get as `JobContainer.image`.
+        identity: What stands for the image's content in cache keys and provenance. It is usually `reference`.
+        warning: A message for the env task's log.
+    """
+
+    reference: str
+    identity: str
+    warning: str = ""
 
 
 class CrossSiteStager(AsyncCloseable, Protocol):
@@ -116,6 +130,12 @@ class TargetProvider(ABC, AsyncCloseable):
 
     is_remote: bool = False
     """Whether jobs cannot see the worker's files. If so, set `site`, and implement `TargetFileStore` in the target."""
+
+    default_image: str = ""
+    """For a target that runs every job in a container, the image of tasks without one. Implement `resolve_image` too.
+
+    Each `Job` then has a `container` without an engine, and tasks cannot request any other kind of environment.
+    """
 
     connection_error: str = ""
     """Why a remote target cannot be reached, and the remedy. `why`, `workers` and an alert show it while it is set."""
@@ -205,6 +225,24 @@ class TargetProvider(ABC, AsyncCloseable):
         """
         message = "this type of target cannot build environments; use software that is installed there"
         raise TaskFailedError(FailureCause.REJECTED, message)
+
+    async def resolve_image(
+        self, ref: AttemptRef, image: str, config: Mapping[str, Any], report_wait: WaitReporter
+    ) -> ResolvedImage:
+        """Return the exact image that a tag stands for. It is called once per run, and only with a `default_image`.
+
+        Args:
+            ref: The attempt of the env task.
+            image: The name from the workflow, which has no digest.
+            config: The target's `config` from the targets file.
+            report_wait: Receives what the call is waiting for.
+
+        Raises:
+            TaskFailedError: If the image cannot be used.
+            UnavailableError: If the target cannot be reached. The task then waits.
+        """
+        del ref, config, report_wait
+        raise TaskFailedError(FailureCause.REJECTED, f"this type of target needs a digest: write {image}@sha256:…")
 
     def open_cleaner(
         self, get_statuses: RunStatusLookup, wait: CoroutineRunner

@@ -502,7 +502,7 @@ def _route_to_account(
 
 
 def _apply_to_env_task(task: TaskPlan, owner: str, targets_config: TargetsConfig) -> TaskPlan:
-    """Give an env task the account and the `init` lines that the jobs of its target get."""
+    """Give an env task the account, the `init` lines and the `config` that the jobs of its target get."""
     if task.kind is not TaskKind.ENV:
         return task
     name = task.scheduling_key.task_queue.partition(".")[2]
@@ -510,9 +510,10 @@ def _apply_to_env_task(task: TaskPlan, owner: str, targets_config: TargetsConfig
     if owner in target.accounts:
         task_queue = get_target_queue(task.kind, qualify_with_account(name, target.accounts[owner]))
         task = replace(task, scheduling_key=task.scheduling_key._replace(task_queue=task_queue))
-    if not target.init:
+    setup = {key: value for key, value in (("init", [*target.init]), ("config", dict(target.config))) if value}
+    if not setup:
         return task
-    fields = {**task.spec.get("template", task.spec), "init": [*target.init]}
+    fields = {**task.spec.get("template", task.spec), **setup}
     spec = {**task.spec, "template": fields} if task.is_unresolved else fields
     return replace(task, spec=spec, spec_json=dump_json(spec))
 

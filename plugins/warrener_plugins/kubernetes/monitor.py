@@ -66,6 +66,11 @@ class JobMonitor:
         self._created_s, self._error_since_s = time.monotonic(), math.inf
         self._start_error: status.StartError | None = None
 
+    @property
+    def pod(self) -> Manifest:
+        """The last known state of the Pod, or an empty dictionary."""
+        return self._pod
+
     def notify(self, pod: Manifest | None = None) -> None:
         """Handle a change of the Job or of a Pod. The last state of a deleted Pod says why it was deleted."""
         if pod is not None and self._owns(pod):

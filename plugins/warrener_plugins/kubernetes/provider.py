@@ -9,16 +9,17 @@ from collections.abc import Mapping, Sequence
 from functools import cached_property
 from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding
 from warrener.core.errors import InvalidSettingsError
-from warrener.core.ids import WorkerName
+from warrener.core.ids import AttemptRef, WorkerName
+from warrener.fs.job_files import WaitReporter
 from warrener.fs.site_layout import SiteLayout
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import FailoverStore, Job, Target
-from warrener.targets.provider import TargetProvider
+from warrener.targets.provider import ResolvedImage, TargetProvider
 from warrener.worker.host.site_inventory import get_site_dir_id
 from warrener_plugins.kubernetes.config import KubernetesConfig, PodConfig
 from warrener_plugins.kubernetes.protocol import SCRATCH_DIR
@@ -58,6 +59,7 @@ class KubernetesTargetProvider(TargetProvider):
         self._context = "@".join(filter(None, (address.user, address.host))) or self.config.context
         orphan_after_s = None if settings.orphan_after == "never" else settings.orphan_after.total_seconds()
         self._lease_dir = FailoverLeaseDirectory(self.site.failover_dir / worker, orphan_after_s)
+        self.default_image = self.config.image or self.config.runner_image
         self.default_slots = _DEFAULT_SLOTS
         self.is_remote = self.config.volume is None
         if self.is_remote:
@@ -105,6 +107,13 @@ class KubernetesTargetProvider(TargetProvider):
         host = api.context if re.fullmatch(r"\w[\w.-]*", api.context, re.ASCII) else ""
         values = {"target": f"kubernetes://{host}/{api.namespace}", "target_config": json.dumps(config, sort_keys=True)}
         return settings.model_copy(update=values)
+
+    async def resolve_image(
+        self, ref: AttemptRef, image: str, config: Mapping[str, Any], report_wait: WaitReporter
+    ) -> ResolvedImage:
+        from warrener_plugins.kubernetes.images import resolve_image
+
+        return await resolve_image(self.api, self.config, ref, image, overrides=config, report_wait=report_wait)
 
     async def check(self) -> Sequence[DoctorFinding]:
         from warrener_plugins.kubernetes.checks import check_cluster

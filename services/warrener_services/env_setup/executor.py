@@ -8,6 +8,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from warrener.core.control_characters import shorten_reason
@@ -20,7 +21,7 @@ from warrener.environments.host import AgentCall, EnvironmentHost, build_failure
 from warrener.environments.lifecycle import EnvironmentIntegrityChecker
 from warrener.scheduling.attempt_progress import AttemptProgressSample
 from warrener.scheduling.placement.resources import get_cache_keys
-from warrener.targets.provider import TargetProvider
+from warrener.targets.provider import ResolvedImage, TargetProvider
 from warrener.targets.shell_setup import wrap_with_setup
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.host.site_inventory import register_environment
@@ -43,7 +44,7 @@ class EnvironmentTaskExecutor:
     async def execute(self, assignment: AssignedAttempt) -> Json:
         spec, started_s = assignment.parse_spec(EnvironmentTaskSpec), time.monotonic()
         built = await (self._restore if spec.pinned_digest else self._build_when_reachable)(assignment, spec)
-        if spec.to_request().manager != "modules":
+        if spec.to_request().manager != "modules" and not self._provider.default_image:
             if not self._provider.is_remote:
                 (key,) = get_cache_keys(self.kind, assignment.dispatch.body)
                 await asyncio.to_thread(register_environment, assignment.site, key, built.path)
@@ -80,6 +81,8 @@ class EnvironmentTaskExecutor:
         builder = None if request.manager == "modules" else self._get_builder(request.manager)
         while True:
             try:
+                if self._provider.default_image:
+                    return await self._resolve_image(assignment, spec)
                 async with self._open_agent() as call:
                     host = await EnvironmentHost.connect(
                         call, assignment.log, is_remote=self._provider.is_remote, run_id=assignment.dispatch.run
@@ -94,13 +97,41 @@ class EnvironmentTaskExecutor:
             except UnavailableError as error:
                 if reason != (reason := f"waiting for the target: {error}"):
                     assignment.log("stderr", f"{reason}\n")
-                assignment.progress = AttemptProgressSample(
-                    None, shorten_reason(reason), time.monotonic(), is_waiting=True
-                )
+                _report_wait(assignment, reason)
             except OSError as error:
                 advice = "Check that the directory is writable, and that its file system supports flock."
                 raise build_failure("its directory cannot be written", str(error), advice) from error
             await asyncio.sleep(_RECONNECT_DELAY_S)
+
+    async def _resolve_image(self, assignment: AssignedAttempt, spec: EnvironmentTaskSpec) -> BuiltEnvironment:
+        """Pin an image for a target that pulls images itself. Nothing is built, so the environment has no directory."""
+        from warrener_services.env_setup.builders.container import ImageReference
+
+        request, target = spec.to_request(), self._provider.settings.target_address.type
+        if request.manager != "container":
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"`{request.manager}` is not available on the target {target}, which runs every job in a container; "
+                "replace it with `container: IMAGE`, or give the task `target: local`",
+            )
+        request = self._get_builder(request.manager).pin(request, spec.pinned) if spec.pinned else request
+        name = request.requirements[0].removeprefix("docker://")
+        try:
+            reference = ImageReference.parse(name)
+        except ValueError:
+            message = f"the target {target} cannot run the Apptainer image {name}; name a Docker image instead"
+            raise TaskFailedError(FailureCause.REJECTED, message) from None
+        if reference.digest or name.startswith("sha256:"):
+            exact = str(reference) if reference.digest else name
+            image = ResolvedImage(exact, exact)
+        else:
+            report_wait = partial(_report_wait, assignment)
+            image = await self._provider.resolve_image(assignment.ref, name, spec.config, report_wait)
+            report_wait("")
+        if image.warning:
+            assignment.log("stderr", f"warning: {image.warning}\n")
+        assignment.log("stdout", f"using the image {image.identity}\n")
+        return BuiltEnvironment(Path(), [image.identity], None, {"engine": "", "image": image.reference}, reused=True)
 
     @asynccontextmanager
     async def _open_agent(self) -> AsyncIterator[AgentCall]:
@@ -121,6 +152,10 @@ class EnvironmentTaskExecutor:
             except InvalidRequestError as error:
                 raise TaskFailedError(FailureCause.REJECTED, str(error)) from error
         return self._builders[manager]
+
+
+def _report_wait(assignment: AssignedAttempt, reason: str) -> None:
+    assignment.progress = AttemptProgressSample(None, shorten_reason(reason), time.monotonic(), is_waiting=bool(reason))
 
 
 async def _apply_shell_setup(host: EnvironmentHost, spec: EnvironmentTaskSpec) -> None:

@@ -60,7 +60,7 @@ from warrener_services.job_submission.functions import (
     get_staging_spec,
     list_returned_files,
 )
-from warrener_services.job_submission.job_builder import build_job, extract_setup_error
+from warrener_services.job_submission.job_builder import apply_default_image, build_job, extract_setup_error
 from warrener_services.job_submission.logs import FullLogStore, JobLogFollower
 from warrener_services.job_submission.outcome import (
     UndeclaredFiles,
@@ -118,6 +118,7 @@ class JobExecutor:
         host: The name by which users reach the host that has the jobs' files.
         remote_python: The interpreter for function jobs on a remote target.
         inherit_env: Whether jobs that share this worker's files inherit its whole environment.
+        default_image: The image for jobs without one, if the target runs every job in a container.
     """
 
     kind = TaskKind.JOB
@@ -134,8 +135,9 @@ class JobExecutor:
         host: str = "",
         remote_python: str = "python3",
         inherit_env: bool = False,
+        default_image: str = "",
     ) -> None:
-        self._target, self._host = target, host
+        self._target, self._host, self._default_image = target, host, default_image
         self.enforces_lease = isinstance(target, LeaseEnforcingTarget)
         self._ephemeral = target if isinstance(target, EphemeralFileTarget) else None
         self._poller = JobStatusPoller(target)
@@ -207,7 +209,7 @@ class JobExecutor:
         job = await self._prepare(assignment)
         redactor = SecretRedactor(job.secrets.values()) if job.secrets else _NO_SECRETS
         assignment.redact = redactor.redact_message
-        spec = assignment.parse_spec(JobSpec)
+        spec = apply_default_image(assignment.parse_spec(JobSpec), self._default_image)
         if assignment.ref not in self._handles:
             job = await self._stage_inputs(assignment, spec, job)
         if job.container is not None:
@@ -476,7 +478,7 @@ class JobExecutor:
         dispatch = assignment.dispatch
         directory = (self._remote_site or assignment.site).get_run_dir(dispatch.run, dispatch.project)
         try:
-            spec = assignment.parse_spec(JobSpec)
+            spec = apply_default_image(assignment.parse_spec(JobSpec), self._default_image)
             building = self._build_job(dispatch, spec, directory)
             job = await (building if existing is None else _shield_from_stop(assignment, building))
             if self._sync is not None and _works_in_run_dir(dispatch, spec):

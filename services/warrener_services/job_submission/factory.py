@@ -67,4 +67,5 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
             host=settings.target_address.host if has_job_host else settings.host,
             remote_python=settings.target_python,
             inherit_env=settings.inherit_env,
+            default_image=provider.default_image,
         )

@@ -33,6 +33,15 @@ CHECKPOINTS_DIR = ".checkpoints"
 """The subdirectory of the run directory in which jobs save their state, under `<task number>/<first attempt>`."""
 
 
+def apply_default_image(spec: JobSpec, image: str) -> JobSpec:
+    """Return a job that runs in an image unless it has its own environment. An empty `image` changes nothing."""
+    if not image or spec.environment is not None:
+        return spec
+    details = {"engine": "", "image": image}
+    environment = EnvironmentTaskOutput(manager="container", path="", digest="", details=details)
+    return spec.model_copy(update={"environment": environment})
+
+
 def _wrap_command(spec: JobSpec, argv: Sequence[str]) -> Sequence[str]:
     """Return one of a job's commands with the shell setup that it needs."""
     argv = add_shell_fallback(argv)

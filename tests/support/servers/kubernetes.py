@@ -29,7 +29,7 @@ import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from secrets import token_hex
 from typing import Any
@@ -188,6 +188,12 @@ class KubernetesCluster:
         node_port = find_free_port()
         with self._relay(self._network, node_port, LOOPBACK, f"{HOST}:{port}"):
             yield f"{NODE_ADDRESS}:{node_port}"
+
+    @contextmanager
+    def forward_registry(self, port: int) -> Iterator[None]:
+        """Let the node pull from a registry at this machine's `localhost:PORT`, under the same name."""
+        with self._relay(replace(self._network, address=HOST), port, LOOPBACK, f"{HOST}:{port}"):
+            yield
 
     @contextmanager
     def forward_to_cluster(self, address: str, port: int) -> Iterator[str]:

@@ -49,7 +49,7 @@ _MISPLACED_FIELD_MESSAGES = {
     },
     "env": {
         "site": "'site' belongs in the task, next to env:",
-        **dict.fromkeys(("init", "pinned", "pinned_digest"), "is set by Warrener"),
+        **dict.fromkeys(("init", "config", "pinned", "pinned_digest"), "is set by Warrener"),
     },
 }
 """Fields that are often written in the wrong place, each with a message that says where it belongs."""

@@ -228,7 +228,7 @@ DIRECTORY_FIELDS = frozenset({"directory", "directory_inode", "needs_directory",
 """The fields of job and stage specs that say where the workflow's files are. They do not change what a task does."""
 
 LITERAL_FIELDS = {
-    TaskKind.ENV: {"target", "init", "pinned", "pinned_digest"},
+    TaskKind.ENV: {"target", "init", "config", "pinned", "pinned_digest"},
     TaskKind.STAGE: {*DIRECTORY_FIELDS},
     TaskKind.JOB: {
         "files",
@@ -614,6 +614,8 @@ class EnvironmentTaskSpec(SoftwareSpec, TaskKindSpec):
     """The target at which it is built."""
     init: SkipJsonSchema[tuple[str, ...]] = ()
     """The target's shell lines from the targets file."""
+    config: SkipJsonSchema[dict[str, Any]] = Field(default={})
+    """The settings for the target's plug-in from the targets file."""
     pinned: SkipJsonSchema[tuple[str, ...]] = ()
     """The packages of the task's previous result, if its run is resumed."""
     pinned_digest: SkipJsonSchema[str] = ""
