@@ -64,6 +64,12 @@ class KubernetesConfig(PodConfig):
     """The Kubernetes volume source that the worker and the Pods share. Without one, files go through S3."""
     volume_path: Path | None = None
     """Where the worker sees the root of the volume. The default is the path of a `hostPath`, or the site directory."""
+    storage_endpoint: str = Field(default="", pattern=r"^(https?://[^@\s]+)?$")
+    """The URL at which Pods reach the S3 server. The default is the worker's."""
+    storage_secret: str = ""
+    """The name of a Secret with the Pods' S3 keys. The default is to use their workload identity."""
+    share_credentials: bool = False
+    """Whether Pods without a `storage_secret` get the worker's S3 keys, in the Secret of their attempt."""
     start_error_timeout: PositiveDuration = timedelta(minutes=5)
     """How long an error that may be temporary, such as an unreachable registry, may keep a Pod from starting."""
 

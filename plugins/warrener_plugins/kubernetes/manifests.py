@@ -14,6 +14,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
 from warrener.targets.base import Job
 from warrener_plugins.kubernetes.config import KubernetesConfig
+from warrener_plugins.kubernetes.pod_staging import CREDENTIALS_PREFIX
 from warrener_plugins.kubernetes.protocol import build_pod_spec, get_memory_overhead_bytes
 
 Manifest = dict[str, Any]
@@ -113,6 +114,9 @@ def _configure_pod(pod: Manifest, job: Job, config: KubernetesConfig) -> None:
         if user:  # Programs that need root, such as package managers, also need its default capabilities.
             container["securityContext"]["capabilities"] = {"drop": ["ALL"]}
     pod["containers"][0]["envFrom"] = [{"secretRef": {"name": name}} for name in config.env_from_secrets]
+    if config.storage_secret:
+        keys = {"secretRef": {"name": config.storage_secret}, "prefix": CREDENTIALS_PREFIX}
+        pod["containers"][0]["envFrom"].append(keys)
     optional = {
         "serviceAccountName": config.service_account,
         "imagePullSecrets": [{"name": name} for name in config.image_pull_secrets],

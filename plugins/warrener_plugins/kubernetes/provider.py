@@ -26,6 +26,7 @@ from warrener_plugins.kubernetes.protocol import SCRATCH_DIR
 
 if TYPE_CHECKING:
     from warrener_plugins.kubernetes.api import KubernetesApi
+    from warrener_plugins.kubernetes.file_store import StagingTarget
     from warrener_plugins.kubernetes.target import KubernetesTarget
 
 _DEFAULT_SLOTS: Final = 100
@@ -64,6 +65,7 @@ class KubernetesTargetProvider(TargetProvider):
         self.is_remote = self.config.volume is None
         if self.is_remote:
             self.site = SiteLayout(settings.site, Path(SCRATCH_DIR, "site"))
+            self.storage_url = settings.storage
 
     @cached_property
     def api(self) -> KubernetesApi:
@@ -77,16 +79,29 @@ class KubernetesTargetProvider(TargetProvider):
         """The object that manages this worker's Jobs."""
         from warrener_plugins.kubernetes.target import KubernetesTarget
 
-        # Two installations may have workers with the same name, but not the same site directory.
-        if not (site_id := get_site_dir_id(self.settings.site_dir)):
-            raise InvalidSettingsError(f"cannot read or create the ID of {self.settings.site_dir}; make it writable")
-        owner = hashlib.sha256(f"{site_id} {self.worker}".encode()).hexdigest()[:12]
-        target = KubernetesTarget(self.api, self.config, owner, self.settings.site_dir, self._lease_dir)
+        target = KubernetesTarget(self.api, self.config, self._owner, self.settings.site_dir, self._lease_dir)
         target.on_listing_error = lambda text: setattr(self, "connection_error", text)
         return target
 
+    @cached_property
+    def _staging_target(self) -> StagingTarget:
+        from warrener_plugins.kubernetes.file_store import StagingTarget
+
+        target = StagingTarget(
+            self.target, self.config, storage=self.settings.storage, owner=self._owner, work_dir=self.site.work_dir
+        )
+        target.on_outage = lambda text: setattr(self, "connection_error", text)
+        return target
+
+    @cached_property
+    def _owner(self) -> str:
+        # Two installations may have workers with the same name, but not the same site directory.
+        if not (site_id := get_site_dir_id(self.settings.site_dir)):
+            raise InvalidSettingsError(f"cannot read or create the ID of {self.settings.site_dir}; make it writable")
+        return hashlib.sha256(f"{site_id} {self.worker}".encode()).hexdigest()[:12]
+
     async def create_target(self) -> Target:
-        return self.target
+        return self._staging_target if self.is_remote else self.target
 
     def get_failover_store(self, target: Target) -> FailoverStore:
         del target
@@ -95,6 +110,8 @@ class KubernetesTargetProvider(TargetProvider):
     async def close(self) -> None:
         if "target" in vars(self):
             await self.target.close()
+        if "_staging_target" in vars(self):
+            await self._staging_target.close()
         if "api" in vars(self):
             await self.api.close()
 
@@ -118,7 +135,8 @@ class KubernetesTargetProvider(TargetProvider):
     async def check(self) -> Sequence[DoctorFinding]:
         from warrener_plugins.kubernetes.checks import check_cluster
 
-        return await check_cluster(self.api, self.target, self.config, self.settings.site_dir)
+        findings = await check_cluster(self.api, self.target, self.config, self.settings.site_dir)
+        return [*findings, await self._staging_target.check()] if self.is_remote else findings
 
     async def check_jobs(self, job: Job, options: Mapping[str, Sequence[str]]) -> Sequence[DoctorFinding]:
         from warrener_plugins.kubernetes.checks import check_options

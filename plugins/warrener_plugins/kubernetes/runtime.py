@@ -32,7 +32,13 @@ _BASE_MODULES: Final = (
     pod_runner.__name__, "runpy", "encodings.ascii", "encodings.latin_1", "encodings.unicode_escape",
     "encodings.utf_16_be",
 )  # fmt: skip
-_STAGING_MODULES: Final = (pod_runner.STAGING_MODULE, "concurrent.futures.thread", "encodings.idna", "_strptime")
+_STAGING_MODULES: Final = (
+    pod_runner.STAGING_MODULE,
+    "obstore.store",
+    "concurrent.futures.thread",
+    "encodings.idna",
+    "_strptime",
+)
 _LIST_MODULES: Final = """\
 import json, sys
 sys.path[:] = json.loads(sys.argv[1])

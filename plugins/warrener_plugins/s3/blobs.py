@@ -45,7 +45,7 @@ class BlobStore:
         if not urls:
             return
         await map_concurrently(lambda url: self._client.put(url, b""), urls.values())
-        async for sweep in self._client.list_objects(f"{self._url}/sweeps/"):
+        for sweep in await self._client.list_own_objects(f"{self._url}/sweeps"):
             with suppress(S3NotFoundError):
                 if urls.keys().isdisjoint((await self._client.get(sweep.url))[0].decode().split()):
                     continue

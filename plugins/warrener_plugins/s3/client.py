@@ -71,6 +71,10 @@ class S3NotFoundError(S3Error):
     """The bucket exists, but the object does not."""
 
 
+class S3ChecksumError(S3Error):
+    """The content that was transferred does not have the expected digest."""
+
+
 class S3ConflictError(S3Error):
     """The condition of a request does not hold: the object exists already, or has been replaced."""
 
@@ -119,6 +123,7 @@ class S3Access:
 
     Attributes:
         ca_certificates: Additional certificate authorities, in PEM format.
+        uses_workload_identity: Whether obstore gets keys from the platform: for a web identity, container or instance.
     """
 
     endpoint: str
@@ -127,6 +132,7 @@ class S3Access:
     secret_access_key: str = field(default="", repr=False)
     token: str | None = field(default=None, repr=False)
     ca_certificates: str = field(default="", repr=False)
+    uses_workload_identity: bool = False
 
 
 class _BucketConnection:
@@ -144,9 +150,9 @@ class _BucketConnection:
             "aws_endpoint_url_s3": access.endpoint,
             "region": access.region,
             "virtual_hosted_style_request": False,
-            "skip_signature": not access.access_key_id,
-            "credential_provider": self._get_credential,
         }
+        if not access.uses_workload_identity:
+            options |= {"skip_signature": not access.access_key_id, "credential_provider": self._get_credential}
         http: Any = {"allow_http": True, "connect_timeout": "10s", "timeout": "15m"}
         if access.ca_certificates:
             http["root_certificate"] = access.ca_certificates
@@ -292,6 +298,17 @@ class S3Client(AsyncCloseable):
             if not page["IsTruncated"]:
                 return
             query["ContinuationToken"] = page["NextContinuationToken"]
+
+    async def list_own_objects(self, directory: str) -> list[S3Object]:
+        """List a small directory in which Warrener has chosen all the keys. This does not need botocore."""
+        found = await self._call("list", directory, lambda c, key: c.reader.list(key).collect_async())
+        root = f"s3://{split_url(directory)[0]}"
+        return [
+            S3Object(
+                f"{root}/{meta['path']}", meta["size"], int(meta["last_modified"].timestamp()), meta["e_tag"] or ""
+            )
+            for meta in found
+        ]
 
     async def read(self, source: S3Object, start: int = 0) -> AsyncGenerator[bytes]:
         """Yield an object's content from an offset. Raises `S3ConflictError` if the object has been replaced."""
@@ -543,7 +560,7 @@ async def _read_file(descriptor: int) -> AsyncIterator[bytes]:
 
 def _verify_digest(verb: str, url: str, actual: str, expected: str | None) -> None:
     if expected not in (None, actual):
-        raise S3Error(
+        raise S3ChecksumError(
             f"cannot {verb} {url}: its sha256 is {actual}, but {expected} was expected; "
             "the source is corrupt or has changed"
         )

@@ -335,8 +335,10 @@ def _is_data_file(name: str) -> bool:
 def get_store(provider: TargetProvider) -> RemoteStore:
     """Return the records of the files that are kept on a prepared provider's remote target."""
     settings, address = provider.settings, provider.settings.target_address
-    identity = repr((address.host, address.port, address.user or settings.account, str(provider.site.root)))
-    label = re.sub(r"[^\w.-]", "_", address.host or address.type)[:80]
+    location = (address.host, address.port, address.user or settings.account, str(provider.site.root))
+    identity = provider.storage_url or repr(location)
+    bucket = provider.storage_url.replace("://", "-").partition("/")[0]
+    label = re.sub(r"[^\w.-]", "_", bucket or address.host or address.type)[:80]
     return RemoteStore(get_site(settings), f"{label}-{hashlib.sha256(identity.encode()).hexdigest()[:12]}")
 
 

@@ -91,6 +91,11 @@ def clean_site(
     remote = provider if provider is not None and provider.is_remote else None
     where = settings.target if remote else str(settings.site_dir)
     with _open_cleaner(settings, remote, dry_run=dry_run) as cleaner:
+        if cleaner is None:
+            verb = "Would delete" if dry_run else "Deleted"
+            text = f"{verb} any files in {settings.storage} whose runs `warrener admin clean` has removed."
+            _print_json_result([], CleanupResult()) if as_json else typer.echo(text)
+            return
         try:
             free_bytes = cleaner.get_free_bytes()
             found = cleaner.scan(retention)
@@ -121,8 +126,11 @@ def clean_site(
 
 
 @contextmanager
-def _open_cleaner(settings: Settings, remote: TargetProvider | None, *, dry_run: bool) -> Iterator[Cleaner]:
-    """Yield the object that deletes old run directories: on the `remote` target if given, or else on this host."""
+def _open_cleaner(settings: Settings, remote: TargetProvider | None, *, dry_run: bool) -> Iterator[Cleaner | None]:
+    """Yield the object that deletes old run directories: on the `remote` target if given, or else on this host.
+
+    It is `None` for a target that has no directories, but only the files of remote links.
+    """
     import asyncio
 
     from warrener.fs.site_layout import SiteLayout
@@ -142,7 +150,7 @@ def _open_cleaner(settings: Settings, remote: TargetProvider | None, *, dry_run:
             stack.push_async_callback(remote.close)
             try:
                 cleaner = wait(stack.enter_async_context(remote.open_cleaner(get_statuses, wait)))
-                if cleaner is None:
+                if cleaner is None and not remote.storage_url:
                     raise InvalidRequestError(f"{settings.target} keeps no files, so there is nothing to clean")
                 if not dry_run:
                     wait(_release_unused_files(remote))

@@ -1,0 +1,180 @@
+"""Files move between a laptop and real Pods through MinIO, with the real CLI."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.support.kubernetes import build_config
+from tests.support.servers.containers import build_layer
+from tests.support.servers.kubernetes import Namespace
+from tests.support.servers.s3 import SECRET_KEY, Bucket
+from tests.support.terminal import Terminal
+from warrener.fs.remote_links import read_remote_link
+
+pytestmark = pytest.mark.timeout(900)
+
+
+@dataclass
+class Project:
+    """A workflow's directory with the profile `cloud`."""
+
+    terminal: Terminal
+    storage: str
+    config: dict[str, object]
+
+    def __truediv__(self, name: str) -> Path:
+        return self.terminal.directory / name
+
+    def warrener(self, *args: str, code: int = 0) -> str:
+        config = ", ".join(f"{name} = {json.dumps(value)}" for name, value in self.config.items())
+        (self / "warrener.toml").write_text(
+            f'[profiles.cloud]\ntarget = "kubernetes"\nstorage = "{self.storage}"\ntarget_config = {{{config}}}\n'
+        )
+        with self.terminal.start(*args) as process:
+            try:
+                output, _ = process.communicate(timeout=400)
+            finally:
+                process.kill()
+        print(output)  # noqa: T201
+        assert process.returncode == code
+        assert SECRET_KEY not in output
+        return " ".join(output.split())
+
+    def run(self, *, code: int = 0, **fields: object) -> str:
+        (self / "flow.yaml").write_text(json.dumps({"workflow": "flow", **fields}))
+        return self.warrener("run", "flow.yaml", "--profile", "cloud", code=code)
+
+    def find(self, pattern: str) -> list[Path]:
+        return sorted((self / "state").rglob(pattern))
+
+
+@pytest.fixture
+def project(tmp_path: Path, kubernetes_namespace: Namespace, runner_image: str, bucket: Bucket) -> Iterator[Project]:
+    (tmp_path / "project").mkdir()
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    terminal = Terminal.create(tmp_path / "project", PATH=path, **bucket.server.env)
+    with kubernetes_namespace.cluster.forward_to_host(bucket.server.port) as address:
+        config = json.loads(build_config(kubernetes_namespace.kubeconfig, runner_image, None))
+        config |= {"storage_endpoint": f"http://{address}", "share_credentials": True}
+        yield Project(terminal, f"{bucket.url}/w", config)
+
+
+@pytest.mark.samtools
+def test_variant_calling_gives_the_local_results(project: Project, kubernetes_namespace: Namespace) -> None:
+    shutil.copytree(Path(__file__).parents[2] / "examples/variant-calling", project / ".", dirs_exist_ok=True)
+    subprocess.run(["bash", "prepare.sh"], cwd=project / ".", env=project.terminal.environment, check=True)
+    layer = build_layer(["bash", "bwa", "samtools", "bcftools"])
+    project.config["image"] = kubernetes_namespace.cluster.import_image("localhost/variant-calling:1", [layer])
+    calls = []
+    for options in (["--profile", "cloud"], ["--force"]):
+        project.warrener("run", "variants.yaml", *options)
+        lines = (project / "results/calls/all.vcf").read_text().splitlines()
+        calls.append([line for line in lines if "Date=" not in line])
+        assert (project / "results/plots/quality.svg").stat().st_size
+        shutil.rmtree(project / "results")
+    assert calls[0] == calls[1]
+    assert not calls[0][-1].startswith("#")
+
+
+def test_large_files_stay_in_the_bucket_until_their_runs_are_removed(
+    project: Project, kubernetes_namespace: Namespace, bucket: Bucket
+) -> None:
+    keys = (f"--from-literal={name}={value}" for name, value in bucket.server.env.items())
+    kubernetes_namespace.kubectl("create", "secret", "generic", "keys", *keys)
+    project.config |= {"storage_secret": "keys", "share_credentials": False}
+    (project / "source").write_bytes(data := os.urandom(5_000_000))
+    (outside := (project / "../outside").resolve()).write_bytes(b"outside")
+    tasks = {
+        "a": {"shell": "cat source source >large; env >env", "inputs": ["source"], "outputs": ["large", "env"]},
+        "b": {"shell": "cat {{ inputs }} >final", "inputs": ["large", str(outside)], "outputs": ["final"]},
+    }
+    project.run(tasks=tasks, publish=["final", "env"])
+    assert (project / "results/final").read_bytes() == data * 2 + b"outside"
+    assert SECRET_KEY not in (project / "results/env").read_text()
+
+    outside.write_bytes(b"changed")
+    assert "1 cached" in project.run(tasks=tasks, publish=["final"])
+    assert (project / "results/final").read_bytes() == data * 2 + b"changed"
+    assert [bool(read_remote_link(path)) for path in project.find("runs/*/larg?")] == [True, True]
+    assert f"w/blobs/{hashlib.sha256(data).hexdigest()}" in bucket.list_keys()
+
+    project.warrener("admin", "clean", "--older-than", "0s", "--yes")
+    project.terminal.environment["WARRENER_PROFILE"] = "cloud"
+    project.warrener("admin", "targets", "clean", "kubernetes", "--yes")
+    assert {*bucket.list_keys()} <= {"w/clock"}
+
+
+def test_jobs_without_declared_files_share_the_run_directory(project: Project) -> None:
+    (project / "tool.sh").write_text("echo tool")
+    tasks = {
+        "a": {"shell": "echo local >log; touch old; mkdir empty", "target": "local"},
+        "b": {"shell": "sh tool.sh >>log; rm old; seq 100000 >empty/numbers; ln -s log link", "needs": ["a"]},
+        "c": {"shell": "test ! -e old; tail -1 empty/numbers >>link", "needs": ["b"]},
+    }
+    project.run(tasks=tasks, publish=["log"])
+    assert (project / "results/log").read_text() == "local\ntool\n100000\n"
+
+
+def test_changes_that_would_be_lost_fail_their_jobs(project: Project) -> None:
+    (outside := (project / "../outside").resolve()).write_text("outside")
+    tasks = {
+        "partial": {"shell": "echo half >out; ls missing 2>errors.log", "outputs": ["out"]},
+        "copy": {"shell": "echo more >>{{ inputs }}", "inputs": [str(outside)]},
+        "first": {"shell": "echo same >>shared"},
+        "second": {"shell": "echo same >>shared"},
+    }
+    output = project.run(tasks=tasks, code=1)
+    assert "missing: No such file" in output
+    assert [path.read_text() for path in project.find("failed/*/*/out")] == ["half\n"]
+    assert "it has only a copy" in output
+    assert "shared was changed both" in output or project.find("runs/*/shared")[0].read_text() == "same\n" * 2
+
+
+FUNCTIONS = """
+from pathlib import Path
+from warrener import task, workflow
+
+@task
+def produce(source: str):
+    Path("returned.txt").write_text(Path(source).read_text())
+    return list(range(200_000)), Path("returned.txt")
+
+@task
+def consume(pair, forget: bool):
+    if forget:
+        Path("forgotten.txt").write_text("lost")
+    return f"{pair[1].read_text()} {sum(pair[0])}"
+
+@workflow
+def flow(forget: bool = False):
+    return consume(produce("source.txt"), forget)
+"""
+
+
+def test_functions_pass_large_values_and_files(project: Project) -> None:
+    (project / "flow.py").write_text(FUNCTIONS)
+    (project / "source.txt").write_text("total")
+    command = ("run", "flow.py", "--profile", "cloud")
+    assert f"total {sum(range(200_000))}" in project.warrener(*command)
+    assert any(map(read_remote_link, project.find(".values/*/*")))
+    assert "the function wrote forgotten.txt" in project.warrener(*command, "-p", "forget=true", code=1)
+
+
+def test_unusable_storage_is_explained(project: Project) -> None:
+    tasks = {"declared": {"shell": "touch a", "outputs": ["a"]}, "undeclared": {"shell": "touch b"}}
+    project.storage = "s3://no-such-bucket"
+    assert "has no such bucket" in project.run(tasks=tasks, code=2)
+    project.storage = ""
+    output = project.run(tasks=tasks, code=1)
+    assert "the job needs files or Python code, but the Kubernetes target has no way to transfer files" in output
+    assert "the job wrote b, but" in output
