@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.mail_server import CertificateAuthority
+from tests.support.servers.s3 import Bucket, SeaweedServer
 from tests.support.servers.sshd import SshServer
 from tests.support.ssh import get_noisy_sshd, get_shared_sshd
 from tests.support.transfers import fetch_file
@@ -15,7 +16,15 @@ from tests.support.web_server import FakeResponse, WebServer
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.fs.site_layout import SiteLayout
 from warrener.transfers.base import TRANSFERS, DirectoryCapableTransfer, Transfer, WritableTransfer
-from warrener_plugins.testing.transfers import DATA, DIGEST, RUN, TransferTestLocation, TransferTestSuite
+from warrener_plugins.testing.transfers import (
+    DATA,
+    DIGEST,
+    RUN,
+    TransferTestLocation,
+    TransferTestSuite,
+    make_source,
+    read_file,
+)
 from warrener_services.data_staging.transfers.file import RunDirectoryTransfer
 
 
@@ -170,6 +179,44 @@ class TestScp(BuiltInTransferSuite):
         return make_ssh_server(get_noisy_sshd("old", with_sftp=False), tmp_path / "data", "scp")
 
 
+def make_bucket_server(bucket: Bucket) -> TransferTestLocation:
+    return TransferTestLocation(
+        lambda path: f"{bucket.url}/data/{path}",
+        lambda name, data: bucket.write(f"data/{name}", data),
+        {"stage_roots": f"{bucket.url}/data"},
+        forbidden_url=f"{bucket.url}/data-other/data",
+    )
+
+
+class TestMinio(BuiltInTransferSuite):
+    @pytest.fixture
+    def server(self, bucket: Bucket) -> TransferTestLocation:
+        return make_bucket_server(bucket)
+
+
+@pytest.fixture(scope="class")
+def seaweedfs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SeaweedServer]:
+    server = SeaweedServer(tmp_path_factory.mktemp("seaweedfs"))
+    try:
+        server.start()
+        yield server
+    finally:
+        server.stop()
+
+
+@pytest.mark.s3
+class TestSeaweedFS(TransferTestSuite):
+    @pytest.fixture
+    def server(self, seaweedfs: SeaweedServer, monkeypatch: pytest.MonkeyPatch) -> TransferTestLocation:
+        for name, value in seaweedfs.env.items():
+            monkeypatch.setenv(name, value)
+        return make_bucket_server(seaweedfs.create_bucket())
+
+    async def test_multipart_upload(self, writer: WritableTransfer, server: TransferTestLocation) -> None:
+        await writer.store(make_source(DATA * 60), server.get_url("large"))
+        assert await read_file(writer, server.get_url("large")) == DATA * 60
+
+
 class TestRunDirectory(TransferTestSuite):
     @pytest.fixture
     def server(self, run_dir: Path) -> TransferTestLocation:
@@ -187,6 +234,15 @@ class TestRunDirectory(TransferTestSuite):
 
 def test_built_in_transfers_have_documented_capabilities() -> None:
     classes = {scheme: TRANSFERS.load(scheme) for scheme in TRANSFERS.list_names()}
-    assert list(classes) == ["file", "http", "https", "scp", "sftp"]
-    assert [scheme for scheme in classes if issubclass(classes[scheme], WritableTransfer)] == ["file", "scp", "sftp"]
-    assert [scheme for scheme in classes if issubclass(classes[scheme], DirectoryCapableTransfer)] == ["file", "sftp"]
+    assert list(classes) == ["file", "http", "https", "s3", "scp", "sftp"]
+    assert [scheme for scheme in classes if issubclass(classes[scheme], WritableTransfer)] == [
+        "file",
+        "s3",
+        "scp",
+        "sftp",
+    ]
+    assert [scheme for scheme in classes if issubclass(classes[scheme], DirectoryCapableTransfer)] == [
+        "file",
+        "s3",
+        "sftp",
+    ]

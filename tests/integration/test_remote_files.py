@@ -26,10 +26,10 @@ from warrener.fs.job_files import compute_fingerprint
 from warrener.fs.remote_files import download_remote_files, iter_remote_links
 from warrener.fs.site_layout import SiteLayout
 from warrener.maintenance.site_cleanup import list_run_entries
+from warrener.transfers.registry import TransferRegistry
 from warrener.worker.targets import create_provider
 from warrener_plugins.hpc.remote.run_dir_server import RunDirectoryRpcHandler
 from warrener_services.data_staging.executor import StageExecutor
-from warrener_services.data_staging.transfers.registry import TransferRegistry
 from warrener_services.job_submission.executor import LOG_POLL_INTERVAL_S, MAX_REMOTE_POLL_INTERVAL_S
 from warrener_services.job_submission.factory import open_executor
 

@@ -23,10 +23,10 @@ from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError, UnavailableError
 from warrener.ssh.connections import LoginRequiredError, SshConnectionPool
+from warrener.transfers.registry import TransferRegistry
 from warrener.worker.targets import create_provider
 from warrener_services.cli.doctor.targets import check_target
 from warrener_services.cli.host_keys import verify_and_pin_host_key
-from warrener_services.data_staging.transfers.registry import TransferRegistry
 
 pytestmark = [pytest.mark.ssh, pytest.mark.root]
 

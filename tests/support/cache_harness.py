@@ -52,7 +52,9 @@ class CacheHarness(EventsHarness):
         access = LocalAccess(trusts_workflows=True)
         self._stager = JobFileStager(None, self.site, access=access)  # type: ignore[arg-type]
         self._handler = ResultCacheFileHandler(self.site, self._stager, self.inherited_env)
-        self._prober = CacheProber(self.site, access, self._stager.code_fetcher, self.inherited_env)
+        self._prober = CacheProber(
+            self.site, access, self._stager.code_fetcher, self.inherited_env, self._stager.url_inputs
+        )
 
     @property
     def gateway(self) -> GatewayContext:

@@ -8,8 +8,8 @@ from pathlib import Path
 from warrener.config.settings import SiteSettings
 from warrener.fs.site_layout import SiteLayout
 from warrener.transfers.base import Transfer, TransferredFile, WritableTransfer
+from warrener.transfers.registry import TransferRegistry
 from warrener_services.data_staging.transfers.file import RunDirectoryTransfer
-from warrener_services.data_staging.transfers.registry import TransferRegistry
 
 
 def open_transfers(site: SiteLayout, **settings: object) -> TransferRegistry:

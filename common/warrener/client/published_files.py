@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pathlib import Path
+import posixpath
 from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.core.errors import NotFoundError
@@ -17,17 +17,17 @@ class PublishedFiles(NamedTuple):
     """The results of a run.
 
     Attributes:
-        directory: The absolute path of the directory that they were delivered to.
-        paths: The absolute paths of the files, sorted. Files that were already up to date are included.
+        directory: The absolute path or the URL of the directory that they were delivered to.
+        paths: The absolute paths or URLs of the files, sorted. Files that were already up to date are included.
         omitted: The number of further files. Only about the first thousand are listed.
         leftovers: The first few files in the directory that `publish` matches, but that the run did not produce.
         leftover_count: The number of all such files.
     """
 
-    directory: Path
-    paths: list[Path]
+    directory: str
+    paths: list[str]
     omitted: int
-    leftovers: list[Path]
+    leftovers: list[str]
     leftover_count: int
 
 
@@ -44,9 +44,9 @@ def list_published_files(client: Client, run: str) -> PublishedFiles | None:
         return None
     if task.state != TaskState.SUCCEEDED or not isinstance(task.output, dict) or "directory" not in task.output:
         return None
-    directory = Path(task.output["directory"])
-    paths = [directory / file["path"] for file in task.output["files"]]
-    leftovers = [directory / name for name in task.output.get("leftovers", ())]
+    directory = task.output["directory"]
+    paths = [posixpath.join(directory, file["path"]) for file in task.output["files"]]
+    leftovers = [posixpath.join(directory, name) for name in task.output.get("leftovers", ())]
     return PublishedFiles(
         directory, paths, task.output.get("omitted", 0), leftovers, task.output.get("leftover_count", 0)
     )

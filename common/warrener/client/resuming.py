@@ -40,10 +40,11 @@ from warrener.client.sync_client import Client, Run
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.core.errors import ConflictError, WarrenerError
 from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
+from warrener.core.shell_and_paths import is_url
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.fs.safe_io import close_on_fork
 from warrener.messages.base import MAX_PARALLEL
-from warrener.workflows.sources import list_source_files
+from warrener.workflows.sources import has_url_inputs, list_source_files
 
 _UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STATES]
 _SourceFiles = dict[str, tuple[int, int, int] | None]
@@ -297,6 +298,8 @@ class RunStarter:
         """Return why continuing a run could give other results than a new run, or an empty string if it cannot."""
         if not run.key.startswith(key_prefix):
             return f"{_describe_change(sources, run)} since it started"
+        if run.is_finished and has_url_inputs(self._workflow.definition, self._workflow.params):
+            return "its inputs in a bucket may have changed"
         # Forgetting the flag must not cancel jobs that may have been in a cluster's queue for days.
         is_new_target = self._options.get("target") not in (None, run.target or LOCAL_TARGET)
         if is_new_target and (self._is_target_chosen or run.state in (RunState.CANCELLING, RunState.CANCELLED)):
@@ -305,7 +308,7 @@ class RunStarter:
         if (published := list_published_files(self._client, run.id)) is not None:
             if later := [other for other in self._list_runs(f"dir:{self._place}") if other.id != run.id]:
                 return f"run {later[0].id} may have replaced the results that it had published"
-            if run.is_finished and not all(map(os.path.exists, published.paths)):
+            if run.is_finished and not is_url(published.directory) and not all(map(os.path.exists, published.paths)):
                 return "some of the results that it had published are gone"
         return ""
 

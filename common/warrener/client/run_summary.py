@@ -83,7 +83,7 @@ class RunSummary:
         run: The run with all of its tasks. Of a map's items, only the failed ones are included.
         counts: The number of tasks and map items that `ran`, were `cached`, `failed`, were `cancelled` or `skipped`,
             or were `not started`. The tasks of child runs are included, and those that Warrener added are not.
-        published: The absolute paths of the files that the run published.
+        published: The absolute paths or URLs of the files that the run published.
         failure: The first failure, if the run failed because of a task.
         warnings: The warnings of tasks that succeeded, each after the name of its task. Of a map, the first thousand
             items that succeeded are considered.
@@ -137,10 +137,10 @@ def summarize_run(client: Client, run: str) -> RunSummary:
     return RunSummary(
         detail,
         {label: counts[label] for label in _COUNT_ORDER},
-        [*map(str, paths)],
+        paths,
         failure,
         warnings=[clean_output_line(f"{task.name}: {task.message}") for task in noted],
-        leftovers=[*map(str, published.leftovers)] if published else (),
+        leftovers=published.leftovers if published else (),
         leftover_count=published.leftover_count if published else 0,
     )
 

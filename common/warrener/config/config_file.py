@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
 from warrener.core.errors import InvalidSettingsError
+from warrener.core.shell_and_paths import split_stage_roots
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
@@ -339,7 +340,8 @@ def _format_value(key: str, value: object, base: Path) -> str:
     if key == "target_init":
         return "\n".join(texts)
     if key == "stage_roots":
-        return ":".join(resolve(root, "ro:") for text in texts for root in re.findall(r"(?:ro:)?[^:\s][^:]*", text))
+        roots = (root for text in texts for root in split_stage_roots(text))
+        return ":".join(root if "://" in root else resolve(root, "ro:") for root in roots)
     text = ",".join(texts)
     if key in PATH_SETTINGS or key.endswith(_FILE_KEY_SUFFIX):
         return resolve(text)

@@ -28,6 +28,7 @@ from warrener.config.target_address import LOCAL_TYPE, TargetAddress, parse_targ
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import is_valid_name
 from warrener.core.redaction import SECRET_NAME_PATTERN, SECRET_PREFIX, is_secret_reference
+from warrener.core.shell_and_paths import split_stage_roots
 from warrener.core.sizes import parse_size
 from warrener.core.task_queues import LOCAL_TARGET, is_target_name, qualify_with_account
 from warrener.core.validation_messages import format_error_detail
@@ -259,9 +260,15 @@ class WorkerSettings(CommonSettings):
 
 
 def _parse_stage_roots(value: object) -> object:
-    if not isinstance(value, str):
-        return value
-    return tuple(part.strip() for part in re.findall(r"(?:ro:)?[^:\s][^:]*", value))
+    """Convert the directories to paths. The locations in buckets remain strings."""
+    if isinstance(value, str):
+        value = split_stage_roots(value)
+    return tuple(_parse_stage_root(str(root)) for root in value) if isinstance(value, (list, tuple)) else value
+
+
+def _parse_stage_root(root: str) -> Path | str:
+    url = root.removeprefix("ro:")
+    return root.removesuffix(url) + _validate_bucket_url(url) if url.startswith("s3://") else Path(root)
 
 
 def _validate_ssh_key_reference(text: str) -> str:
@@ -292,11 +299,12 @@ class SiteSettings(CommonSettings):
 
     Workflows cannot refer to anything below it. The server and the credentials come from the usual AWS configuration.
     """
-    stage_roots: Annotated[tuple[Path, ...], BeforeValidator(_parse_stage_roots)] = ()
+    stage_roots: Annotated[tuple[Path | str, ...], BeforeValidator(_parse_stage_roots)] = ()
     """A colon-separated list of directories that workflows may use for job inputs, `publish`, `file:` URLs and sensors.
 
     Write `ro:/data` for read-only access. The default is none, except that `warrener up` allows the directory in which
-    it was started and that of each workflow.
+    it was started and that of each workflow. An entry can also be `s3://BUCKET` or `s3://BUCKET/PREFIX`. Without such an
+    entry, a single user's server allows all buckets, and any other server allows none.
     """
     trust_workflow_directories: bool = False
     """Whether a workflow may use its own directory, and any input, even outside `WARRENER_STAGE_ROOTS`.
@@ -367,9 +375,13 @@ class SiteSettings(CommonSettings):
     """The size of a site's cache for downloaded files that have a `sha256`, such as `50GB`.
 
     Another run that needs the same file gets a local copy instead of transferring it again. By default, no files are
-    cached, except that the caches on SSH job hosts and for cross-site jobs hold 10 GB. This setting is read only when a
-    worker starts, because it depends on the disk of one site.
+    cached, except that the caches on SSH job hosts, for cross-site jobs and for the `s3://` inputs of jobs hold
+    10 GB. This setting is read only when a worker starts, because it depends on the disk of one site.
     """
+
+    @property
+    def local_stage_roots(self) -> tuple[Path, ...]:
+        return tuple(root for root in self.stage_roots if isinstance(root, Path))
 
     @property
     def site_dir(self) -> Path:

@@ -5,6 +5,7 @@ Use `normalize_path` wherever paths are compared.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 
 CACHED_ENV_VAR = "WARRENER_CACHED"
@@ -73,6 +74,16 @@ def keep_exported_functions(argv: Sequence[str]) -> Sequence[str]:
     ]
 
 
+def is_url(path: str) -> bool:
+    """Return whether an input, a glob or a destination is a URL such as `s3://bucket/key`, and not a path."""
+    return "://" in path and path.partition("://")[0].replace("+", "").replace("-", "").isalnum()
+
+
+def get_input_path(name: str) -> str:
+    """Return the path at which a job finds one of its inputs. For `s3://bucket/key`, that is `s3/bucket/key`."""
+    return name.replace("://", "/", 1) if is_url(name) else name
+
+
 def normalize_path(path: str) -> str:
     """Return a POSIX path without `.` components, repeated slashes or a trailing slash.
 
@@ -80,11 +91,18 @@ def normalize_path(path: str) -> str:
         path: A relative or absolute path. `..` components are kept, because resolving them needs the file system.
 
     Returns:
-        The normalized path; empty for the current directory.
+        The normalized path; empty for the current directory. A URL loses only its trailing slash.
     """
+    if is_url(path) and is_url(url := path.rstrip("/")):
+        return url
     return "/" * path.startswith("/") + "/".join(part for part in path.split("/") if part not in ("", "."))
 
 
 def is_external_path(path: str) -> bool:
-    """Return whether a normalized path is absolute or starts with `..`, and so lies outside its base directory."""
-    return path.partition("/")[0] in ("", "..")
+    """Return whether a normalized path lies outside its base directory: it is absolute, a URL, or starts with `..`."""
+    return path.partition("/")[0] in ("", "..") or is_url(path)
+
+
+def split_stage_roots(text: str) -> list[str]:
+    """Split a colon-separated list of directories and `s3://` URLs, each of which may have the prefix `ro:`."""
+    return [root.strip() for root in re.findall(r"(?:ro:)?(?:s3://|[^:\s])[^:]*", text)]

@@ -148,8 +148,8 @@ class WorkflowOptions(TypedDict, total=False):
     """The name of the parameter that receives the date, or the `datetime`, for which a run is scheduled."""
     on_dataset: str | Sequence[str] | None
     """The data sets whose announcements start the deployed workflow. A segment such as `{day}` sets that parameter."""
-    publish: str | Sequence[str] | None
-    """The output files and directories that are delivered to `results/`."""
+    publish: str | Sequence[str] | Mapping[str, str | Sequence[str]] | None
+    """The output files and directories that are delivered to `results/`, or `{"to": …, "files": …}`."""
     concurrency: int | None
     """The maximum number of active runs of the workflow. Further runs wait."""
     max_parallel: int | None

@@ -7,6 +7,7 @@ Subclass the class that matches what the scheme can do:
 * `Transfer` reads single files.
 * `WritableTransfer` also writes single files.
 * `DirectoryCapableTransfer` also reads and writes whole directories.
+* `ObjectStoreTransfer` is for buckets. Its URLs also work in `inputs`, in the globs of `for_each` and in `publish`.
 
 All methods report failures by raising `TaskFailedError`, with a message that names the location and the reason. The
 cause is `REJECTED` if the location is invalid or not allowed, and `STAGE` otherwise. Any user who can submit a workflow
@@ -22,6 +23,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import TYPE_CHECKING, ClassVar, Final, Self
 
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -67,6 +69,7 @@ class TransferSourceFile:
         seekable: Whether reading can start at any offset.
         remote_location: The SSH host and the path of the file, for direct copies between hosts.
         descriptor: The open file, if it is on this host. It is cloned instead of read where that is possible.
+        version: In an object store, a text that changes whenever the content does, such as an ETag.
     """
 
     name: str
@@ -79,6 +82,7 @@ class TransferSourceFile:
     seekable: bool = True
     remote_location: tuple[SshHost, str] | None = None
     descriptor: int | None = None
+    version: str = ""
 
     @property
     def remote_mode(self) -> int:
@@ -101,6 +105,7 @@ class DirectoryManifestEntry:
     size_bytes: int
     mtime_s: int
     sha256: str | None = None
+    version: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -267,8 +272,54 @@ class DirectoryCapableTransfer(WritableTransfer):
         """
 
 
+class ObjectStoreTransfer(DirectoryCapableTransfer):
+    """A transfer plug-in for buckets, whose URLs have the form `SCHEME://BUCKET/KEY` and are not percent-encoded.
+
+    Objects cannot be renamed, so there is no staging directory: each file of a directory is stored atomically under its
+    final name. Open and listed files must have a size, a modification time and a version.
+    """
+
+    @abstractmethod
+    async def match(self, pattern: str) -> Sequence[str]:
+        """Return the URLs of the files and directories that match a URL with `*`, without trailing slashes."""
+
+    @abstractmethod
+    async def list_files(self, pattern: str) -> Sequence[DirectoryManifestEntry]:
+        """Return the files at and below a URL, which may contain `*`. Their paths are their URLs. There may be none."""
+
+    async def get_free_bytes(self, directory: str) -> int | None:  # noqa: ARG002 - a bucket has no size
+        return None
+
+    async def store_staged(self, source: TransferSourceFile, location: str) -> TransferredFile:
+        return await self.store(source, location)
+
+    async def commit_directory(self, staging_dir: str, directory: str, files: Sequence[TransferredFile]) -> None:
+        """Do nothing, because the files have their final names already."""
+
+
 TRANSFERS: Final = PluginGroup[Transfer]("warrener.transfers", "transfer", Transfer)
 """The installed transfers, by URL scheme."""
+
+
+def is_object_url(url: str) -> bool:
+    """Return whether an installed `ObjectStoreTransfer` handles a URL."""
+    return _is_object_scheme(url.partition(":")[0])
+
+
+@lru_cache(maxsize=100)
+def _is_object_scheme(scheme: str) -> bool:
+    try:
+        return issubclass(TRANSFERS.load(scheme), ObjectStoreTransfer)
+    except PluginError:
+        return False
+
+
+def validate_object_url(url: str) -> None:
+    """Raise `ValueError` unless a URL can be used outside of stage tasks and sensors."""
+    if not is_object_url(url):
+        scheme = url.partition(":")[0][:40]
+        raise ValueError(f"expected a path or an s3:// URL; use a stage task for {scheme}: URLs")
+    load_transfer_class(url).validate_url(url)
 
 
 def load_transfer_class(url: str) -> type[Transfer]:

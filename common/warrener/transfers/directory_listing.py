@@ -26,7 +26,7 @@ from urllib.parse import quote, unquote
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.validation_messages import has_scheme
-from warrener.transfers.base import DirectoryManifestEntry
+from warrener.transfers.base import DirectoryManifestEntry, is_object_url
 
 MAX_ENTRIES: Final = 100_000
 """The maximum number of files and directories that are examined."""
@@ -79,7 +79,7 @@ def get_base_dir(location: str) -> str:
 
 def join_location(directory: str, path: str) -> str:
     """Return the location of a file inside a directory."""
-    return directory + (quote(path) if has_scheme(directory) else path)
+    return directory + (quote(path) if has_scheme(directory) and not is_object_url(directory) else path)
 
 
 async def list_matching_files(list_dir: DirectoryLister, location: str) -> tuple[DirectoryManifestEntry, ...]:
@@ -117,7 +117,7 @@ async def list_matching_files(list_dir: DirectoryLister, location: str) -> tuple
 def _parse_glob(location: str) -> tuple[_GlobSegment, ...]:
     """Return the pattern for each path component below the base directory, split at the `*` characters."""
     *directories, last = location[len(get_base_dir(location)) :].split("/")
-    read = unquote if has_scheme(location) else str
+    read = unquote if has_scheme(location) and not is_object_url(location) else str
     return tuple(tuple(read(part) for part in name.split("*")) for name in (*filter(None, directories), last))
 
 

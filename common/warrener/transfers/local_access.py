@@ -47,7 +47,7 @@ class LocalAccess:
     def from_settings(cls, settings: SiteSettings) -> Self:
         """Return the access that a worker's settings grant."""
         own_dirs = (settings.state, settings.site_dir, settings.keys_dir, settings.secrets_dir, settings.ssh_dir)
-        readable = tuple(Path(str(root).removeprefix(READ_ONLY_PREFIX) or "/") for root in settings.stage_roots)
+        readable = tuple(Path(str(root).removeprefix(READ_ONLY_PREFIX) or "/") for root in settings.local_stage_roots)
         writable = tuple(root for root in readable if root in settings.stage_roots)
         return cls(readable, writable, tuple(path.resolve() for path in own_dirs), settings.trust_workflow_directories)
 

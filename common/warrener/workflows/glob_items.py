@@ -9,6 +9,7 @@ from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, normalize_path
 from warrener.fs.job_files import WaitReporter, expand_glob
 from warrener.fs.site_layout import SiteLayout
+from warrener.transfers.base import ObjectStoreTransfer
 from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.job_inputs import match_source_paths, suggest_path
 from warrener.workflows.planning.map_items import GlobListingSpec
@@ -73,6 +74,11 @@ async def list_remote_glob_items(
         "match", report_wait, wait_for_host=wait_for_host, pattern=pattern, directory=spec.directory
     )
     return _build_items(spec, paths, f"on {store.host}")
+
+
+async def list_url_glob_items(spec: GlobListingSpec, transfer: ObjectStoreTransfer) -> dict[str, Json]:
+    """Return the items of a glob in an object store. Raises `TaskFailedError` like `list_glob_items`."""
+    return _build_items(spec, [*await transfer.match(normalize_path(to_star_pattern(spec.pattern)))], "in its bucket")
 
 
 def _build_items(spec: GlobListingSpec, paths: list[str], where: str) -> dict[str, Json]:

@@ -3,7 +3,7 @@
 A job's inputs are its declared `inputs`, and the files of the workflow's directory that its command names. For a
 cached job, they also include other files that it names by their absolute path. A relative path is looked up in the run
 directory, which includes the code package, and in the workflow's directory. If both have the same path, the run
-directory wins. An absolute path, or one that starts with `../`, is used in place.
+directory wins. An absolute path, or one that starts with `../`, is used in place. URLs are left to the job worker.
 
 The workflow's directory belongs to the user, so its symlinks are followed, as far as `LocalAccess` allows. Symlinks in
 the run directory are never followed.
@@ -19,12 +19,13 @@ import stat
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
+from itertools import filterfalse
 from pathlib import Path, PurePosixPath
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, cast
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.shell_and_paths import CACHED_ENV_VAR, is_external_path, normalize_path
+from warrener.core.shell_and_paths import CACHED_ENV_VAR, is_external_path, is_url, normalize_path
 from warrener.fs.job_files import (
     MAX_JOB_FILES,
     JobFile,
@@ -67,13 +68,13 @@ class JobInput(NamedTuple):
         path: Where it is on this host.
         origin: `run` for the run directory and the code package, `workflow` for the workflow's directory, and
             `external` for an absolute or `../` path, which the job uses in place. It is `deleted` for a temporary
-            output of which only a placeholder is left.
+            output of which only a placeholder is left, and `url` for a downloaded object.
         is_written: Whether it is a source file that the command appears to write to, and so must not be a symlink.
     """
 
     file: JobFile
     path: Path
-    origin: Literal["run", "workflow", "external", "deleted"]
+    origin: Literal["run", "workflow", "external", "deleted", "url"]
     is_written: bool = False
 
     @property
@@ -116,7 +117,7 @@ def resolve_inputs(
     """
     resolver = _InputResolver(spec, run_dir, access, code_files)
     resolver.placeholder_dir, resolver.absolute = placeholder_dir, absolute
-    for name in spec.inputs:
+    for name in filterfalse(is_url, spec.inputs):
         if absolute is not None and name.startswith("/"):
             absolute.declared.append(name)
         elif not resolver.add_declared(name) and not missing_ok:

@@ -19,7 +19,7 @@ from pydantic import ValidationError
 
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.shell_and_paths import is_external_path, normalize_path
+from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, has_scheme
 from warrener.fs.code_package import CodePackage, list_package_files
@@ -80,6 +80,11 @@ def list_source_files(definition: WorkflowDefinition, params: Mapping[str, Json]
             for path in (directory / name for name in match_source_paths(directory, pattern)):
                 found.update(filter(Path.is_file, path.rglob("*") if path.is_dir() else [path]))
     return sorted(found)
+
+
+def has_url_inputs(definition: WorkflowDefinition, params: Mapping[str, Json]) -> bool:
+    """Return whether a run is known to have a job with a URL among its inputs, or a map over a URL."""
+    return any(run.has_url_inputs() for run in _iter_runs(definition, params))
 
 
 def find_missing_inputs(
@@ -175,7 +180,9 @@ def _describe_directory_use(task: TaskPlan) -> str:
         return ""
     if "publish" in task.spec:
         to = task.spec["publish"].get("to", "results")
-        return "" if to.startswith(("/", TEMPLATE_OPEN)) else f"{to} is relative to the workflow's directory"
+        return (
+            "" if to.startswith(("/", TEMPLATE_OPEN)) or is_url(to) else f"{to} is relative to the workflow's directory"
+        )
     locations = (item.get(side) for item in task.spec["items"] if isinstance(item, dict) for side in ("from", "to"))
     for url in (str(location) for location in locations):
         if url.startswith("file:") and not url.startswith(("file:/", f"file:{TEMPLATE_OPEN}")):
@@ -318,7 +325,7 @@ class _KnownRun:
             writers.setdefault(pattern, set()).add(n)
         checked, matched, missing = set[str](), set[JsonPath](), list[tuple[JsonPath, str]]()
         for n, location, name in self._iter_inputs():
-            if n in self.preceded or n in self.optional or len(missing) > MAX_PROBLEMS:
+            if is_url(name) or n in self.preceded or n in self.optional or len(missing) > MAX_PROBLEMS:
                 continue
             is_local = directory or name.startswith("/")
             if name in checked or (is_local and match_source_paths(Path(directory or "/"), name)):
@@ -334,6 +341,12 @@ class _KnownRun:
             # An entry that names an existing file for another item is not misspelled.
             message = _describe_missing(name, directory, suggest=location not in matched)
             yield ValidationProblem((*self._prefix, *location), message)
+
+    def has_url_inputs(self) -> bool:
+        """Return whether an input or a glob is a URL, even if the rest of it is not known yet."""
+        texts = (text for task in self.templates if task.kind is TaskKind.JOB for text in task.spec.get("inputs", ()))
+        patterns = (to_stars(pattern) for text in texts for pattern in self._parser.render(text, {}))
+        return any(map(is_url, patterns)) or any(is_url(name) for _, _, name in self._iter_inputs())
 
     def _find_unusable_names(self) -> Iterator[ValidationProblem]:
         """Yield a problem for each glob of a map that matches a file whose name cannot be an item."""

@@ -40,6 +40,7 @@ PART_BYTES: Final = 8 * 1024 * 1024
 """The size of a range request, and the minimum size of the parts of an upload."""
 MAX_PARTS: Final = 10_000
 RETRY_DELAYS_S: Final = (0.5, 2.0, 5.0)
+RESUME_DELAYS_S: Final = (1.0, 2.0, 5.0, 10.0, 30.0, 60.0)
 _CONCURRENT_PARTS: Final = 4
 _ABORT_TIMEOUT_S: Final = 5.0
 _MAX_KEY_BYTES: Final = 1024
@@ -138,7 +139,7 @@ class S3Access:
 class _BucketConnection:
     """The clients for one bucket, with the AWS configuration at the time of creation. All methods block."""
 
-    def __init__(self, bucket: str, access: S3Access | None) -> None:
+    def __init__(self, bucket: str, access: S3Access | None, resume_delays_s: Sequence[float]) -> None:
         from obstore.store import S3Store
 
         self._api: Any = None
@@ -161,7 +162,9 @@ class _BucketConnection:
         )
         self.writer = S3Store(bucket, client_options=http, retry_config={"max_retries": 0}, **options)
         # Only obstore can repeat a single part of an upload.
-        retries: Any = {"max_retries": 10, "retry_timeout": timedelta(minutes=20)}
+        shortest, longest = (timedelta(seconds=choose(resume_delays_s)) for choose in (min, max))
+        backoff = {"init_backoff": shortest, "max_backoff": longest, "base": 4}
+        retries: Any = {"max_retries": len(resume_delays_s), "backoff": backoff, "retry_timeout": timedelta(minutes=20)}
         self.part_writer = S3Store(bucket, client_options=http, retry_config=retries, **options)
 
     def _load_configuration(self, bucket: str) -> S3Access:
@@ -233,15 +236,22 @@ class S3Client(AsyncCloseable):
     Args:
         access: Replaces the AWS configuration. botocore is then needed only for listing.
         retry_delays_s: The delays before repeating a request that failed for a transient reason.
+        resume_delays_s: The same for a part of a transfer that has begun. There must be some, and none may be zero.
 
     Raises:
         InvalidSettingsError: If the extra `s3` is not installed.
     """
 
-    def __init__(self, access: S3Access | None = None, *, retry_delays_s: Sequence[float] = RETRY_DELAYS_S) -> None:
+    def __init__(
+        self,
+        access: S3Access | None = None,
+        *,
+        retry_delays_s: Sequence[float] = RETRY_DELAYS_S,
+        resume_delays_s: Sequence[float] = RESUME_DELAYS_S,
+    ) -> None:
         if not (find_spec("obstore") and (access or find_spec("botocore"))):
             raise InvalidSettingsError("S3 needs additional packages; run `pip install 'warrener[s3]'`")
-        self._access, self._retry_delays_s = access, retry_delays_s
+        self._access, self._retry_delays_s, self._resume_delays_s = access, retry_delays_s, resume_delays_s
         self._connections: dict[str, _BucketConnection] = {}
         self._lock = asyncio.Lock()
 
@@ -319,7 +329,7 @@ class S3Client(AsyncCloseable):
                 result = await connection.reader.get_async(key, options={"range": span, "if_match": source.etag})
                 return b"".join([chunk async for chunk in result.stream(PART_BYTES)])
 
-            return await self._call("read", source.url, request)
+            return await self._call("read", source.url, request, delays_s=self._resume_delays_s)
 
         pending: deque[asyncio.Task[bytes]] = deque()
         try:
@@ -419,6 +429,7 @@ class S3Client(AsyncCloseable):
         obstore aborts an upload whose input fails, but abandons one that is cancelled. It therefore runs in its own
         task, and a cancellation reaches it as a failure of the input.
         """
+        await self.get_access(url)  # Connect first, with the usual retries.
         reading: asyncio.Future[bytes | None] | None = None
         source_error: Exception | None = None
         is_started = is_cancelled = False
@@ -457,7 +468,7 @@ class S3Client(AsyncCloseable):
                         await asyncio.to_thread(connection.call_api, "abort_multipart_upload", **names)
                 raise
 
-        upload = asyncio.create_task(self._call("write", url, request, can_repeat=lambda: not is_started))
+        upload = asyncio.create_task(self._call("write", url, request, delays_s=(), can_repeat=lambda: not is_started))
         try:
             await asyncio.wait([upload])
         finally:
@@ -511,11 +522,15 @@ class S3Client(AsyncCloseable):
         url: str,
         request: Callable[[_BucketConnection, str], Awaitable[T]],
         *,
+        delays_s: Sequence[float] | None = None,
         can_repeat: Callable[[], bool] = lambda: True,
     ) -> T:
         """Make a request. Repeat it after transient failures, and once with reloaded credentials after a refusal."""
         bucket, key = _split_url_for(verb, url)
-        delays_s, may_reload = deque(self._retry_delays_s), bucket in self._connections
+        pending_s, may_reload = (
+            deque(self._retry_delays_s if delays_s is None else delays_s),
+            bucket in self._connections,
+        )
         while True:
             connection = None
             try:
@@ -531,15 +546,17 @@ class S3Client(AsyncCloseable):
                 self._connections.pop(bucket).close()
             if isinstance(failure, S3AccessError) and may_reload and can_repeat():
                 may_reload = False
-            elif isinstance(failure, S3UnavailableError) and delays_s and can_repeat():
-                await asyncio.sleep(delays_s.popleft())
+            elif isinstance(failure, S3UnavailableError) and pending_s and can_repeat():
+                await asyncio.sleep(pending_s.popleft())
             else:
                 raise failure
 
     async def _connect(self, bucket: str) -> _BucketConnection:
         async with self._lock:
             if bucket not in self._connections:
-                self._connections[bucket] = await asyncio.to_thread(_BucketConnection, bucket, self._access)
+                self._connections[bucket] = await asyncio.to_thread(
+                    _BucketConnection, bucket, self._access, self._resume_delays_s
+                )
             return self._connections[bucket]
 
 

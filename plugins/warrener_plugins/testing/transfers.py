@@ -21,10 +21,16 @@ from warrener.config.settings import SiteSettings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId
 from warrener.fs.site_layout import SiteLayout
-from warrener.transfers.base import DirectoryCapableTransfer, Transfer, TransferSourceFile, WritableTransfer
+from warrener.transfers.base import (
+    DirectoryCapableTransfer,
+    ObjectStoreTransfer,
+    Transfer,
+    TransferSourceFile,
+    WritableTransfer,
+)
+from warrener.transfers.registry import TransferRegistry
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.transfers.file import RunDirectoryTransfer
-from warrener_services.data_staging.transfers.registry import TransferRegistry
 
 DATA = Random(0).randbytes(300_000)  # noqa: S311 - test data
 DIGEST = hashlib.sha256(DATA).hexdigest()
@@ -244,6 +250,8 @@ class TransferTestSuite:
     async def test_commit_renames_or_merges_staged_files(
         self, directories: DirectoryCapableTransfer, server: TransferTestLocation
     ) -> None:
+        if isinstance(directories, ObjectStoreTransfer):
+            pytest.skip("an object store has no staging directories")
         staging_dir, directory = server.get_url(".staging/"), server.get_url("set/")
         assert not await directories.has_directory(directory)
         for name in ("first", "second"):
@@ -266,6 +274,22 @@ class TransferTestSuite:
         for copy in ((run_files, "out/", directories, url), (directories, url, run_files, "back/")):
             await transfer_directory(*copy, owner="test", expect=lambda _: None, observer=lambda source: source)
         assert {name: (run_dir / "back" / name).read_bytes() for name in files} == files
+
+    async def test_objects_are_matched_and_their_versions_follow_their_content(
+        self, transfer: Transfer, server: TransferTestLocation
+    ) -> None:
+        if not isinstance(transfer, ObjectStoreTransfer):
+            pytest.skip("the transfer is not for an object store")
+        urls = [server.add(name, b"old") for name in ("set/a", "set/b/c", "set/.hidden", "set2/d")]
+        assert list(await transfer.match(server.get_url("set/*"))) == [urls[0], server.get_url("set/b")]
+        assert not await transfer.list_files(server.get_url("se"))
+        before = await transfer.list_files(server.get_url("set/*"))
+        assert [file.path for file in before] == urls[:2]
+        server.put_file("set/a", b"new")
+        changed, unchanged = await transfer.list_files(server.get_url("set/*"))
+        assert (changed.version != before[0].version, unchanged) == (True, before[1])
+        async with transfer.open(urls[0]) as source:
+            assert (source.version, source.mtime_s) == (changed.version, changed.mtime_s)
 
     async def test_free_space_is_reported_for_directory_that_does_not_exist_yet(
         self, directories: DirectoryCapableTransfer, server: TransferTestLocation

@@ -35,13 +35,14 @@ from warrener.runtime.readiness import READY_CALLBACK
 from warrener.runtime.service import get_loop_factory
 from warrener.targets.local import LocalTarget, stop_all_jobs
 from warrener.transfers.local_access import LocalAccess
+from warrener.transfers.registry import TransferRegistry
 from warrener.worker.startup import get_site, get_worker_name, run_worker
 from warrener_plugins.workflow_testing.definitions import STUB_APP
 from warrener_plugins.workflow_testing.stubs import StubbingJobExecutor, StubbingStageExecutor, StubCallExecutor, Stubs
-from warrener_services.data_staging.transfers.registry import TransferRegistry
 from warrener_services.env_setup import __main__ as env_setup
 from warrener_services.gateway import __main__ as gateway
 from warrener_services.job_submission.file_stager import JobFileStager
+from warrener_services.job_submission.url_inputs import UrlInputFetcher
 from warrener_services.scheduler import __main__ as scheduler
 
 _IS_ENGINE = ContextVar("is_engine", default=False)
@@ -179,9 +180,10 @@ async def _start(group: asyncio.TaskGroup, services: Sequence[_Service]) -> list
 
 async def _run_job_worker(settings: Settings, stubs: Stubs) -> None:
     site, access = get_site(settings), LocalAccess.from_settings(settings)
+    urls = UrlInputFetcher(site, settings)
     with (
         closing(LocalTarget(site.attempts_dir)) as target,
-        closing(JobFileStager(target, site, gateway=settings.gateway_url, access=access)) as stager,
+        closing(JobFileStager(target, site, gateway=settings.gateway_url, access=access, url_inputs=urls)) as stager,
     ):
         name = get_worker_name(settings, TaskKind.JOB)
         executor = StubbingJobExecutor(
@@ -191,6 +193,7 @@ async def _run_job_worker(settings: Settings, stubs: Stubs) -> None:
             await run_worker(settings, None, executor)
         finally:
             await stop_all_jobs(site.attempts_dir)
+            await urls.close()
 
 
 async def _run_stage_worker(settings: Settings, stubs: Stubs) -> None:

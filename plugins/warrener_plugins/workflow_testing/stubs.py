@@ -32,6 +32,7 @@ from warrener.sdk.job import decode_argument
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Encoder
 from warrener.sdk.storage import ValueStore
 from warrener.sdk.values import to_parameter
+from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.job_inputs import resolve_inputs
 from warrener.workflows.spec.job_forms import to_long_form
@@ -39,7 +40,6 @@ from warrener.workflows.spec.task_kinds import JobSpec, StageTaskSpec
 from warrener_plugins.workflow_testing.definitions import iter_workflows
 from warrener_plugins.workflow_testing.models import Command, Files
 from warrener_services.data_staging.executor import StageExecutor
-from warrener_services.data_staging.transfers.registry import TransferRegistry
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.functions import CODE_DIR, get_staging_spec
 

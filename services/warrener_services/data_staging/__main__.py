@@ -12,9 +12,9 @@ import sys
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.runtime.service import run_service
+from warrener.transfers.registry import TransferRegistry
 from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
 from warrener_services.data_staging.executor import StageExecutor
-from warrener_services.data_staging.transfers.registry import TransferRegistry
 
 
 async def run(

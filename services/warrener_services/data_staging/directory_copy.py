@@ -2,7 +2,7 @@
 
 Files are first written to a hidden staging directory. A new directory is then renamed into place as a whole. If the
 directory already exists, its files are replaced one by one after all of them have arrived, and its other content is
-kept.
+kept. An object store cannot rename, so its files appear one by one as they arrive.
 
 The name of the staging directory is derived from the manifest. A retry of an interrupted transfer therefore finds it
 and transfers only the missing files. If the source has changed in the meantime, the transfer starts over.
@@ -25,6 +25,7 @@ from warrener.transfers.base import (
     DirectoryCapableTransfer,
     DirectoryManifest,
     DirectoryManifestEntry,
+    ObjectStoreTransfer,
     TransferInterruptedError,
     TransferObserver,
     TransferredFile,
@@ -68,6 +69,8 @@ async def transfer_directory(
         TaskFailedError: If the transfer fails.
     """
     copy = _DirectoryCopy(reader, await _load_manifest(reader, source), writer, to, owner, observer)
+    if isinstance(writer, ObjectStoreTransfer):
+        return await copy.run_without_staging(expect)
     await writer.has_directory(to)  # Fail immediately if the host is unreachable from the start.
     for delay_s in RETRY_DELAYS_S:
         try:
@@ -125,10 +128,18 @@ class _DirectoryCopy:
         files = unchanged | staged
         return [files[file.path] for file in self.manifest.files]
 
+    async def run_without_staging(self, expect: Callable[[int], None]) -> Sequence[TransferredFile]:
+        """Copy the files that differ from those at the destination directly to their final names."""
+        files = await self._find_unchanged_files()
+        changed = [file for file in self.manifest.files if file.path not in files]
+        expect(sum(file.size_bytes for file in changed))
+        files |= await self._stage_files(changed, self.to)
+        return [files[file.path] for file in self.manifest.files]
+
     def _get_staging_name(self) -> str:
         digest = hashlib.sha256(f"{self.owner} {self.to}\n{self.manifest.directory}\n".encode())
         for file in self.manifest.files:
-            digest.update(f"{file.path}\n{file.size_bytes} {file.mtime_s} {file.sha256}\n".encode())
+            digest.update(f"{file.path}\n{file.size_bytes} {file.mtime_s} {file.sha256}{file.version}\n".encode())
         return f".{digest.hexdigest()[:16]}.part/"
 
     async def _find_unchanged_files(self) -> dict[str, TransferredFile]:

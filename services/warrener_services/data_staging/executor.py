@@ -22,7 +22,7 @@ from urllib.parse import unquote
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import normalize_path
+from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.core.sizes import format_size
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.validation_messages import format_name, has_scheme
@@ -46,18 +46,18 @@ from warrener.transfers.confined_paths import open_source
 from warrener.transfers.directory_listing import PLACEHOLDER_NAME, get_base_dir, join_location
 from warrener.transfers.http import RestrictedHttpClient
 from warrener.transfers.local_access import LocalAccess
+from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.temporary_outputs import run_temporary_request
-from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items
+from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
 from warrener.workflows.planning.map_items import ReadItemFileSpec, get_glob_page, read_item_page
 from warrener.workflows.planning.stored_items import read_stored_page
-from warrener.workflows.spec.task_kinds import StageItemSpec, StageTaskSpec
+from warrener.workflows.spec.task_kinds import PublishSpec, StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.input_cache import InputCache
-from warrener_services.data_staging.publishing import Publisher
+from warrener_services.data_staging.publishing import ObjectStorePublisher, Publisher
 from warrener_services.data_staging.transfers.file import FileUrlTransfer, RunDirectoryTransfer
 from warrener_services.data_staging.transfers.job_host import JobHostTransfer, find_job_host_transfer
-from warrener_services.data_staging.transfers.registry import TransferRegistry
 
 _PROGRESS_INTERVAL_S: Final = 1.0
 _MAX_LOGGED_LEFTOVERS: Final = 1_000
@@ -167,7 +167,11 @@ class StageExecutor:
             access = LocalAccess.from_settings(self._settings)
             listing, deleted = assignment.parse_spec(ReadItemFileSpec), get_placeholder_dir(site.work_dir, dispatch.run)
             assert listing.glob is not None
-            if found := await list_remote_glob_items(listing.glob, site, partial(_report_wait, assignment)):
+            if found := await (
+                list_url_glob_items(listing.glob, self._transfers.get_object_store(listing.glob.pattern))
+                if is_url(listing.glob.pattern)
+                else list_remote_glob_items(listing.glob, site, partial(_report_wait, assignment))
+            ):
                 return get_glob_page(found, listing.cursor).model_dump()
             return await asyncio.to_thread(_list_items_page, listing, directory, access, deleted)
         if TEMPORARY_FIELD in dispatch.body:
@@ -178,7 +182,11 @@ class StageExecutor:
         spec = assignment.parse_spec(StageTaskSpec)
         if spec.publish is not None:
             await download_remote_files(site, directory, spec.publish.files, partial(_report_wait, assignment))
-            return await self._publish(spec, directory, assignment)
+            return await (
+                self._publish_objects(spec.publish, run, assignment)
+                if is_url(spec.publish.to)
+                else self._publish(spec, directory, assignment)
+            )
         items = spec.items
         copies = [self._plan_copy(item, run, spec) for item in items]
         destinations = await asyncio.to_thread(lambda: [copy.normalize_destination() for copy in copies])
@@ -206,18 +214,17 @@ class StageExecutor:
             raise TaskFailedError(FailureCause.STAGE, f"cannot publish to {publisher.destination}: {error}") from error
         finally:
             await run_in_thread(publisher.discard)
-        for entry in publisher.unmatched:
-            assignment.log("stderr", f"this run has produced no file for {entry}\n")
-        changed = sum(file.is_changed for file in publisher.files)
-        unchanged = len(publisher.files) - changed
-        assignment.log("stdout", f"published to {publisher.destination}: {changed:,} new, {unchanged:,} unchanged\n")
-        files = [{"path": file.name, "size_bytes": file.size_bytes} for file in publisher.files]
-        output = _build_output(files, publisher.destination)
-        if leftovers := await run_in_thread(publisher.list_leftovers):
-            names = [os.fsencode(name).decode("utf-8", "replace") for name in leftovers[:_MAX_LOGGED_LEFTOVERS]]
-            assignment.log("stdout", "".join(f"not from this run: {name}\n" for name in names))
-            output |= {"leftovers": [name[:200] for name in names[:5]], "leftover_count": len(leftovers)}
-        return output
+        return _report_published(publisher, await run_in_thread(publisher.list_leftovers), assignment)
+
+    async def _publish_objects(self, spec: PublishSpec, run: RunDirectoryTransfer, assignment: AssignedAttempt) -> Json:
+        publisher = await run_in_thread(ObjectStorePublisher, spec, run, self._transfers.get_object_store(spec.to))
+        progress = StagingProgressTracker(assignment, 1)
+        try:
+            await publisher.upload(progress.observe)
+        except OSError as error:
+            raise TaskFailedError(FailureCause.STAGE, f"cannot publish to {publisher.destination}: {error}") from error
+        progress.finish()
+        return _report_published(publisher, await publisher.list_leftovers(), assignment)
 
     def _plan_copy(self, item: StageItemSpec, run: RunDirectoryTransfer, spec: StageTaskSpec) -> _StageItemTransfer:
         reader, writer = (
@@ -291,6 +298,24 @@ class StageExecutor:
                 is_proven = found is not None and expected.sha256 in (None, found)
                 expected = replace(expected, sha256=found) if is_proven else replace(expected, remote_location=None)
             return await writer.store(progress.observe_single_file(expected), item.to)
+
+
+def _report_published(
+    publisher: Publisher | ObjectStorePublisher, leftovers: Sequence[str], assignment: AssignedAttempt
+) -> Json:
+    """Log what has been published, and return the task's output."""
+    for entry in publisher.unmatched:
+        assignment.log("stderr", f"this run has produced no file for {entry}\n")
+    changed = sum(file.is_changed for file in publisher.files)
+    unchanged = len(publisher.files) - changed
+    assignment.log("stdout", f"published to {publisher.destination}: {changed:,} new, {unchanged:,} unchanged\n")
+    files = [{"path": file.name, "size_bytes": file.size_bytes} for file in publisher.files]
+    output = _build_output(files, publisher.destination)
+    if leftovers:
+        names = [os.fsencode(name).decode("utf-8", "replace") for name in leftovers[:_MAX_LOGGED_LEFTOVERS]]
+        assignment.log("stdout", "".join(f"not from this run: {name}\n" for name in names))
+        output |= {"leftovers": [name[:200] for name in names[:5]], "leftover_count": len(leftovers)}
+    return output
 
 
 def _report_wait(assignment: AssignedAttempt, reason: str) -> None:
@@ -415,7 +440,7 @@ def _describe_file(item: StageItemSpec, file: TransferredFile) -> Json:
     return {"path" if item.is_incoming else "url": location, "size_bytes": file.size_bytes, "sha256": file.sha256}
 
 
-def _build_output(transferred: Sequence[Json], directory: Path) -> Json:
+def _build_output(transferred: Sequence[Json], directory: Path | str) -> Json:
     """Return the task's output. If the list of files is too long, it is truncated and the rest is only counted."""
     files: list[Json] = []
     remaining_bytes = MAX_OUTPUT_BYTES - 8192

@@ -25,6 +25,7 @@ from pydantic import ValidationError
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import is_url
 from warrener.core.task_queues import get_job_queue
 from warrener.fs.job_files import JobFile, filter_by_names, open_parent, set_mode
 from warrener.fs.remote_files import RemoteStore, find_store, has_stores
@@ -45,7 +46,7 @@ from warrener.sdk.encoding import VALUES_DIR, iter_references
 from warrener.sdk.storage import ValueStore
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.temporary_outputs import TemporaryOutputs
-from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items
+from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
 from warrener.workflows.planning.map_items import GlobListingSpec
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.spec.task_kinds import JobSpec
@@ -59,6 +60,7 @@ from warrener_services.job_submission.cached_files import (
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher
 from warrener_services.job_submission.file_stager import JobFileStager, copy_in_thread
 from warrener_services.job_submission.functions import get_staging_spec, list_value_paths, move_values, restore_values
+from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
 _MIN_LINKED_BYTES = 1024 * 1024
 """Smaller outputs are always copied, so that they stay writable."""
@@ -150,7 +152,8 @@ class ResultCacheFileHandler:
                 remote = await self._stager.file_manager.inspect(names, "fast" if is_fast else "sha256")
             except OSError as error:
                 raise TaskFailedError(FailureCause.ERROR, f"cannot read the job's inputs: {error}") from error
-        return (await run_in_thread(hashing, remote=remote)).model_dump()
+        objects = await self._stager.url_inputs.inspect(spec)
+        return (await run_in_thread(hashing, remote=remote, objects=objects)).model_dump()
 
     async def _restore(
         self, dispatch: Dispatch, source_dir: Path, record: OutputRecord, complete: OutputRecord
@@ -235,7 +238,9 @@ class CacheProber:
         access: LocalAccess,
         code_fetcher: CodePackageFetcher,
         inherited_env: Mapping[str, str],
+        url_inputs: UrlInputFetcher,
     ) -> None:
+        self._url_inputs = url_inputs
         self._site, self._access, self._code_fetcher = site, access, code_fetcher
         self._files = CachedFileStore(site, access, inherited_env, is_read_only=True)
 
@@ -247,7 +252,11 @@ class CacheProber:
                 return await self._hash_inputs(request, _parse_job(request.job), records)
             if request.glob is not None:
                 glob = GlobListingSpec.model_validate({**request.glob, "task_queue": request.task_queue})
-                if items := await list_remote_glob_items(glob, self._site, wait_for_host=False):
+                if items := await (
+                    list_url_glob_items(glob, self._url_inputs.get_transfer(glob.pattern))
+                    if is_url(glob.pattern)
+                    else list_remote_glob_items(glob, self._site, wait_for_host=False)
+                ):
                     return CacheProbeResponse(items=[*items.values()][: MAX_DRY_RUN_TASKS + 1])
                 response = await run_in_thread(self._list_items, glob, records)
                 return _allow_for_other_host(response, request, [glob.pattern])
@@ -270,7 +279,13 @@ class CacheProber:
             placeholders = _create_placeholders(run_dir, records, spec.inputs)
             try:
                 inputs = self._files.hash_inputs(
-                    spec, run_dir, code_files, is_fast=request.is_fast, placeholders=placeholders, remote=remote
+                    spec,
+                    run_dir,
+                    code_files,
+                    is_fast=request.is_fast,
+                    placeholders=placeholders,
+                    remote=remote,
+                    objects=objects,
                 )
             except TaskFailedError as error:
                 return _allow_for_other_host(
@@ -282,6 +297,7 @@ class CacheProber:
             installed = await _install_code(self._code_fetcher, spec, request.code_address, Path(directory))
             try:
                 remote = await self._inspect_remote_inputs(request, spec, Path(directory), installed)
+                objects = await self._url_inputs.inspect(spec)
             except TaskFailedError as error:
                 return _build_error_response(error)
             return await run_in_thread(hash_inputs, Path(directory), installed)

@@ -89,7 +89,7 @@ class CachedFileStore:
     def hash_inputs(
         self, spec: JobSpec, run_dir: Path, code_files: Collection[str], *,
         is_fast: bool = False, placeholders: Mapping[str, JobFile] | None = None, deleted_dir: Path | None = None,
-        remote: Sequence[tuple[JobFile, str]] | None = None,
+        remote: Sequence[tuple[JobFile, str]] | None = None, objects: Sequence[tuple[JobFile, str]] = (),
     ) -> InputDigests:  # fmt: skip
         """Return the digests of the files that a job reads, and of the inherited variables that it uses.
 
@@ -101,11 +101,12 @@ class CachedFileStore:
             placeholders: The files in `run_dir` that only stand in for these recorded outputs, by name.
             deleted_dir: The directory with the placeholders of the run's deleted temporary outputs.
             remote: For a job on another host, its absolute inputs as that host describes them.
+            objects: Its inputs in object stores, from `UrlInputFetcher.inspect`.
 
         Raises:
             TaskFailedError: If an input is missing or cannot be read.
         """
-        digests, stamp, found = {}, hashlib.sha256(), [*(remote or ())]
+        digests, stamp, found = {}, hashlib.sha256(), [*(remote or ()), *objects]
         absolute = None if remote is None else AbsoluteInputs([], [])
         try:
             for job_input in resolve_inputs(

@@ -148,7 +148,9 @@ class JobExecutor:
         self._base_env = get_base_env(inherit_all=inherit_env) if remote_site is None else {}
         self._job_env = {} if isinstance(target, EnvironmentProvidingTarget) else self._base_env
         self._worker, self._cache_attempts = worker, ResultCacheFileHandler(site, self._stager, self._base_env)
-        self._cache_prober = CacheProber(site, self._stager.access, self._stager.code_fetcher, self._base_env)
+        self._cache_prober = CacheProber(
+            site, self._stager.access, self._stager.code_fetcher, self._base_env, self._stager.url_inputs
+        )
         self._functions = FunctionJobs(self._stager, site, remote_python)
         file_manager = self._stager.file_manager
         self._external = ExternalInputSender(self._stager, file_manager) if file_manager else None

@@ -18,6 +18,7 @@ from warrener_services.job_submission.code_fetcher import CodePackageFetcher
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.file_stager import JobFileStager
 from warrener_services.job_submission.remote_files import open_file_manager
+from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
 
 def open_cross_site_stager(provider: TargetProvider) -> AbstractAsyncContextManager[CrossSiteStager | None]:
@@ -39,6 +40,7 @@ def create_cache_prober(settings: Settings) -> CacheProber:
         LocalAccess.from_settings(settings),
         CodePackageFetcher(site.packages_dir, settings.gateway_url),
         get_base_env(inherit_all=settings.inherit_env),
+        UrlInputFetcher(site, settings),
     )
 
 
@@ -48,7 +50,11 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
     settings, site = provider.settings, get_site(provider.settings)
     remote_site = provider.site if provider.is_remote else None
     has_job_host = provider.is_remote and not isinstance(target, EphemeralFileTarget)
-    async with open_cross_site_stager(provider) as cross_site, open_file_manager(provider, target) as file_manager:
+    async with (
+        open_cross_site_stager(provider) as cross_site,
+        open_file_manager(provider, target) as file_manager,
+        UrlInputFetcher(site, settings) as url_inputs,
+    ):
         yield JobExecutor(
             target,
             settings.secrets_dir,
@@ -62,6 +68,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
                 settings.gateway_url,
                 access=LocalAccess.from_settings(settings),
                 file_manager=file_manager,
+                url_inputs=url_inputs,
             ),
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
             host=settings.target_address.host if has_job_host else settings.host,

@@ -85,6 +85,7 @@ from warrener_services.job_submission.input_links import (
 )
 from warrener_services.job_submission.remote_files import RemoteFileManager, select_remote_outputs
 from warrener_services.job_submission.undeclared_files import WrittenFiles
+from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
 log = structlog.get_logger(__name__)
 
@@ -114,8 +115,10 @@ class JobFileStager:
         *,
         access: LocalAccess = LocalAccess(),  # noqa: B008 - it is immutable
         file_manager: RemoteFileManager | None = None,
+        url_inputs: UrlInputFetcher | None = None,
     ) -> None:
         self.file_manager = file_manager
+        self.url_inputs = url_inputs or UrlInputFetcher(site)
         self._site, self.remote_site = site, remote_site
         self.code_fetcher = CodePackageFetcher(site.packages_dir, gateway)
         self._cross_site, self.access = cross_site, access
@@ -202,7 +205,7 @@ class JobFileStager:
         inputs = await run_in_thread(
             partial(resolve_inputs, spec, run, self.access, code_files, placeholder_dir=deleted, absolute=absolute)
         )
-        inputs = _reject_deleted(inputs)
+        inputs = await self.url_inputs.add_to(_reject_deleted(inputs), spec, work_dir.directory / "urls", report_wait)
         if self._remote_store is None:
             if kept := [job_input.file.name for job_input in inputs if job_input.file.sha256]:
                 await self.download_remote_files(dispatch, kept, report_wait)
@@ -455,7 +458,7 @@ class JobFileStager:
         files = {
             await run_in_thread(self._hash_input, job_input): job_input
             for job_input in inputs
-            if job_input.origin == "run" or (job_input.origin == "workflow" and job_input.file.kind != "link")
+            if job_input.origin in ("run", "url") or (job_input.origin == "workflow" and job_input.file.kind != "link")
         }
         directory = directory or self.get_work_dir(dispatch.ref)
         backoff = Backoff(initial_s=1.0, max_s=_MAX_DISK_FULL_BACKOFF_S)

@@ -54,6 +54,7 @@ from warrener.targets.base import ContainerMount
 from warrener.workflows.job_inputs import JobInput, resolve_inputs
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.file_stager import JobFileStager
+from warrener_services.job_submission.url_inputs import replace_url_arguments
 
 CODE_DIR = ".code"
 _COPIES_DIR = ".function"
@@ -85,7 +86,7 @@ class FunctionJobs:
         directory, note = self._choose_directory(spec)
         request = {
             "function": spec.function,
-            "kwargs": spec.kwargs,
+            "kwargs": replace_url_arguments(spec.kwargs, spec.inputs),
             "code": str(source / CODE_DIR / (spec.code or "none")),
             "values": str((own_dir if self._is_remote(dispatch) else run_dir) / VALUES_DIR),
             "inputs": str(source / VALUES_DIR),

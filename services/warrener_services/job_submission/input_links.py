@@ -290,7 +290,7 @@ def _list_originals(inputs: Sequence[JobInput], spec: JobSpec) -> list[_Original
     """
     originals = []
     for file, path, origin, _ in inputs:
-        is_watched = origin == "workflow" or (origin == "external" and has_overlap([file.name], spec.inputs))
+        is_watched = origin in ("workflow", "url") or (origin == "external" and has_overlap([file.name], spec.inputs))
         version = _get_version(path) if is_watched and file.kind == "file" else ""
         originals.append(_Original(file.name, str(path), version, is_in_run=origin == "run"))
     return originals

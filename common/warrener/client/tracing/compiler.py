@@ -154,7 +154,7 @@ class WorkflowCompiler:
         return drop_empty({
             "workflow": self._workflow.name,
             "description": describe(self._workflow),
-            "publish": as_list(self._settings.get("publish")),
+            "publish": to_json(self._settings.get("publish")),
             "concurrency": None if concurrency is None else {"key": self._workflow.name, "max": concurrency},
             "max_parallel": self._settings.get("max_parallel"),
             "notify": {"on": ["failed"], "to": addresses} if addresses else None,

@@ -33,10 +33,11 @@ from warrener.client.tracing.placeholders import Placeholders, UsageError, quote
 from warrener.client.tracing.task_fields import drop_empty, iter_leaves, map_leaves
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import is_url
 from warrener.sdk.conversion import get_field_types, get_item_type, get_part_type
 from warrener.sdk.decorators import TaskFunction, WorkflowFunction, choose
 from warrener.sdk.options import TaskOptions
-from warrener.sdk.values import ConstantStore, SerializationError, Source, build_argument, build_for_each
+from warrener.sdk.values import MAX_MAP_ITEMS, ConstantStore, SerializationError, Source, build_argument, build_for_each
 from warrener.workflows.spec.software import SOFTWARE_FIELDS
 from warrener.workflows.templates import TEMPLATE_OPEN
 
@@ -340,13 +341,16 @@ class WorkflowTracer:
 
     def _start_map(self, call: _Call, items: Any, others: Mapping[str, Any], hint: Any) -> None:
         """Make a call a map. `others` are its other arguments, and `hint` is the type of the item's parameter."""
-        if not isinstance(items, (Pending, list)):
-            raise UsageError(f"map takes a list of items, got {items!r:.60}")
+        is_glob = isinstance(items, str) and is_url(items) and "*" in items and "{" not in items
+        if not (is_glob or isinstance(items, (Pending, list))):
+            raise UsageError(f"map takes a list of items, or an s3:// URL with *, got {items!r:.60}")
         reference = self._use(items, []) if isinstance(items, Pending) else None
         if reference is not None and reference.is_map and not self._uses_task(reference.task, others, call.options):
             annotation = get_item_type(reference.source.annotation)
             source = Source(reference.source.root, is_encoded=reference.source.is_encoded, annotation=annotation)
             call.followed, files = reference.task, reference.files
+        elif is_glob:
+            call.for_each, source, files = {"over": items, "max_items": MAX_MAP_ITEMS}, Source("item"), None
         else:
             call.for_each, source = build_for_each(
                 items, self.constants, lambda item: self._get_source(item, call.used)

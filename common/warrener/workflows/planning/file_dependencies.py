@@ -225,7 +225,7 @@ class _FileMatcher:
             glob = DeclaredPath(task.for_each.glob, (*task.task_path, "for_each"))
             patterns = self.parser.parse(to_star_pattern(glob.text), None)
             uses += (_PathUse(n, glob, pattern, is_glob=True) for pattern in patterns)
-        return (use for use in uses if not is_external_path(to_stars(use.pattern[:3])))
+        return (use for use in uses if not is_external_path(to_stars(use.pattern[:16])))
 
     def is_updater(self, use: _PathUse) -> bool:
         """Return whether the task both reads and writes this path."""

@@ -16,6 +16,7 @@ from typing import Final
 from jinja2 import nodes
 
 from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import get_input_path
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import (
     MAX_PROBLEMS,
@@ -107,7 +108,8 @@ class JobRenderer:
         variables: dict[str, Json] = {}
         for name, value in self.job.items():
             if name in FILE_FIELDS:
-                variables[name] = files = self._render_files(name)
+                files = self._render_files(name)
+                variables[name] = _to_local_paths(files)
                 rendered[name] = [file.text if isinstance(file, FilePattern) else file for file in files]
             elif name in LITERAL_FIELDS[TaskKind.JOB] or name == "temporary":
                 rendered[name] = value
@@ -212,6 +214,15 @@ class JobRenderer:
                 "a script cannot come from a value; write {shell: SCRIPT}, with templates in the script"
             )
         return value
+
+
+def _to_local_paths(files: Json) -> Json:
+    """Replace the URLs in a job's files with the paths of their downloads."""
+    if isinstance(files, FileList):
+        return FileList(map(_to_local_paths, files), {name: _to_local_paths(one) for name, one in files.names.items()})
+    if isinstance(files, FilePattern):
+        return FilePattern((get_input_path(files.parts[0]), *files.parts[1:]), files.is_input)
+    return get_input_path(files)
 
 
 def _flatten(entries: list[Json]) -> FileList:

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from jinja2 import nodes
 
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import normalize_path
+from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.fs.job_files import matches_glob
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.templates import TEMPLATE_OPEN
@@ -145,6 +145,8 @@ class PathParser:
 def _normalize(parts: Sequence[_Part]) -> PathPattern:
     if all(isinstance(part, str) and len(part) == 1 for part in parts):
         return normalize_path("".join(map(str, parts)))
+    if is_url(to_stars(tuple(parts))):
+        return tuple(parts)
     names: list[list[_Part]] = [[]]
     for part in parts:
         if part == "/":

@@ -11,7 +11,8 @@ import re
 from collections.abc import Iterable, Sequence
 
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import normalize_path
+from warrener.core.shell_and_paths import is_url, normalize_path
+from warrener.transfers.base import validate_object_url
 from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import TemplateError
 
@@ -59,6 +60,11 @@ def get_glob_error(glob: str) -> str | None:
         names = [wildcard for wildcard in _WILDCARD_PATTERN.findall(component) if wildcard != "*"]
         if len(names) != len({*names}):
             return "a variable can occur only once between two slashes"
+    try:
+        if is_url(glob):
+            validate_object_url(_TEMPLATE_PATTERN.sub("name", glob))
+    except ValueError as error:
+        return str(error)
     return None
 
 

@@ -30,6 +30,7 @@ from pydantic_core import SchemaError, SchemaValidator, ValidationError
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.redaction import is_secret_reference
+from warrener.core.shell_and_paths import is_url
 from warrener.core.validation_messages import (
     MAX_PROBLEMS,
     JsonPath,
@@ -40,6 +41,7 @@ from warrener.core.validation_messages import (
     format_problems,
     has_scheme,
 )
+from warrener.transfers.base import validate_object_url
 from warrener.workflows.spec.base import NameSyntaxRule, SpecModel, validate_model, validate_name
 
 MAX_MATCH_LENGTH = 10_000
@@ -232,7 +234,11 @@ def resolve_params(
             problems.append(ValidationProblem((*base_path, name), f"this {label} is required, and none was given"))
         else:
             filled[name] = spec.default
-        if spec.type == "file" and isinstance(path := filled.get(name), str) and not path.startswith("/"):
+        if (
+            spec.type == "file"
+            and isinstance(path := filled.get(name), str)
+            and not (path.startswith("/") or is_url(path))
+        ):
             if directory is None:
                 message = (
                     f"expected an absolute path, got {describe_value(path)}: "
@@ -372,6 +378,10 @@ def _validate_date_value(value: str) -> str | None:
 
 
 def _validate_file_value(value: str) -> str | None:
+    if is_url(value) and not value.endswith("/"):
+        with suppress(ValueError):
+            validate_object_url(value)
+            return None
     parts = re.sub(r"^(?:\.\./)+", "", value).split("/")
     if ".." not in parts and parts[-1] not in ("", ".") and value.isprintable() and not has_scheme(value):
         return None if len(value) <= _MAX_PATH_LENGTH else f"a path can have at most {_MAX_PATH_LENGTH:,} characters"

@@ -34,7 +34,7 @@ from pydantic.json_schema import SkipJsonSchema
 
 from warrener.core.field_types import SecretReference
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import CACHED_ENV_VAR, build_script_command, normalize_path
+from warrener.core.shell_and_paths import CACHED_ENV_VAR, build_script_command, is_url, normalize_path
 from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import is_target_name
@@ -43,7 +43,7 @@ from warrener.core.yaml_shorthands import JsonSchemaTypeHint, OneOrMany
 from warrener.messages.base import DigestText
 from warrener.scheduling.retries import DURATION_SCHEMA, PositiveDuration
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
-from warrener.transfers.base import DirectoryCapableTransfer, WritableTransfer, load_transfer_class
+from warrener.transfers.base import DirectoryCapableTransfer, WritableTransfer, load_transfer_class, validate_object_url
 from warrener.workflows.spec.base import SpecModel, allow_templates
 from warrener.workflows.spec.software import SoftwareSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
@@ -288,6 +288,10 @@ def _check_relative_path(value: str) -> str:
     parts = value.split("/")
     if "\n" in value:
         raise ValueError(f"{value[:80]!r} contains a newline, which a file name cannot have here; rename the file")
+    if is_url(value):
+        raise ValueError(
+            "expected a path in the run directory, not a URL; to upload files, use publish or a stage task"
+        )
     if not value or PurePosixPath(value).is_absolute() or ".." in parts or "\0" in value:
         raise ValueError(f"{value[:80]!r} must be a relative path inside the run directory, without '..'")
     if PurePosixPath(value) == PurePosixPath() or value.endswith(("/", "/.")):
@@ -306,6 +310,8 @@ def check_declared_path(value: str, *, is_input: bool) -> str:
     if not is_input or "\n" in value:
         return _check_relative_path(value.rstrip("/") or value)
     name = normalize_path(value)
+    if is_url(value):
+        validate_object_url(value)
     rest = re.sub(r"^(?:/|(?:\.\./)+)", "", name)
     if not rest or ".." in rest.split("/") or "\0" in rest:
         raise ValueError(f"{value[:80]!r} must name a file or directory, with '..' only at its start")
@@ -465,8 +471,10 @@ def _validate_published_path(value: str, info: ValidationInfo) -> str:
     return validate_relative_path(value.rstrip("/") or value, info)
 
 
-def _validate_destination(value: str) -> str:
-    if has_scheme(value) or not value.isprintable():
+def _validate_destination(value: str, info: ValidationInfo) -> str:
+    if is_url(value):
+        validate_object_url(f"{value.partition(':')[0]}://bucket" if _is_unrendered(info, value) else value)
+    elif has_scheme(value) or not value.isprintable():
         raise ValueError(f"expected the path of a directory, got {value[:80]!r}; use a stage task to deliver to a URL")
     return value
 
@@ -475,7 +483,7 @@ class PublishSpec(TaskKindSpec):
     """The results to deliver. A list or a single path is short for `files`."""
 
     to: Annotated[str, Field(min_length=1, max_length=4096), AfterValidator(_validate_destination)] = "results"
-    """The directory to deliver to, relative to the workflow's directory."""
+    """The directory to deliver to, relative to the workflow's directory, or an `s3://` URL."""
     files: Annotated[
         tuple[Annotated[str, AfterValidator(_validate_published_path)], ...],
         Field(min_length=1, max_length=_MAX_DECLARED_FILES),
@@ -660,7 +668,7 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     resources: ResourcesSpec = ResourcesSpec()
     """The resources that one attempt may use."""
     inputs: DeclaredFiles = ()
-    """The files and directories that the job needs, from other tasks or from the workflow's directory.
+    """The files and directories that the job needs, from other tasks, the workflow's directory or `s3://` URLs.
 
     `*` matches any characters except `/`.
     """

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from pydantic import AfterValidator, Field, ValidationError
 
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import is_external_path, normalize_path
+from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.core.validation_messages import ValidationProblem, convert_validation_error, format_name
@@ -229,7 +229,9 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     problems.extend(
         ValidationProblem(("params", name, "default"), f"the path is relative, but {NO_DIRECTORY_MESSAGE}")
         for name, param in (params.items() if header.directory is None else ())
-        if param.type == "file" and isinstance(param.default, str) and not param.default.startswith("/")
+        if param.type == "file"
+        and isinstance(param.default, str)
+        and not (param.default.startswith("/") or is_url(param.default))
     )
     for n, name in enumerate(header.finally_tasks):
         if name not in header.tasks:

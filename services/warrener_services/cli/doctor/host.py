@@ -74,7 +74,7 @@ async def check_stage_roots(settings: Settings) -> list[DoctorFinding]:
         return [fault(subject, str(error), "correct WARRENER_STAGE_ROOTS, and restart the workers")]
     if access.trusts_workflows:
         return [ok(subject, "every workflow may use its own directory")]
-    if not access.readable:
+    if not settings.stage_roots:
         if not settings.broker:
             return [skipped(subject, "`warrener up` lets every workflow use its own directory")]
         return [

@@ -40,6 +40,7 @@ from warrener.core.errors import ConflictError
 from warrener.core.ids import DEFAULT_PROJECT, RunId
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
+from warrener.core.shell_and_paths import is_url
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.fs.site_layout import SiteLayout
@@ -296,7 +297,9 @@ def _print_remote_files(run: RunDetailView, directory: Path) -> None:
 
 def _format_paths(paths: Sequence[str], count: int) -> str:
     """Format the first few of `count` paths."""
-    listed = [format_one_line(_shorten_path(Path(path)), 1_000) for path in paths[:_MAX_LISTED]]
+    listed = [
+        format_one_line(path if is_url(path) else _shorten_path(Path(path)), 1_000) for path in paths[:_MAX_LISTED]
+    ]
     return ", ".join(listed) + (f" and {count - len(listed):,} more" if count > len(listed) else "")
 
 

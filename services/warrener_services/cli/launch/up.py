@@ -292,8 +292,8 @@ def _load_local_settings(
         settings = settings.model_copy(update={"inherit_env": settings.listen_url.startswith("unix:")})
     if not settings.mail_servers:
         settings = settings.model_copy(update={"mail_servers": (LOCAL_MAIL_SERVER,)})
-    if not settings.stage_roots and (root := (project or Path()).absolute()) != Path("/"):
-        settings = settings.model_copy(update={"stage_roots": (root,)})
+    if not settings.local_stage_roots and (root := (project or Path()).absolute()) != Path("/"):
+        settings = settings.model_copy(update={"stage_roots": (root, *settings.stage_roots)})
     return settings
 
 

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from warrener.config.settings import SiteSettings
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
-from warrener.transfers.base import TRANSFERS, Transfer, TransferContext
+from warrener.transfers.base import TRANSFERS, ObjectStoreTransfer, Transfer, TransferContext
 from warrener.transfers.ssh import StagingConnectionPool
 
 
@@ -33,6 +33,12 @@ class TransferRegistry(AsyncCloseable):
             return self.load(url.partition(":")[0])
         except InvalidRequestError as error:
             raise TaskFailedError(FailureCause.REJECTED, str(error)) from error
+
+    def get_object_store(self, url: str) -> ObjectStoreTransfer:
+        """Like `get_for_url`, but also raise `TaskFailedError` if the URL is not in an object store."""
+        if not isinstance(transfer := self.get_for_url(url), ObjectStoreTransfer):
+            raise TaskFailedError(FailureCause.REJECTED, f"use a stage task for {url.partition(':')[0]}: URLs")
+        return transfer
 
     async def close(self) -> None:
         async with AsyncExitStack() as stack:
