@@ -6,11 +6,13 @@ import atexit
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from random import Random
 from typing import Any
+
+import psutil
 
 from tests.support.servers.sshd import SshServer
 from warrener.config.settings import Settings
@@ -84,8 +86,14 @@ async def close_hosts() -> None:
 
 
 async def cut_connections(hosts: SshConnectionPool) -> None:
-    """End the connections that a pool has opened, as a network failure would, and wait until its sessions notice."""
-    for path in hosts._own_sockets:
-        await run_program(["ssh", "-F", "/dev/null", "-S", str(path), "-O", "exit", "unused"])
-    for session in hosts._sessions:
-        await session.wait()
+    """End the connections that a pool uses, as a network failure would, and wait until its sessions notice."""
+    sessions, paths = [*hosts._sessions], {*map(str, hosts._own_sockets)}
+    for session in sessions:  # A session may share a connection that another pool has opened.
+        with suppress(psutil.Error, ValueError):
+            if not session.has_ended:
+                argv = psutil.Process(session._process.pid).cmdline()
+                paths.add(argv[argv.index("-S") + 1])
+    for path in paths:
+        await run_program(["ssh", "-F", "/dev/null", "-S", path, "-O", "exit", "unused"])
+    for session in sessions:
+        assert await session.wait() is not None, f"a session has survived the end of {paths}"
