@@ -11,6 +11,7 @@ import getpass
 import os
 import platform
 import signal
+import subprocess
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -61,29 +62,68 @@ async def run_command(
     argv: Sequence[str], env: Mapping[str, str], timeout_s: float, stdin: str = ""
 ) -> HostCommandResult:
     """Run a command on this host. It is killed if the timeout expires or the caller is cancelled."""
-    pipe = asyncio.subprocess.PIPE
+    # asyncio's subprocesses hang forever if their loop shuts down while they are starting.
     stdin_fd = _create_memory_file(stdin)
     try:
-        process = await asyncio.create_subprocess_exec(
-            *argv, stdin=stdin_fd, stdout=pipe, stderr=pipe, env=env, start_new_session=True
+        process = subprocess.Popen(  # noqa: ASYNC220, S603 - asyncio makes the same call
+            argv, stdin=stdin_fd, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=env, start_new_session=True
         )
     except OSError as error:
         return HostCommandResult(NOT_STARTED_EXIT_CODE, stderr=f"{argv[0]} cannot be started: {error.strerror}")
     finally:
         os.close(stdin_fd)
+    assert process.stdout is not None
+    assert process.stderr is not None
+    with process.stdout, process.stderr:
+        try:
+            async with asyncio.timeout(timeout_s):
+                stdout, stderr = await _read_pipes(process.stdout.fileno(), process.stderr.fileno())
+                return HostCommandResult(await _wait_for_exit(process), stdout, stderr)
+        except TimeoutError:
+            return HostCommandResult(None)
+        finally:
+            if process.returncode is None:
+                with contextlib.suppress(ProcessLookupError):
+                    # Kill the whole group, because the command may be a site-specific wrapper script.
+                    os.killpg(process.pid, signal.SIGKILL)
+                try:
+                    await _wait_for_exit(process)
+                except asyncio.CancelledError:  # The loop is shutting down, so this is the last chance to reap it.
+                    with contextlib.suppress(subprocess.TimeoutExpired):
+                        process.wait(1.0)
+                    raise
+
+
+async def _read_pipes(*fds: int) -> list[str]:
+    """Read pipes until all are closed, and return up to `_MAX_OUTPUT_BYTES` of each."""
+    loop, buffers = asyncio.get_running_loop(), {fd: bytearray() for fd in fds}
+    closed = asyncio.Semaphore(0)
+
+    def read(fd: int) -> None:
+        if data := os.read(fd, 65_536):
+            buffers[fd] += data[: _MAX_OUTPUT_BYTES - len(buffers[fd])]
+        else:
+            loop.remove_reader(fd)
+            closed.release()
+
     try:
-        async with asyncio.timeout(timeout_s):
-            streams = await process.communicate()
-    except TimeoutError:
-        return HostCommandResult(None)
+        for fd in fds:
+            loop.add_reader(fd, read, fd)
+        for _ in fds:
+            await closed.acquire()
     finally:
-        if process.returncode is None:
-            with contextlib.suppress(ProcessLookupError):
-                # Kill the whole group, because the command may be a site-specific wrapper script.
-                os.killpg(process.pid, signal.SIGKILL)
-            await process.wait()
-    stdout, stderr = (data[:_MAX_OUTPUT_BYTES].decode(errors="replace") for data in streams)
-    return HostCommandResult(process.returncode, stdout, stderr)
+        for fd in fds:
+            loop.remove_reader(fd)
+    return [buffer.decode(errors="replace") for buffer in buffers.values()]
+
+
+async def _wait_for_exit(process: subprocess.Popen[bytes]) -> int:
+    """Poll a process that is about to exit. The kernels of older clusters have no `pidfd_open`."""
+    pause_s = 0.001
+    while (code := process.poll()) is None:
+        await asyncio.sleep(pause_s)
+        pause_s = min(2 * pause_s, 0.1)
+    return code
 
 
 def _create_memory_file(text: str) -> int:
