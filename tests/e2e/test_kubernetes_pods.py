@@ -71,7 +71,7 @@ def test_shell_tasks_share_files_and_see_nothing_else_of_the_volume(project: Pro
     script = """{ wc -c <large; id -u; echo ${HOST_ONLY-unset} ${#KEY}; cat first; touch ~/x
         cat "${PWD%/.warrener/*}/kubeconfig" || echo hidden; } >out/seen
         echo '{"n": 7}' >$WARRENER_OUTPUT"""
-    look = {
+    inspect = {
         "container": BUSYBOX_IMAGE,
         "before": {"shell": "echo before >first"},
         "shell": script,
@@ -80,13 +80,15 @@ def test_shell_tasks_share_files_and_see_nothing_else_of_the_volume(project: Pro
         "inputs": ["large"],
         "outputs": ["out/seen"],
     }
-    append = "expr {{ tasks.look.output.n }} + 35 | cat out/seen - >all"
+    append = "expr {{ tasks.inspect.output.n }} + 35 | cat out/seen - >all"
     resume = {
         "shell": "[ ${WARRENER_RESUME-} ] || { touch $WARRENER_CHECKPOINT/a; exit $((84 + WARRENER_ATTEMPT)); }",
         "checkpoint": {"exit": 85},
         "inputs": ["large"],
     }
-    project.run_workflow(tasks={"look": look, "default": {"needs": ["look"], "shell": append}, "resume": resume})
+    project.run_workflow(
+        tasks={"inspect": inspect, "default": {"needs": ["inspect"], "shell": append}, "resume": resume}
+    )
     expected = f"{MIN_LINKED_BYTES} {get_ordinary_account().uid} unset 13 before hidden succeeded 42"
     assert next(project.directory.glob(".warrener/site/runs/*/all")).read_text().split() == expected.split()
 
@@ -141,7 +143,7 @@ def test_cached_job_reruns_only_when_its_tag_moves(project: Project, kubernetes,
     task = {"shell": "cat /version /proc/sys/kernel/random/uuid >seen", "outputs": ["seen"], "cache": True}
 
     def run(image: str) -> list[str]:
-        project.run_workflow(publish=["seen"], tasks={"look": {**task, "container": image}})
+        project.run_workflow(publish=["seen"], tasks={"inspect": {**task, "container": image}})
         return (project.directory / "results/seen").read_text().split()
 
     try:

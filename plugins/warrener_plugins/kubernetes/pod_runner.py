@@ -202,7 +202,7 @@ class PodJobRunner(runner.JobRunner):
             self._error = f"the Pod cannot transfer the job's files: {problem}"
         return False
 
-    def _exec_command(self, *arguments: int) -> None:  # type: ignore[override]
+    def _exec_command(self, *arguments: int) -> None:
         runner.LIBC.prctl(_PR_SET_DUMPABLE, 1, 0, 0, 0)  # Otherwise only root could set this child's OOM score.
         super()._exec_command(*arguments)
 
