@@ -146,9 +146,17 @@ async def _run_ui(options: argparse.Namespace, directory: Path) -> None:
                 _print_metrics(options, {"part": part, **metrics})
 
 
+async def _run_s3(options: argparse.Namespace, directory: Path) -> None:
+    """Upload and download 1 GB (or --tasks MB) on a local MinIO, and compare the speed and the memory with rclone."""
+    from benchmarks.s3 import measure_s3
+
+    _print_metrics(options, await asyncio.to_thread(measure_s3, directory, options.tasks or 1_000))
+
+
 _STANDALONE_BENCHMARKS: Mapping[str, Any] = {
     "locality": _run_locality,
     "cache": _run_cache,
+    "s3": _run_s3,
     "ui": _run_ui,
 }
 """These import their modules lazily, so that the other benchmarks also run on commits that lack these features."""
