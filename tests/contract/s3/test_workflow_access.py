@@ -1,0 +1,105 @@
+"""What workflows can reach in a bucket, and how jobs get their objects."""
+
+from __future__ import annotations
+
+import posixpath
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tests.support.transfers import open_transfers
+from warrener.config.settings import SiteSettings
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.shell_and_paths import get_input_path
+from warrener.fs.site_layout import SiteLayout
+from warrener.maintenance.site_cleanup import list_cached_inputs
+from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_plugins.s3.client import S3Client, S3Object, split_url
+from warrener_plugins.s3.transfer import S3Transfer
+from warrener_plugins.testing.transfers import make_source, read_file
+from warrener_services.job_submission.url_inputs import UrlInputFetcher
+
+
+@pytest.fixture
+def site(tmp_path):
+    return SiteLayout("local", tmp_path)
+
+
+@given(st.lists(st.sampled_from(["", ".", "..", "a", "..a", "%2e%2e"]), min_size=1).map("/".join))
+def test_valid_key_is_a_normalized_path_inside_its_bucket(key):
+    with suppress(ValueError):
+        split_url(url := f"s3://bucket/{key}")
+        assert posixpath.normpath(get_input_path(url)) == f"s3/bucket/{key}".removesuffix("/")
+
+
+def test_stage_roots_mix_directories_and_buckets():
+    settings = SiteSettings(stage_roots="/data:s3://one/a/:ro:s3://two:ro:/ref")
+    assert settings.stage_roots == (Path("/data"), "s3://one/a", "ro:s3://two", Path("ro:/ref"))
+
+
+@pytest.mark.parametrize(
+    ("roots", "key"),
+    [("", "a"), *(("{}/a", key) for key in ("", "ab", "a*/x", "a/../b", "a/..\\b", "a/own", "a/own/x", "a//own/x"))],
+)
+async def test_no_operation_leaves_the_roots_or_enters_the_storage(site, roots, key):
+    async with open_transfers(site, stage_roots=roots.format("s3://data"), storage="s3://data/a/own") as transfers:
+        s3 = transfers.load("s3")
+        for operation in (
+            *(s3.stat, s3.match, s3.list_files, s3.build_manifest, s3.has_directory),
+            lambda url: s3.compute_checksums(url, [""]),
+            lambda url: read_file(s3, url),
+            lambda url: s3.store(make_source(b""), url),
+        ):
+            with pytest.raises(TaskFailedError) as failed:
+                await operation(f"s3://data/{key}")
+            assert failed.value.cause is FailureCause.REJECTED
+
+
+async def test_read_only_root_is_listed_without_storage_and_directory_markers(site, bucket):
+    for key in ("a/", "a/empty", "b/", "own/x"):
+        bucket.write(key, b"")
+    async with open_transfers(site, stage_roots=f"ro:{bucket.url}", storage=f"{bucket.url}/own") as transfers:
+        s3 = transfers.load("s3")
+        for pattern in ("", "/", "/*", "/*/*", "/a/empty"):
+            assert [file.path for file in await s3.list_files(bucket.url + pattern)] == [f"{bucket.url}/a/empty"]
+        with pytest.raises(TaskFailedError, match=r"may write \(none\)"):
+            await s3.store(make_source(b""), f"{bucket.url}/new")
+        with pytest.raises(TaskFailedError, match="no such directory"):
+            await s3.build_manifest(f"{bucket.url}/typo/")
+
+
+@pytest.mark.parametrize("key", ["../x", "/etc/x", "b//x", "./x", "line\nbreak", "a/x"])
+async def test_key_that_cannot_be_a_path_fails_the_listing(key):
+    class HostileClient(S3Client):
+        """AWS accepts these keys, but MinIO does not."""
+
+        async def list_objects(self, prefix, *, recursive=True):
+            for name in ("a", key):
+                yield S3Object(prefix + name, 1, 0, "")
+
+    with pytest.raises(TaskFailedError, match="rename"):
+        await S3Transfer(HostileClient(), None).build_manifest("s3://data/set/")
+
+
+async def test_jobs_share_a_download_until_it_or_its_object_changes(site, bucket):
+    spec, old, new = JobSpec(argv=["true"], inputs=[f"{bucket.url}/a"]), b"o" * 2**20, b"n" * 2**20
+    site.work_dir.mkdir()
+    async with UrlInputFetcher(site, SiteSettings(stage_roots=bucket.url)) as fetcher:
+
+        async def fetch(attempt):
+            inputs = await fetcher.add_to([], spec, site.work_dir / attempt, lambda _: None)
+            return next(path for file, path, *_ in inputs if file.kind == "file")
+
+        with pytest.raises(TaskFailedError, match=f"the job's input {bucket.url}/a does not exist"):
+            await fetch("0")
+        bucket.write("a", old)
+        first = await fetch("1")
+        assert first.samefile(await fetch("2"))
+        assert len(list_cached_inputs(site)) == 1
+        first.write_bytes(new)
+        assert (await fetch("3")).read_bytes() == old
+        bucket.write("a", new)
+        assert (await fetch("4")).read_bytes() == new
