@@ -303,8 +303,8 @@ class SiteSettings(CommonSettings):
     """A colon-separated list of directories that workflows may use for job inputs, `publish`, `file:` URLs and sensors.
 
     Write `ro:/data` for read-only access. The default is none, except that `warrener up` allows the directory in which
-    it was started and that of each workflow. An entry can also be `s3://BUCKET` or `s3://BUCKET/PREFIX`. Without such an
-    entry, a single user's server allows all buckets, and any other server allows none.
+    it was started and that of each workflow. An entry can also be `s3://BUCKET` or `s3://BUCKET/PREFIX`. Without such
+    an entry, a single user's server allows all buckets, and any other server allows none.
     """
     trust_workflow_directories: bool = False
     """Whether a workflow may use its own directory, and any input, even outside `WARRENER_STAGE_ROOTS`.
