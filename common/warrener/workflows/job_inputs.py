@@ -194,6 +194,8 @@ def explain_missing_files(
         access: The paths that this host may read.
         code_files: The files of the job's code package.
     """
+    if "No such file" in error_text and "s3://" in error_text:
+        return "an s3:// URL is downloaded only if it is one of the job's inputs; add it to inputs"
     with suppress(TaskFailedError, OSError):
         resolver = _InputResolver(spec, run_dir, access, code_files)
         given = {
