@@ -173,6 +173,8 @@ LEAVE_TIMEOUT_S = 4.0
 _READY_TIMEOUT_S = 10.0
 _EXIT_TIMEOUT_S = 5.0
 _REPEAT_WARNING_S = 600.0
+_MAX_MESSAGES_PER_KIND = 10
+"""Limits the warnings in `_REPEAT_WARNING_S`, because a message can contain a port that differs in each attempt."""
 _LOG_TAIL_LINES = 5
 
 
@@ -258,7 +260,8 @@ class SerfAgentSupervisor:
         self._timeouts = timeouts
         self._rng = rng
         self._rpc: tuple[int, str] = (0, "")
-        self._logged_problems: dict[SerfAgentProblemKind, tuple[str, float]] = {}
+        self._logged_problems: dict[SerfAgentProblemKind, dict[str, float]] = {}
+        """For each kind of problem, the recently logged messages and their times."""
         self._log_tail: deque[str] = deque(maxlen=_LOG_TAIL_LINES)
 
     @property
@@ -391,9 +394,10 @@ class SerfAgentSupervisor:
     def _log_problem(self, problem: SerfAgentProblem) -> None:
         """Log a problem once, and again every ten minutes while it persists."""
         now_s = asyncio.get_running_loop().time()
-        message, at_s = self._logged_problems.get(problem.kind, ("", float("-inf")))
-        if message != problem.message or now_s - at_s > _REPEAT_WARNING_S:
-            self._logged_problems[problem.kind] = problem.message, now_s
+        logged = self._logged_problems.get(problem.kind, {})
+        recent = {message: at_s for message, at_s in logged.items() if now_s - at_s <= _REPEAT_WARNING_S}
+        if problem.message not in recent and len(recent) < _MAX_MESSAGES_PER_KIND:
+            self._logged_problems[problem.kind] = {**recent, problem.message: now_s}
             if problem.kind is SerfAgentProblemKind.SLOW:
                 log.info("other members suspected that this host had failed", reason=problem.message)
             else:

@@ -2,9 +2,20 @@
 
 from __future__ import annotations
 
-import pytest
+from pathlib import Path
+from random import Random
 
-from warrener.membership.serf.agent import SerfAgentProblemKind, parse_agent_problem, parse_joined_count
+import pytest
+from structlog.testing import capture_logs
+
+from warrener.membership.serf.agent import (
+    SerfAgentProblemKind,
+    SerfAgentSupervisor,
+    SerfAgentTimeouts,
+    parse_agent_problem,
+    parse_joined_count,
+)
+from warrener.membership.serf.agent_config import GossipAddress, SerfAgentConfig
 
 
 @pytest.mark.parametrize(
@@ -116,3 +127,15 @@ def test_harmless_line_is_ignored(line: str) -> None:
 def test_joined_node_count_is_parsed() -> None:
     assert parse_joined_count("2026/11/21 15:49:14 [INFO] agent: joined: 2 nodes") == 2
     assert parse_joined_count("[INFO] agent: joining: [127.0.0.1:27001] replay: false") is None
+
+
+@pytest.mark.parametrize(("seeds", "warnings"), [(1, 1), (2, 2), (50, 10)])
+async def test_alternating_problems_are_logged_once_per_outage(tmp_path: Path, seeds: int, warnings: int) -> None:
+    config = SerfAgentConfig(GossipAddress("127.0.0.1", 7946), "host", tmp_path, b"")
+    agent = SerfAgentSupervisor(config, "serf", SerfAgentTimeouts(), Random(1))
+    lines = [f"* Failed to join 127.0.0.{n}: dial tcp 127.0.0.{n}:7946: i/o timeout" for n in range(seeds)]
+    for _outage in range(2):
+        with capture_logs() as logs:
+            for line in [*lines * 3, "[INFO] agent: joined: 1 nodes"]:
+                agent._handle_log_line(line)
+        assert sum(entry["log_level"] == "warning" for entry in logs) == warnings
