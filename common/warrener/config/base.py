@@ -110,7 +110,8 @@ class CommonSettings(BaseModel):
     store: str = ""
     """The database URL: `postgresql://user:password@host:port/database` or `sqlite:///path`.
 
-    The default is the SQLite file `<state>/warrener.db`.
+    The default is the SQLite file `<state>/warrener.db`. For a primary with standbys, list all hosts:
+    `postgresql://user:password@one,two/database`.
     """
     store_login: str = ""
     """The credentials, as `user:password`, for a database whose address is discovered through gossip."""

@@ -33,7 +33,7 @@ async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> bool:
         return False
 
 
-async def cancel_and_wait(*tasks: asyncio.Task[None], retry_interval_s: float = RECANCEL_INTERVAL_S) -> None:
+async def cancel_and_wait(*tasks: asyncio.Task[object], retry_interval_s: float = RECANCEL_INTERVAL_S) -> None:
     """Cancel the tasks repeatedly until all of them have finished."""
     while pending := [task for task in tasks if not task.done()]:
         for task in pending:

@@ -39,15 +39,25 @@ _DATABASE_USERINFO_PATTERN = re.compile(
 )
 
 
+def split_host_list(url: str) -> tuple[str, list[str], str]:
+    """Split a URL into the text before its hosts, the comma-separated hosts with their ports, and the rest."""
+    prefix = _DATABASE_USERINFO_PATTERN.match(url) or re.match(r"\A[^:/]*+://(?:[^/?#]*@)?", url)
+    before = prefix[0] if prefix else ""
+    hosts = re.split("[/?#]", url.removeprefix(before), maxsplit=1)[0]
+    return before, [host.strip() for host in hosts.split(",")], url.removeprefix(before + hosts)
+
+
 def strip_credentials(url: str) -> str:
-    """Return a URL without credentials or query, for other services, or an empty string if it has no valid host."""
+    """Return a URL without credentials or query, for other services, or an empty string if a host is invalid."""
+    before, hosts, after = split_host_list(url)
     try:
-        parts = urlsplit(_DATABASE_USERINFO_PATTERN.sub(r"\1", url))
-        if not parts.hostname or parts.port == 0:  # `port` raises ValueError if mistyped credentials end up there.
-            return ""
+        for host in hosts:
+            parts = urlsplit(f"{before.partition(':')[0]}://{host}{after}")
+            if not parts.hostname or parts.port == 0:  # `port` raises ValueError if mistyped credentials end up there.
+                return ""
     except ValueError:
         return ""
-    return urlunsplit((parts.scheme, parts.netloc.rpartition("@")[2], parts.path, "", ""))
+    return urlunsplit((parts.scheme, ",".join(hosts), parts.path, "", ""))
 
 
 def has_unescaped_at_sign(database_url: str) -> bool:

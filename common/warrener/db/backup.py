@@ -51,7 +51,7 @@ async def back_up_store(url: str, directory: Path) -> DatabaseBackupInfo:
             is missing or fails.
         StoreUnavailableError: If the database is unreachable or cannot be read.
     """
-    parsed = parse_database_url(url)
+    parsed = parse_database_url(url)[0]
     migrations.import_alembic()
     newest, _ = migrations.get_known_revisions()
     is_file = parsed.get_backend_name() == "sqlite"
@@ -61,6 +61,7 @@ async def back_up_store(url: str, directory: Path) -> DatabaseBackupInfo:
         migration, version = await store.read_raw(
             lambda connection: (migrations.get_current_revision(connection), _get_server_version(connection))
         )
+        server = parsed if is_file else await store.find_primary()
     if migration != newest:
         raise InvalidRequestError(
             f"the database has schema revision {migration}, but this version of Warrener needs revision "
@@ -70,7 +71,7 @@ async def back_up_store(url: str, directory: Path) -> DatabaseBackupInfo:
     if is_file:
         _back_up_sqlite(Path(parsed.database or ""), directory / "store.db")
         return DatabaseBackupInfo("sqlite", version, newest)
-    tools = _PostgresqlTools(parsed, int(version.partition(".")[0]))
+    tools = _PostgresqlTools(server, int(version.partition(".")[0]))
     tools.run("pg_dump", "--format=custom", "--no-owner", "--no-privileges", f"--file={directory / 'store.dump'}")
     tools.run("pg_restore", "--list", str(directory / "store.dump"))
     return DatabaseBackupInfo("postgresql", version, newest)
@@ -78,7 +79,7 @@ async def back_up_store(url: str, directory: Path) -> DatabaseBackupInfo:
 
 async def require_store_unused(url: str) -> None:
     """Raise `InvalidRequestError` if any process is using the database."""
-    parsed = parse_database_url(url)
+    parsed = parse_database_url(url)[0]
     if parsed.get_backend_name() == "sqlite":
         path = Path(parsed.database or "")
         if (user := next(_find_processes_using(path), None)) is not None:
@@ -102,7 +103,7 @@ async def restore_store(url: str, directory: Path) -> int:
         InvalidRequestError: If the database is in use, or the backup is from the other database product.
     """
     await require_store_unused(url)
-    parsed = parse_database_url(url)
+    parsed = parse_database_url(url)[0]
     now = datetime.now(UTC)
     if parsed.get_backend_name() == "sqlite":
         if not (directory / "store.db").is_file():
@@ -119,8 +120,9 @@ async def restore_store(url: str, directory: Path) -> int:
         version, known = await store.read_raw(
             lambda connection: (_get_server_version(connection), _get_postgresql_restore_number(connection))
         )
+        server = await store.find_primary()
     return _restore_postgresql(
-        _PostgresqlTools(parsed, int(version.partition(".")[0])), directory / "store.dump", known, now
+        _PostgresqlTools(server, int(version.partition(".")[0])), directory / "store.dump", known, now
     )
 
 

@@ -581,8 +581,12 @@ def _iter_nonempty_edits(changes: ChangeSet) -> Iterator[tuple[_TableWriteSpec, 
 _NEXT_CHANGE = "(SELECT nextval('changes'))"  # A subquery is evaluated once, not once per row.
 
 
-def write_to_postgresql(connection: Connection, changes: ChangeSet) -> None:
-    """Write a change set with a single statement.
+WRITE_WAL_RECORD = "pg_logical_emit_message(true, 'warrener', '')::text"
+"""An SQL expression that changes no table, but makes the commit wait for synchronous standbys."""
+
+
+def write_to_postgresql(connection: Connection, changes: ChangeSet, *, force_wal: bool = False) -> None:
+    """Write a change set with a single statement. With `force_wal`, it writes a WAL record even if no row changes.
 
     Raises:
         FencedError: If an epoch or a task's expected state does not match. The transaction is then aborted.
@@ -599,8 +603,12 @@ def write_to_postgresql(connection: Connection, changes: ChangeSet) -> None:
             if name not in empty
         )
     if not arguments:
+        if force_wal:
+            connection.exec_driver_sql(f"SELECT {WRITE_WAL_RECORD}")
         return
     statement = _build_postgresql_statement(tuple(edits), fenced=bool(changes.epochs))
+    if force_wal:
+        statement += f", {WRITE_WAL_RECORD}"
     try:
         connection.exec_driver_sql(statement, tuple(arguments))
     except DBAPIError as error:

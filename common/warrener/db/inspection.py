@@ -40,7 +40,7 @@ async def inspect_store(url: str) -> StoreDiagnostics:
         InvalidSettingsError: If the URL is invalid, or the database lacks a table or column.
         StoreUnavailableError: If the database cannot be used. The message gives the reason.
     """
-    parsed = parse_database_url(url)
+    parsed = parse_database_url(url)[0]
     # a single stat call
     if parsed.get_backend_name() == "sqlite" and not Path(parsed.database or "").exists():  # noqa: ASYNC240
         raise StoreUnavailableError(f"there is no {parsed.database} yet; the first service that starts will create it")

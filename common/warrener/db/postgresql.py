@@ -1,18 +1,29 @@
-"""The PostgreSQL driver, which uses SQLAlchemy Core over asyncpg."""
+"""The PostgreSQL driver, which uses SQLAlchemy Core over asyncpg.
+
+With a synchronous standby, a commit that times out or is interrupted becomes visible on the primary although the
+standby may lack it. A retry then finds its own rows and writes nothing, and PostgreSQL waits for the standby only in
+transactions that wrote something. The retry would thus acknowledge a run that a failover loses. To prevent that, every
+read-write transaction on a replicated database writes a WAL record. The WAL is replicated in order, so when such a
+transaction succeeds, the standby has everything that it read.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from sqlalchemy import URL, Connection, Engine, create_engine
 from sqlalchemy.util import await_only, greenlet_spawn
 
-from warrener.db.change_writer import write_to_postgresql
+from warrener.db.change_writer import WRITE_WAL_RECORD, write_to_postgresql
+from warrener.db.changes import ChangeSet
 from warrener.db.driver import ChangeProducer, PendingDatabaseWrite, T, TransactionMode
 from warrener.fs.threads import await_uninterruptibly
+
+if TYPE_CHECKING:
+    from warrener.db.failover import PrimaryConnection
 
 _STATEMENT_TIMEOUT_S = 60.0
 """The timeout for a statement. SQLAlchemy discards a connection on which a statement timed out."""
@@ -48,14 +59,19 @@ def _defer_connection(connection: Connection, previous: PendingDatabaseWrite | N
 
 
 class PostgresqlDriver:
-    """A `DatabaseDriver` for PostgreSQL, with a separate connection pool for `apply`."""
+    """A `DatabaseDriver` for PostgreSQL, with a separate connection pool for `apply`. It takes one URL per host."""
 
-    def __init__(self, url: URL, *, connections: int = 4) -> None:
-        self.description = f"the database {url.set(query={}).render_as_string(hide_password=True)}"
-        parsed = url.set(drivername="postgresql+asyncpg")
-        self._engine = _create_postgresql_engine(parsed, connections, {}, timeout_s=_STATEMENT_TIMEOUT_S)
+    def __init__(self, servers: Sequence[URL], *, connections: int = 4) -> None:
+        from warrener.db.failover import PrimaryConnector, format_address  # SQLite does not need asyncpg.
+
+        first = servers[0]
+        login = URL.create(first.drivername, first.username, first.password).render_as_string(hide_password=True)
+        self.description = f"the database {login}{','.join(map(format_address, servers))}/{first.database or ''}"
+        self._connector = PrimaryConnector(servers)
+        connect = self._connector.connect
+        self._engine = _create_postgresql_engine(connect, connections, {}, timeout_s=_STATEMENT_TIMEOUT_S)
         self._apply_engine = _create_postgresql_engine(
-            parsed, 2, _INDEX_ONLY_SETTINGS, timeout_s=_APPLY_TIMEOUT_S, isolation_level="AUTOCOMMIT"
+            connect, 2, _INDEX_ONLY_SETTINGS, timeout_s=_APPLY_TIMEOUT_S, isolation_level="AUTOCOMMIT"
         )
         self._read_lock = asyncio.Lock()
 
@@ -67,14 +83,19 @@ class PostgresqlDriver:
                 result, changes = await _run_in_greenlet(read, _defer_connection(connection, previous))
             if previous is not None:
                 await previous.wait()
-            await _run_in_greenlet(write_to_postgresql, connection, changes)
+            await _run_in_greenlet(_write_changes, connection, changes)
             return result
 
     async def run(self, work: Callable[[Connection], T], mode: TransactionMode) -> T:
         async with _connect(self._engine) as connection:
             return await _run_in_greenlet(_run_in_transaction, connection, work, mode)
 
+    async def find_primary(self) -> URL:
+        """Return the URL of the primary server, or raise `ConnectionError`."""
+        return await self._connector.find_primary()
+
     async def close(self) -> None:
+        await self._connector.close()
         await _run_in_greenlet(self._engine.dispose)
         await _run_in_greenlet(self._apply_engine.dispose)
 
@@ -82,8 +103,29 @@ class PostgresqlDriver:
 def _run_in_transaction(connection: Connection, work: Callable[[Connection], T], mode: TransactionMode) -> T:
     if mode == "read":
         connection.execution_options(isolation_level="REPEATABLE READ", postgresql_readonly=True)
+    session = _get_session(connection)
     with connection.begin():
-        return work(connection)
+        result = work(connection)
+        if mode == "transact" and session.is_replicated:
+            connection.exec_driver_sql(f"SELECT {WRITE_WAL_RECORD}")
+    _require_confirmed_commit(session)
+    return result
+
+
+def _write_changes(connection: Connection, changes: ChangeSet) -> None:
+    session = _get_session(connection)
+    write_to_postgresql(connection, changes, force_wal=session.is_replicated)
+    _require_confirmed_commit(session)
+
+
+def _get_session(connection: Connection) -> PrimaryConnection:
+    return cast("PrimaryConnection", connection.connection.driver_connection)
+
+
+def _require_confirmed_commit(session: PrimaryConnection) -> None:
+    if session.has_unconfirmed_commit:
+        session.has_unconfirmed_commit = False
+        raise ConnectionError("the commit was cancelled before the synchronous standby had confirmed it")
 
 
 @asynccontextmanager
@@ -105,17 +147,21 @@ async def _run_in_greenlet(work: Callable[..., T], *arguments: Any) -> T:
 
 
 def _create_postgresql_engine(
-    url: URL, connections: int, settings: dict[str, str], *, timeout_s: float, **options: Any
+    connect: Callable[..., Awaitable[PrimaryConnection]],
+    connections: int,
+    settings: dict[str, str],
+    *,
+    timeout_s: float,
+    **options: Any,
 ) -> Engine:
     return create_engine(
-        url.set(query={}),
+        "postgresql+asyncpg://",
         pool_size=connections,
         max_overflow=0,
         pool_timeout=10,
         hide_parameters=True,  # Errors are logged, and submitted values must not appear in the log.
         connect_args={
-            "dsn": URL.create("postgresql", query=url.query).render_as_string(),  # Passes the TLS options.
-            "timeout": 5,
+            "async_creator_fn": connect,
             "command_timeout": timeout_s,
             "prepared_statement_cache_size": 500,  # Warrener has more statements than the default of 100.
             "server_settings": {

@@ -31,7 +31,7 @@ from warrener.core.errors import (
     StoreUnavailableError,
     explain_connection_error,
 )
-from warrener.core.redaction import has_unescaped_at_sign
+from warrener.core.redaction import has_unescaped_at_sign, split_host_list
 from warrener.db import migrations
 from warrener.db.base import BackupRestoreRecord, InstallationInfo, Transaction
 from warrener.db.changes import ChangeSet
@@ -43,10 +43,12 @@ from warrener.db.tables import installation, restore_points, shards
 _SQLITE_PREFIX = "sqlite:///"
 _URL_PARAMETERS = {"sslmode", "sslrootcert", "sslcert", "sslkey", "sslcrl"}
 """The supported query parameters of a PostgreSQL URL. The client programs that create backups support them too."""
+_SESSION_PARAMETER = "target_session_attrs"
+"""libpq needs this parameter to choose the primary. Warrener accepts it, but always chooses the primary."""
 
 
-def parse_database_url(text: str) -> URL:
-    """Parse the value of `WARRENER_STORE`.
+def parse_database_url(text: str) -> list[URL]:
+    """Parse the value of `WARRENER_STORE`, and return one URL for each of its comma-separated hosts.
 
     The text after `sqlite:///` is used as a literal path, without percent-decoding or options.
 
@@ -55,14 +57,15 @@ def parse_database_url(text: str) -> URL:
     """
     path = text.removeprefix(_SQLITE_PREFIX)
     if path not in (text, "", ":memory:"):
-        return URL.create("sqlite", database=path)
+        return [URL.create("sqlite", database=path)]
     try:
-        url = make_url(text)
-        if url.get_backend_name() in ("postgresql", "postgres"):
-            _reject_unknown_parameters(url)
+        before, hosts, after = split_host_list(text)
+        urls = [make_url(f"{before}{host}{after}") for host in hosts]
+        if (len(hosts) == 1 or all(hosts)) and urls[0].get_backend_name() in ("postgresql", "postgres"):
+            _reject_unknown_parameters(urls[0])
             if has_unescaped_at_sign(text):  # Error messages would show the rest of the password as the host.
                 raise InvalidSettingsError("WARRENER_STORE has an @ in its password; write it as %40")
-            return url
+            return [url.difference_update_query([_SESSION_PARAMETER]) for url in urls]
     except (ValueError, ArgumentError):
         pass  # The exception's message may contain the password, so it is not chained.
     raise InvalidSettingsError(
@@ -72,7 +75,9 @@ def parse_database_url(text: str) -> URL:
 
 
 def _reject_unknown_parameters(url: URL) -> None:
-    unknown = sorted(url.query.keys() - _URL_PARAMETERS)
+    if url.query.get(_SESSION_PARAMETER, "primary") not in ("primary", "read-write"):
+        raise InvalidSettingsError(f"WARRENER_STORE must select the primary server; remove {_SESSION_PARAMETER}")
+    unknown = sorted(url.query.keys() - _URL_PARAMETERS - {_SESSION_PARAMETER})
     if unknown:
         raise InvalidSettingsError(
             f"WARRENER_STORE has an unknown parameter {unknown[0][:40]!r}; for an encrypted connection, "
@@ -124,6 +129,11 @@ class SqlStore(AsyncCloseable):
         """Run a read-only function on the raw connection, for cases in which the tables may be missing or newer."""
         return await self._run(work, "read")
 
+    async def find_primary(self) -> URL:
+        """Return the URL of the primary server, for PostgreSQL's client programs. The store must not use SQLite."""
+        assert isinstance(self._database, PostgresqlDriver)
+        return await self._translate_errors(self._database.find_primary())
+
     async def close(self) -> None:
         await self._database.close()
 
@@ -149,11 +159,11 @@ class SqlStore(AsyncCloseable):
 
 def open_store(url: str) -> SqlStore:
     """Create the store for a `postgresql://…` or `sqlite:///path` URL. It connects on first use."""
-    parsed = parse_database_url(url)
-    if parsed.get_backend_name() == "sqlite":
-        path = Path(parsed.database or "")
+    servers = parse_database_url(url)
+    if servers[0].get_backend_name() == "sqlite":
+        path = Path(servers[0].database or "")
         return SqlStore(SqliteDriver(path))
-    return SqlStore(PostgresqlDriver(parsed))
+    return SqlStore(PostgresqlDriver(servers))
 
 
 def _read_database_time(connection: Connection) -> datetime:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 from typing import Literal
-from urllib.parse import quote, urlsplit, urlunsplit
+from urllib.parse import quote
 
 import structlog
 from pydantic import Field
@@ -114,6 +114,4 @@ def _add_credentials(url: str, login: str, variable: str) -> str:
     user, colon, password = login.partition(":")
     if not user or not colon:
         raise InvalidSettingsError(f"{variable}: expected user:password")
-    parts = urlsplit(url)
-    netloc = f"{quote(user, safe='')}:{quote(password, safe='')}@{parts.netloc}"
-    return urlunsplit(parts._replace(netloc=netloc))
+    return url.replace("://", f"://{quote(user, safe='')}:{quote(password, safe='')}@", 1)

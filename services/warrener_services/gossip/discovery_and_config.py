@@ -114,7 +114,10 @@ async def serve_queries(membership: SerfMembership, name: str, build_reply: Call
 def _get_public_url(url: str, scheme: str) -> str:
     """Return the URL without credentials, or an empty string if it has a different scheme."""
     address = strip_credentials(url)
-    return address if address.startswith(scheme) else ""
+    if not address.startswith(scheme):
+        return ""
+    # All services must declare the same queue type. Other parameters, such as certificate paths, belong to this host.
+    return f"{address}?queues=quorum" if "queues=quorum" in url.partition("?")[2].split("&") else address
 
 
 async def broadcast_config(

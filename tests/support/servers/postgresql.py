@@ -20,6 +20,7 @@ from tests.support.servers.process import (
     find_program,
     run_command,
 )
+from tests.support.waiting import wait_until_sync
 
 USER = "warrener"
 PASSWORD = "burrows"
@@ -86,6 +87,21 @@ class PostgreSQLServer:
         """Resume a frozen server."""
         self._get_process().thaw()
 
+    def start_as_standby(self, primary: PostgreSQLServer) -> None:
+        """Discard this server's data, copy that of `primary`, and start to replicate from it."""
+        self.kill()
+        shutil.rmtree(self._data, ignore_errors=True)
+        self.directory.mkdir(parents=True, exist_ok=True)
+        if self._user is not None:
+            shutil.chown(self.directory, self._user)
+        command = [
+            _find_binary("pg_basebackup"), "-D", self._data, "-d", primary.url, "--write-recovery-conf",
+            "--checkpoint=fast", "--no-sync", "--no-manifest",
+        ]  # fmt: skip
+        log = self.directory / "basebackup.log"
+        ManagedProcess.start("pg_basebackup", command, log=log, cwd=self.directory, user=self._user).wait()
+        self.start()
+
     def create_database(self, name: str = "") -> str:
         """Create an empty database, with a generated name by default, and return its URL. This takes about 0.1 s."""
         name = name or f"warrener_{next(self._numbers)}"
@@ -144,6 +160,41 @@ class PostgreSQLServer:
             raise ServerError(f"initdb failed in {self.directory} (can {self._user} reach that folder?): {text}")
         with (self._data / "pg_hba.conf").open("a") as rules:
             rules.write("host all all samenet scram-sha-256\n")  # Allow clients on other virtual hosts.
+            rules.write("host replication all samenet scram-sha-256\n")
+
+
+class PostgreSQLPair:
+    """A primary with a synchronous standby. `url` lists both, in the format of `WARRENER_STORE`."""
+
+    def __init__(self, primary: PostgreSQLServer, standby: PostgreSQLServer) -> None:
+        self.primary, self.standby = primary, standby
+        hosts = ",".join(f"{server.location.address}:{server.port}" for server in (primary, standby))
+        self.url = f"postgresql://{USER}:{PASSWORD}@{hosts}/warrener"
+
+    def start(self) -> None:
+        self.primary.start()
+        self.rebuild_standby()
+
+    def stop(self) -> None:
+        self.standby.kill()
+        self.primary.kill()
+
+    def promote(self) -> None:
+        """Promote the standby, which then commits alone. `standby` is now the old primary, which is left as it is."""
+        self.primary, self.standby = self.standby, self.primary
+        self._set_standby_names("")
+        self.primary.sql("SELECT pg_promote()")
+
+    def rebuild_standby(self) -> None:
+        """Create the standby from a copy of the primary, and wait until it is synchronous."""
+        self.standby.start_as_standby(self.primary)
+        self._set_standby_names("*")
+        query = "SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync' AND state = 'streaming'"
+        wait_until_sync(lambda: self.primary.sql(query))
+
+    def _set_standby_names(self, names: str) -> None:
+        self.primary.sql(f"ALTER SYSTEM SET synchronous_standby_names = '{names}'")
+        self.primary.sql("SELECT pg_reload_conf()")
 
 
 def _find_binary(name: str) -> Path:

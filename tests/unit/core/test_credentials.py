@@ -13,6 +13,7 @@ from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.redaction import redact_secrets, redact_urls, strip_credentials
 from warrener.db.store import parse_database_url
+from warrener.membership.discovery import apply_discovered_addresses
 from warrener.runtime.logs import hide_passwords
 from warrener_services.cli.settings_reference import format_value
 from warrener_services.gossip.discovery_and_config import get_installation_addresses
@@ -52,9 +53,26 @@ def test_password_with_unescaped_at_sign_is_rejected(password):
         parse_database_url(url_with(password))
 
 
+HOSTS = st.tuples(st.sampled_from(["db", "10.0.0.1", "[::1]"]), st.sampled_from([None, 5433]))
+
+
+@given(st.lists(HOSTS, min_size=1, max_size=3), st.sampled_from([*ACCEPTED, "ses,ame"]))
+def test_host_lists_are_parsed_and_survive_discovery(hosts, password):
+    listed = ",".join(f"{host}:{port}" if port else host for host, port in hosts)
+    store = f"postgresql://doe:{password}@{listed}/runs?target_session_attrs=read-write"
+    assert [(url.host, url.port, url.password, url.database, url.query) for url in parse_database_url(store)] == [
+        (host.strip("[]"), port, password, "runs", {}) for host, port in hosts
+    ]
+
+    broker = f"amqp://doe:sesame@{listed}/v?keyfile=/mine&queues=quorum"
+    addresses = get_installation_addresses(Settings.model_construct(store=store, broker=broker))
+    joined = apply_discovered_addresses(Settings.model_construct(store_login="a:b", broker_login="c:d"), addresses)
+    assert (joined.store, joined.broker) == (f"postgresql://a:b@{listed}/runs", f"amqp://c:d@{listed}/v?queues=quorum")
+
+
 def test_database_name_may_contain_at_sign():
     url = "postgresql://doe:sesame@db/runs@lab"
-    assert parse_database_url(url).database == "runs@lab"
+    assert parse_database_url(url)[0].database == "runs@lab"
     assert get_installation_addresses(Settings.model_construct(store=url)).store == "postgresql://db/runs@lab"
 
 

@@ -35,6 +35,8 @@ def gateway(url: str) -> None:
         (open_store, "postgresql//hare:sesame@db/warrener"),
         (open_store, "postgresql://hare:x@db:sesame/warrener"),
         (open_store, "postgresql://hare:open@sesame@db/warrener"),
+        (open_store, "postgresql://hare:sesame@one,/warrener"),
+        (open_store, "postgresql://hare:sesame@one,two/warrener?target_session_attrs=standby"),
         (open_store, "mysql://hare:sesame@db/warrener"),
         (open_store, "hare:sesame@db"),
         (open_store, "postgresql://hare@db/warrener?password=sesame"),

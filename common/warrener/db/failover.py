@@ -1,0 +1,162 @@
+"""Connections to the primary among several PostgreSQL servers. Warrener follows a promotion, but never makes one.
+
+The drivers' own support for several hosts is not enough. asyncpg spends its whole timeout on a first host that hangs.
+Like libpq, it also takes the first server that claims to be a primary, and keeps waiting on the connections to a server
+that has been replaced. `PrimaryConnector` therefore polls the other servers. Each promotion starts a new timeline, so
+when it finds a primary on a later timeline, it aborts all connections to the old one and never returns to it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+from weakref import WeakSet
+
+import asyncpg
+import structlog
+from sqlalchemy import URL
+
+from warrener.core.concurrency import cancel_and_wait
+from warrener.core.errors import explain_connection_error
+
+_CONNECT_TIMEOUT_S = 5.0
+_POLL_INTERVAL_S = 2.0
+_OTHER_SERVERS_TIMEOUT_S = 1.0
+"""How long a search waits for the other servers after it has found a primary. One of them may be a newer primary."""
+_TIMELINE_QUERY = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8) WHERE NOT pg_is_in_recovery()"
+_SERVER_ERRORS = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError)
+
+log = structlog.get_logger(__name__)
+
+
+class PrimaryConnection(asyncpg.Connection):  # type: ignore[misc]
+    """A connection that knows whether its commits have to reach a standby, and whether one of them may not have."""
+
+    is_replicated = False
+    has_unconfirmed_commit = False
+
+    def abort(self) -> None:
+        """Drop the connection as a network failure would. Unlike `terminate`, this is safe while a task uses it."""
+        if not self.is_closed():
+            self._transport.abort()
+
+    def handle_notice(self, notice: asyncpg.PostgresLogMessage) -> None:
+        """Record a cancelled wait for the standby, which PostgreSQL reports as a successful commit with a warning."""
+        if notice.server_source_function == "SyncRepWaitForLSN":  # The text depends on the server's language.
+            self.has_unconfirmed_commit = True
+
+
+class PrimaryConnector:
+    """Opens connections to the current primary. `servers` has one URL for each host. A single host is never polled."""
+
+    def __init__(self, servers: Sequence[URL]) -> None:
+        self._servers = servers
+        self._primary = servers[0] if len(servers) == 1 else None
+        self._timeline = 0
+        self._connections: WeakSet[PrimaryConnection] = WeakSet()
+        self._polling: asyncio.Task[None] | None = None
+
+    async def find_primary(self) -> URL:
+        """Return the URL of the primary. If there is none, raise `ConnectionError` with the reason for each server."""
+        if self._primary is None:
+            reasons = await self._search()
+            if self._primary is None:
+                raise ConnectionError(f"no primary was found ({'; '.join(reasons)})")
+        return self._primary
+
+    async def connect(self, **options: Any) -> PrimaryConnection:
+        """Connect to the primary with the options of `asyncpg.connect`, and raise its errors."""
+        server = await self.find_primary()
+        if len(self._servers) > 1 and self._polling is None:
+            self._polling = asyncio.create_task(self._poll(), name="search for a new primary database")
+        connection = await _connect(server, **options)
+        try:
+            if len(self._servers) > 1:
+                connection.is_replicated = True
+                await self._check_server(server, connection)
+            else:
+                names = await connection.fetchval("SHOW synchronous_standby_names", timeout=_CONNECT_TIMEOUT_S)
+                connection.is_replicated = bool(names)
+        except BaseException:
+            connection.terminate()
+            raise
+        connection.add_log_listener(PrimaryConnection.handle_notice)
+        self._connections.add(connection)
+        return connection
+
+    async def close(self) -> None:
+        """Stop polling. The callers of `connect` close their own connections."""
+        polling, self._polling = self._polling, None
+        if polling is not None:
+            await cancel_and_wait(polling)
+
+    async def _poll(self) -> None:
+        while True:
+            await asyncio.sleep(_POLL_INTERVAL_S)
+            try:
+                await self._search()
+            except Exception:  # An unexpected error must not disable failover.
+                log.exception("the search for a new primary database failed unexpectedly")
+
+    async def _search(self) -> list[str]:
+        """Probe all servers but the known primary at once, and return why those that failed cannot be used."""
+        probes = [asyncio.create_task(self._probe(server)) for server in self._servers if server != self._primary]
+        try:
+            pending, timeline = set(probes), self._timeline
+            while pending and self._timeline == timeline:
+                _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+            if pending:
+                await asyncio.wait(pending, timeout=_OTHER_SERVERS_TIMEOUT_S)
+            return [reason for probe in probes if probe.done() and (reason := probe.result())]
+        finally:
+            await cancel_and_wait(*probes)
+
+    async def _probe(self, server: URL) -> str:
+        """Check one server, and return why it cannot be used, or an empty string if it is the primary."""
+        try:
+            connection = await _connect(server)
+            try:
+                await self._check_server(server, connection)
+                with suppress(*_SERVER_ERRORS):
+                    await connection.close(timeout=_OTHER_SERVERS_TIMEOUT_S)
+            finally:
+                connection.terminate()
+        except _SERVER_ERRORS as error:
+            return f"{format_address(server)}: {explain_connection_error(str(error)) or 'no response'}"
+        return ""
+
+    async def _check_server(self, server: URL, connection: PrimaryConnection) -> None:
+        """Switch to the server if it is the newest primary so far. Raise `ConnectionError` if it is not the primary."""
+        digits = await connection.fetchval(_TIMELINE_QUERY, timeout=_CONNECT_TIMEOUT_S)
+        if digits is None:
+            raise ConnectionError("the server is a standby that has not been promoted")
+        timeline = int(digits, 16)
+        if timeline > self._timeline:
+            if self._polling is not None:
+                log.warning("switching to a new primary database", server=format_address(server), timeline=timeline)
+            self._primary, self._timeline = server, timeline
+            while self._connections:
+                self._connections.pop().abort()
+        elif (server, timeline) != (self._primary, self._timeline):
+            raise ConnectionError(
+                f"the server is a former primary (on timeline {timeline}; the latest is {self._timeline}); "
+                "if you have recreated or upgraded the database cluster, restart this service"
+            )
+
+
+def format_address(server: URL) -> str:
+    """Return the host and port of a server as they appear in a URL."""
+    return URL.create("", host=server.host, port=server.port).render_as_string().removeprefix("://")
+
+
+async def _connect(server: URL, **options: Any) -> PrimaryConnection:
+    connection: PrimaryConnection = await asyncpg.connect(
+        URL.create("postgresql", query=server.query).render_as_string(),  # Passes the TLS options.
+        **server.translate_connect_args(username="user"),
+        timeout=_CONNECT_TIMEOUT_S,
+        connection_class=PrimaryConnection,
+        **options,
+    )
+    return connection
