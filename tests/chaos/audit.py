@@ -78,6 +78,11 @@ class DatabaseInspector:
             self._connection.terminate()
             self._connection = None
 
+    async def switch_to(self, url: str) -> None:
+        """Query another server from now on."""
+        self._url = url
+        await self.close()
+
     async def count(self, sql: str, *values: object) -> int | None:
         """Return the single number that a query selects, or `None` if the store is unavailable."""
         rows = await self.fetch_rows(sql, *values)

@@ -12,7 +12,7 @@ from pathlib import Path
 from random import Random
 
 from tests.chaos.audit import DatabaseInspector, audit_installation
-from tests.chaos.installation import FAST_SETTINGS, ChaosInstallation
+from tests.chaos.installation import FAST_SETTINGS, ChaosInstallation, ReplicatedServer
 from tests.support.history.checker import check_history
 from tests.support.history.log import HistoryEntry, HistoryLog, now_s
 from tests.support.history.recorder import TrialRecorder
@@ -114,6 +114,7 @@ class CampaignPlan:
     worker_hosts: int = 4
     short_worker_hosts: int = 3
     scheduler_hosts: int = 2
+    replicated: ReplicatedServer | None = None
     slots: int = 4
     rate: float = 8.0
     load: Callable[[LoadGenerator, CampaignOptions], Iterator[LoadRequest]] = lambda load, _: load.generate_mixed()
@@ -137,6 +138,7 @@ async def run_campaign(name: str, plan: CampaignPlan, directory: Path, options: 
         scheduler_hosts=plan.scheduler_hosts,
         slots=plan.slots,
         serf=options.serf,
+        replicated=plan.replicated,
         settings=settings,
         get_host_env=plan.get_host_env,
     )

@@ -3,10 +3,11 @@
 The hosts are:
 
     servers      RabbitMQ and PostgreSQL.
+    db-1, db-2   PostgreSQL instead, if it is replicated.
     head-1, …    One scheduler each. The first also runs the gateway and the gossip service.
     node-1, …    One job worker and one Python worker each.
 
-Every host except `servers` runs a Serf agent. The driver process is on the same network, so it can reach everything
+Every head and node runs a Serf agent. The driver process is on the same network, so it can reach everything
 that it observes. It reaches the gateway through a Unix socket.
 """
 
@@ -18,18 +19,20 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Self
+from typing import Literal, Self
 
 from tests.chaos.smtp_recorder import PORT
-from tests.support.servers.postgresql import PostgreSQLServer
+from tests.support.servers.postgresql import PostgreSQLPair, PostgreSQLServer
 from tests.support.servers.process import ManagedProcess
-from tests.support.servers.rabbitmq import RabbitMQNode
+from tests.support.servers.rabbitmq import RABBITMQ_4, RabbitMQCluster, RabbitMQNode
 from tests.support.servers.serf import SerfAgent
 from tests.support.servers.virtual_hosts import VirtualHost, VirtualNetwork
 from warrener.config.settings import Settings
 from warrener.messages.signing import create_keys
 
 _ROOT = str(Path(__file__).parents[2])
+
+ReplicatedServer = Literal["broker", "database"]
 
 SERF_PORT, SERF_RPC_PORT = 7946, 7373
 
@@ -40,7 +43,7 @@ FAST_SETTINGS = {
 }
 """Short timeouts, so that lost attempts are requeued within the duration of a campaign."""
 
-_MAIL_SETTINGS = {
+MAIL_SETTINGS = {
     "WARRENER_MAIL_SERVERS": f"plain://127.0.0.1:{PORT}",
     "WARRENER_MAIL_TO": "admin@burrow.example",
     "WARRENER_ALERT_WINDOW": "2s",  # Many hosts fail at once, and the campaign waits for the email about each of them.
@@ -66,6 +69,7 @@ class ChaosInstallation:
         scheduler_hosts: int = 2,
         slots: int = 4,
         serf: bool = True,
+        replicated: ReplicatedServer | None = None,
         settings: Mapping[str, str] | None = None,
         get_host_env: Callable[[Path, str], Mapping[str, str]] = lambda _directory, _host: {},
     ) -> None:
@@ -78,6 +82,9 @@ class ChaosInstallation:
         self._counts, self._slots, self._serf = (scheduler_hosts, worker_hosts), slots, serf
         self._extra_settings = _get_no_throttle_settings() | dict(settings or {})
         self._exit = ExitStack()
+        self._replicated = replicated
+        self.rabbitmq_cluster: RabbitMQCluster | None = None
+        self.postgresql_pair: PostgreSQLPair | None = None
         self.processes: dict[str, ManagedProcess] = {}
         self._commands: dict[str, tuple[VirtualHost, list[str], dict[str, str]]] = {}
         self.agents: dict[str, SerfAgent] = {}
@@ -92,10 +99,8 @@ class ChaosInstallation:
             self.servers = self.hosts.add("servers")
             self.scheduler_hosts = [self.hosts.add(f"head-{n + 1}") for n in range(scheduler_hosts)]
             self.worker_hosts = [self.hosts.add(f"node-{n + 1}") for n in range(worker_hosts)]
-            self.rabbitmq = RabbitMQNode(self.directory / "rabbitmq", location=self.servers.location)
-            self.postgresql = PostgreSQLServer(self.directory / "postgresql", self.servers.location)
-            self.postgresql.start()
-            self.rabbitmq.start()
+            self.store_url = self._start_database(self.directory / "postgresql")
+            self.broker_url = self._start_broker(self.directory / "rabbitmq")
             self._start_agents()
             self._start_services()
             self._exit = starting.pop_all()
@@ -108,9 +113,30 @@ class ChaosInstallation:
     def settings(self) -> Settings:
         """The settings for a client of this installation."""
         return Settings.read(
-            state=self.directory, keys=self.keys, listen=f"unix:{self.socket}", broker=self.rabbitmq.url,
-            store=self.postgresql.url,
+            state=self.directory, keys=self.keys, listen=f"unix:{self.socket}", broker=self.broker_url,
+            store=self.store_url,
         )  # fmt: skip
+
+    def _start_database(self, directory: Path) -> str:
+        if self._replicated != "database":
+            self.postgresql = PostgreSQLServer(directory, self.servers.location)
+            self.postgresql.start()
+            return self.postgresql.url
+        self.postgresql, standby = (
+            PostgreSQLServer(directory / name, self.hosts.add(name).location) for name in ("db-1", "db-2")
+        )
+        self.postgresql_pair = PostgreSQLPair(self.postgresql, standby)
+        self.postgresql_pair.start()
+        return self.postgresql_pair.url
+
+    def _start_broker(self, directory: Path) -> str:
+        if self._replicated != "broker":
+            self.rabbitmq = RabbitMQNode(directory, location=self.servers.location)
+            self.rabbitmq.start()
+            return self.rabbitmq.url
+        self.rabbitmq_cluster = RabbitMQCluster(directory, RABBITMQ_4, location=self.servers.location)
+        self.rabbitmq_cluster.start()
+        return f"{self.rabbitmq_cluster.url}?queues=quorum"
 
     def _start_agents(self) -> None:
         if not self._serf:
@@ -135,7 +161,7 @@ class ChaosInstallation:
         self.start("gateway", self.scheduler_hosts[0], "-m", "warrener_services.gateway")
         if self._serf:
             self.start("smtp", self.scheduler_hosts[0], "-m", "tests.chaos.smtp_recorder", str(self.history))
-            self.start("gossip", self.scheduler_hosts[0], "-m", "warrener_services.gossip", **_MAIL_SETTINGS)
+            self.start("gossip", self.scheduler_hosts[0], "-m", "warrener_services.gossip", **MAIL_SETTINGS)
         for worker_host in self.worker_hosts:
             self.start(f"job-{worker_host.name}", worker_host, "-m", "warrener_services.job_submission")
             self.start(f"call-{worker_host.name}", worker_host, "-m", "tests.support.load.app")
@@ -149,8 +175,8 @@ class ChaosInstallation:
             "WARRENER_STATE": str(self.get_state_dir(host)),
             "WARRENER_KEYS": str(self.keys),
             "WARRENER_LISTEN": f"unix:{self.socket}",
-            "WARRENER_BROKER": self.rabbitmq.url,
-            "WARRENER_STORE": self.postgresql.url,
+            "WARRENER_BROKER": self.broker_url,
+            "WARRENER_STORE": self.store_url,
             "WARRENER_GOSSIP": self.agents[host.name].rpc_url if host.name in self.agents else "static://",
             "WARRENER_WORKER": name,
             "WARRENER_HOST": host.name,

@@ -9,9 +9,11 @@ from tests.chaos.campaigns.clock_skew import LEASE_S, get_faketime_env, inject_c
 from tests.chaos.campaigns.gossip import inject_gossip_faults
 from tests.chaos.campaigns.host_failures import inject_freezes, inject_host_failures
 from tests.chaos.campaigns.hostile import inject_hostile_jobs
+from tests.chaos.campaigns.members import inject_member_churn
 from tests.chaos.campaigns.message_replay import replay_messages
 from tests.chaos.campaigns.mixed import inject_full_disks, inject_mixed_faults, mount_small_disks
 from tests.chaos.campaigns.network import inject_packet_loss, inject_partitions
+from tests.chaos.campaigns.replication import inject_broker_node_failures, inject_primary_failures
 from tests.chaos.campaigns.server_failures import inject_broker_data_loss, inject_broker_faults, inject_database_faults
 from tests.chaos.campaigns.service_kills import inject_kills
 from tests.chaos.installation import FAST_SETTINGS
@@ -104,6 +106,38 @@ PLANS: dict[str, CampaignPlan] = {
         worker_hosts=3,
         slots=8,
         rate=8,
+    ),
+    "quorum": CampaignPlan(
+        inject_broker_node_failures,
+        "a three-node RabbitMQ 4 cluster loses a queue leader during --trials runs",
+        minutes=3,
+        worker_hosts=2,
+        short_worker_hosts=1,
+        replicated="broker",
+        slots=16,
+        rate=0,
+        settings={},
+    ),
+    "standby": CampaignPlan(
+        inject_primary_failures,
+        "a synchronous PostgreSQL standby is promoted during --trials runs",
+        minutes=3,
+        worker_hosts=2,
+        short_worker_hosts=1,
+        replicated="database",
+        slots=16,
+        rate=0,
+        settings={},
+    ),
+    "members": CampaignPlan(
+        inject_member_churn,
+        "50 Serf agents (or --trials) join, and some of them leave or crash",
+        minutes=2,
+        worker_hosts=1,
+        short_worker_hosts=1,
+        rate=1,
+        forbids_retries=True,
+        settings={},
     ),
     "loss": CampaignPlan(inject_packet_loss, "hosts lose some of their packets", minutes=3, worker_hosts=5, rate=6),
     "disk": CampaignPlan(

@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import Self
 
 from tests.support.servers.process import (
-    HOST,
     LOOPBACK,
     ManagedProcess,
     NetworkLocation,
@@ -239,12 +238,15 @@ def start_epmd(directory: Path, port: int, location: NetworkLocation = LOOPBACK)
 class RabbitMQCluster:
     """A RabbitMQ cluster on this machine. Use it as `with RabbitMQCluster(directory, RABBITMQ_4) as cluster`."""
 
-    def __init__(self, directory: Path, release: RabbitMQRelease, *, size: int = 3) -> None:
-        self.directory = directory
+    def __init__(
+        self, directory: Path, release: RabbitMQRelease, *, size: int = 3, location: NetworkLocation = LOOPBACK
+    ) -> None:
+        self.directory, self.location = directory, location
         self.epmd_port = find_free_port()
         self._epmd: ManagedProcess | None = None
         self.nodes: Sequence[RabbitMQNode] = [
-            RabbitMQNode(directory / f"node{number}", release, cluster=self) for number in range(size)
+            RabbitMQNode(directory / f"node{number}", release, location=location, cluster=self)
+            for number in range(size)
         ]
 
     def __enter__(self) -> Self:
@@ -257,13 +259,13 @@ class RabbitMQCluster:
     @property
     def url(self) -> str:
         """A URL with the addresses of all nodes, in the format of `WARRENER_BROKER`."""
-        first, *others = (f"{HOST}:{node.port}" for node in self.nodes)
+        first, *others = (f"{self.location.address}:{node.port}" for node in self.nodes)
         return f"amqp://{USER}:{PASSWORD}@{','.join([first, *others])}/"
 
     def start(self) -> None:
         """Start all nodes, and wait until they have formed a cluster."""
         self.directory.mkdir(parents=True, exist_ok=True)
-        self._epmd = start_epmd(self.directory, self.epmd_port)
+        self._epmd = start_epmd(self.directory, self.epmd_port, self.location)
         try:
             for node in self.nodes:
                 self._share_cookie(node)
@@ -289,9 +291,14 @@ class RabbitMQCluster:
             node.ctl("await_online_nodes", str(len(self.nodes)), "--timeout", "60")
         first.ctl("await_startup")
 
+    def find_leader(self, queue: str) -> RabbitMQNode:
+        """Return the node that leads a quorum queue of the default virtual host."""
+        lines = self.nodes[0].ctl("list_queues", "name", "leader").splitlines()
+        return next(node for node in self.nodes if f"{queue}\t{node.name}" in lines)
+
     def configuration(self) -> str:
         """Return the lines of rabbitmq.conf that make a node join this cluster."""
-        return "cluster_partition_handling = pause_minority\n" + "".join(
+        return "cluster_partition_handling = pause_minority\nnet_ticktime = 10\n" + "".join(
             f"cluster_formation.classic_config.nodes.{number} = {node.name}\n"
             for number, node in enumerate(self.nodes, start=1)
         )
