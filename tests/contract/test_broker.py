@@ -368,6 +368,17 @@ async def test_one_subscription_consumes_several_queues(broker):
 # ── ordering ────────────────────────────────────────────────────────────────────────────────────────────
 
 
+async def test_urgent_messages_overtake_a_backlog_and_each_priority_keeps_its_order(broker):
+    """This much holds for quorum queues too, which deliver two urgent messages for each ordinary one."""
+    await broker.declare([JOBS])
+    ordinary, urgent = ([f"{name} {n}" for n in range(12)] for name in ("ordinary", "urgent"))
+    for text in ordinary + urgent:
+        await publish(broker, text, priority=5 if text in urgent else 4)
+    got = texts(await receive_exactly(await broker.subscribe([JOBS], prefetch=100), 24))
+    assert [text for text in got[:18] if text in urgent] == urgent
+    assert [text for text in got if text in ordinary] == ordinary
+
+
 async def test_delivery_is_by_priority_then_fifo(broker):
     await broker.declare([JOBS])
     for priority in (0, 5, 9, 5, 0, 9):

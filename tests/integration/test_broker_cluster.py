@@ -59,9 +59,11 @@ def test_invalid_url_error_hides_password(url: str) -> None:
 
 
 @asynccontextmanager
-async def run_installation(directory: Path, url: str) -> AsyncIterator[tuple[LocalInstallation, AsyncClient]]:
+async def run_installation(
+    directory: Path, url: str, **settings: str
+) -> AsyncIterator[tuple[LocalInstallation, AsyncClient]]:
     """Run an installation on an existing broker."""
-    fleet = LocalInstallation(directory, database="sqlite", settings={"WARRENER_BROKER": url})
+    fleet = LocalInstallation(directory, database="sqlite", settings={"WARRENER_BROKER": url, **settings})
     await asyncio.to_thread(fleet.__enter__)
     try:
         fleet.start("scheduler", "gateway", "job_submission")
@@ -84,9 +86,27 @@ async def all_succeed(runs: list[AsyncRun], within_s: float) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("queues", ["classic", "quorum"])
-async def test_installation_works_on_rabbitmq_4(tmp_path: Path, amqp4_url: str, queues: str) -> None:
-    async with run_installation(tmp_path, f"{amqp4_url}?queues={queues}") as (_, client):
-        await all_succeed(await submit_runs(client, 20), 60)
+async def test_jobs_start_in_priority_order_on_rabbitmq_4(tmp_path: Path, amqp4_url: str, queues: str) -> None:
+    log, gate = tmp_path / "order", tmp_path / "gate"
+
+    def build_workflow(script: str) -> dict[str, object]:
+        return {"workflow": "order", "tasks": {"job": {"job": {"argv": ["sh", "-c", script]}}}}
+
+    async with run_installation(tmp_path, f"{amqp4_url}?queues={queues}", WARRENER_SLOTS="1") as (_, client):
+        # No job has finished yet, so the scheduler prefetches none while the first one holds the only slot.
+        blocker = build_workflow(f"touch {log}; until [ -e {gate} ]; do sleep 0.1; done")
+        try:
+            runs = [await retry_until_success(lambda: client.submit(blocker, key="first"), GatewayUnavailableError)]
+            await wait_until(log.exists, timeout_s=90)
+            for priority in (1, 6, 3, 8, 0, 5, 9, 2, 7, 4):
+                workflow = build_workflow(f"echo {priority} >>{log}; sleep 0.3")
+                runs.append(await client.submit(workflow, priority=priority))
+            for run in runs:
+                await wait_until(run.status, lambda status: status.state != "accepted")
+        finally:
+            gate.touch()
+        await all_succeed(runs, 60)
+    assert "".join(log.read_text().split()) == "9876543210"
 
 
 async def test_endlessly_requeued_message_is_dead_lettered(amqp4_url: str) -> None:
