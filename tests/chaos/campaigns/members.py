@@ -86,10 +86,10 @@ async def _change_members(
     campaign.end_trial(fault, "rack", trial, trials=len(agents))
 
 
-def _read_emails(campaign: Campaign) -> defaultdict[tuple[str, ...], list[float]]:
+def _read_emails(campaign: Campaign) -> defaultdict[tuple[str, str, str], list[float]]:
     """Return the times of the emails by member, `failed` or `left`, and `raised` or `resolved`."""
     campaign.history.poll()
-    found: defaultdict[tuple[str, ...], list[float]] = defaultdict(list)
+    found: defaultdict[tuple[str, str, str], list[float]] = defaultdict(list)
     for mail in campaign.history.mails:
         body = email.message_from_string(mail["text"], policy=email.policy.default).get_body(("plain",))
         assert body is not None
@@ -98,7 +98,7 @@ def _read_emails(campaign: Campaign) -> defaultdict[tuple[str, ...], list[float]
     return found
 
 
-async def _wait_for_email(campaign: Campaign, key: tuple[str, ...]) -> float | None:
+async def _wait_for_email(campaign: Campaign, key: tuple[str, str, str]) -> float | None:
     deadline_s = now_s() + _GIVE_UP_S
     while not (times_s := _read_emails(campaign)[key]) and now_s() < deadline_s:
         await asyncio.sleep(1)
