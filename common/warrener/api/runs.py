@@ -25,6 +25,9 @@ from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.messages.base import MAX_PARALLEL, MAX_TAGS, KeyText, NameText, NoteText, ProjectText, TagText
 from warrener.scheduling.alerts import summarize_params
 
+MAX_TASKS_PER_DRIVE = 200
+"""The maximum number of tasks in one request of a driver. The scheduler does nothing else while it plans them."""
+
 TaskNameText = Annotated[str, Field(min_length=1, max_length=300), SanitizeForStorage]
 
 
@@ -81,6 +84,19 @@ class AddTasksRequest(RunCommandRequest):
 
     workflow: dict[str, Json] = Field(
         description="A definition that contains the new tasks and any workflows that they run."
+    )
+
+
+class DriveRunRequest(RunCommandRequest):
+    """A request of the program that drives a run. Every request renews the lease of the run's driver task."""
+
+    tasks: dict[str, Json] = Field(
+        default={},
+        max_length=MAX_TASKS_PER_DRIVE,
+        description="The tasks to start, by name, as in a workflow. Names that the run already has are ignored.",
+    )
+    result: Literal["succeeded", "failed"] | None = Field(
+        default=None, description="Ends the run with this result, and cancels its unfinished tasks."
     )
 
 

@@ -95,8 +95,8 @@ class TaskView(ResponseModel):
     cause: LongString | None = None
     wait_type: LongString | None = Field(
         default=None,
-        description="What a deferred task is waiting for: `awaits`, `approval`, `cache`, `temporary` or `callback`. "
-        "It is null if the task is waiting for its map items or its child run.",
+        description="What a deferred task is waiting for: `awaits`, `approval`, `cache`, `temporary`, `callback` or "
+        "`driver`. It is null if the task is waiting for its map items or its child run.",
     )
     message: LongString | None = None
     cache_hit: bool = Field(default=False, description="Whether the task succeeded with a cached result.")

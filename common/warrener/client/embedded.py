@@ -48,10 +48,10 @@ class Connection:
     is_target_chosen: bool = False
     target_description: str = ""
 
-    def keep_running(self) -> None:
-        """Make an embedded server keep running after this connection is closed, until its runs have finished."""
+    def keep_running(self, *runs: str) -> None:
+        """Make an embedded server outlive this connection until these runs, or by default all runs, have finished."""
         if self._session is not None:
-            self._session.keep_running()
+            self._session.keep_running(runs)
 
 
 @contextmanager

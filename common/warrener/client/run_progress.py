@@ -124,7 +124,7 @@ def get_display_state(task: TaskView) -> str:
     if task.state is TaskState.DEFERRED:
         if task.items:
             return get_active_state(task.items.counts) or TaskState.WAITING
-        return TaskState.RUNNING if task.child_run or task.wait_type == "callback" else TaskState.WAITING
+        return TaskState.RUNNING if task.child_run or task.wait_type in ("callback", "driver") else TaskState.WAITING
     return TaskState.QUEUED if task.state in (TaskState.READY, TaskState.DISPATCHED) else task.state
 
 

@@ -180,6 +180,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     approve = blocking(_CombinedClientApi.approve)
     pause = blocking(_CombinedClientApi.pause)
     resume = blocking(_CombinedClientApi.resume)
+    drive = blocking(_CombinedClientApi.drive)
     throttle = blocking(_CombinedClientApi.throttle)
     list_run_completions = blocking(_CombinedClientApi.list_run_completions)
     list_dependencies = blocking(_CombinedClientApi.list_dependencies)

@@ -16,9 +16,10 @@ class TaskKind(StrEnum):
     SWITCH = "switch"
     WORKFLOW = "workflow"
     APPROVE = "approve"  # The task only waits for a person's decision.
+    DRIVER = "driver"  # The task stands for an outside program that supplies the other tasks of its run.
 
 
-WORKERLESS_KINDS = frozenset({TaskKind.SWITCH, TaskKind.WORKFLOW, TaskKind.APPROVE})
+WORKERLESS_KINDS = frozenset({TaskKind.SWITCH, TaskKind.WORKFLOW, TaskKind.APPROVE, TaskKind.DRIVER})
 """The kinds of tasks that run without a worker."""
 
 MAP_GROUP_SUFFIX = "[]"

@@ -86,6 +86,7 @@ class DeferredWaitType(StrEnum):
     CACHE = "cache"  # A cache lookup, or the result of another task with the same cache key.
     TEMPORARY = "temporary"  # Temporary files that were deleted, and are being created again.
     CALLBACK = "callback"  # The result of a task with `defer`, or of an external job.
+    DRIVER = "driver"  # The next request of the program that drives the run.
 
 
 NO_RESULT_REASON = "no earlier result"

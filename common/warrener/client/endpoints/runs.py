@@ -356,6 +356,29 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         """
         return await self._send_command("add", run, reason, workflow=dict(workflow))
 
+    async def drive(
+        self,
+        run: str,
+        tasks: Mapping[str, Json] | None = None,
+        *,
+        result: Literal["succeeded", "failed"] | None = None,
+        reason: str = "",
+    ) -> RunCommandResponse:
+        """Renew the lease of a run's `driver` task, and optionally start tasks or end the run.
+
+        Args:
+            run: The ID of the run.
+            tasks: Up to 200 independent tasks by name, written as in a workflow. Names that the run already has are
+                ignored, so a request can be repeated safely.
+            result: Ends the run with this result, and cancels its unfinished tasks.
+            reason: The message of the driver task, if the result is `failed`.
+
+        Raises:
+            InvalidWorkflowError: If a submission of these tasks would be rejected. None of them is added.
+            ConflictError: If the run has no active driver task, or the scheduler rejects the tasks.
+        """
+        return await self._send_command("drive", run, reason, tasks=dict(tasks or {}), result=result)
+
     async def skip(
         self, run: str, task: str, *, succeeded: bool = False, output: Json = None, reason: str = ""
     ) -> RunCommandResponse:

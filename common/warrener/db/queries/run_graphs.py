@@ -41,6 +41,7 @@ from sqlalchemy import (
 
 from warrener.core.ids import RunId
 from warrener.core.json_utils import parse_json_object
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
 from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.map_tasks import VISIBLE_STATE
@@ -98,6 +99,10 @@ _SELECT_CACHE_VERSION = select(
     select(func.max(restore_points.c.number)).scalar_subquery(),
     select(runs.c.restored_at).where(runs.c.id == bindparam("run")).scalar_subquery(),
     select(func.count()).where(audit_entries.c.run == bindparam("run")).scalar_subquery(),
+    select(runs.c.tasks)
+    .join(tasks, tasks.c.run == runs.c.id)
+    .where(runs.c.id == bindparam("run"), tasks.c.n == 0, tasks.c.kind == TaskKind.DRIVER.value)
+    .scalar_subquery(),
 )
 
 
@@ -153,6 +158,7 @@ class RunGraphQueries(BaseQueries):
 
         After a backup has been restored, change numbers can be reused. Restoring a run from its archive brings back
         deleted tasks. Commands can revise a run and then return it to its old definition, with additional tasks.
+        A driver adds tasks without changing the definition.
         """
         return tuple(self._connection.execute(_SELECT_CACHE_VERSION, {"run": run}).one())
 

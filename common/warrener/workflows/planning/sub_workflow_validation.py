@@ -7,6 +7,7 @@ from graphlib import TopologicalSorter
 from typing import Any
 
 from warrener.core.json_utils import Json
+from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import JsonPath, ValidationProblem, describe_value
 from warrener.workflows.planning.graph import find_cycle, format_cycle
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
@@ -42,6 +43,13 @@ def propagate_shared_fields(bodies: Json, outer: Mapping[str, Json], problems: l
         for name, body in inner.items()
         for field in ("code", "directory")
         if field in body and body[field] != outer.get(field)
+    )
+    problems.extend(
+        ValidationProblem(("workflows", name, "tasks", task_name), "a driver is allowed only in the top-level workflow")
+        for name, body in inner.items()
+        if isinstance(body.get("tasks"), dict)
+        for task_name, task in body["tasks"].items()
+        if isinstance(task, dict) and TaskKind.DRIVER in task
     )
     shared = {field: outer[field] for field in ("code", *WORKFLOW_DIRECTORY_FIELDS) if outer.get(field)}
     return bodies | {name: {**body, **shared} for name, body in inner.items()} if shared else bodies

@@ -65,6 +65,7 @@ from warrener.workflows.spec.placement import AffinitySpec, PreferenceList, Requ
 from warrener.workflows.spec.software import SoftwareSpec
 from warrener.workflows.spec.task_kinds import (
     BatchOptions,
+    DriverSpec,
     EnvironmentTaskSpec,
     FunctionCallSpec,
     JobSpec,
@@ -300,6 +301,8 @@ class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
     """A call of a Python function in your own worker."""
     external: Annotated[Any, JsonSchemaTypeHint(ExternalJobSpec)] = None
     """A job that an external system runs."""
+    driver: Annotated[Any, JsonSchemaTypeHint(DriverSpec)] = None
+    """Keeps the run open while an outside program, such as Snakemake, supplies its tasks. Write `driver: {}`."""
     switch: Annotated[Any, JsonSchemaTypeHint(SwitchSpec)] = None
     """Selects one case and does no other work. Tasks depend on a case with `needs: [{task: …, case: …}]`."""
     workflow: Annotated[Any, JsonSchemaTypeHint(str)] = None

@@ -244,6 +244,7 @@ LITERAL_FIELDS = {
     TaskKind.SWITCH: {"on", "cases", "default"},  # These hold expressions without braces.
     TaskKind.WORKFLOW: {"name"},
     TaskKind.APPROVE: {"fields"},
+    TaskKind.DRIVER: set[str](),
 }
 """The fields of each kind that are never rendered as templates, mostly because source code is full of braces."""
 
@@ -808,6 +809,10 @@ class ApprovalInputSpec(TaskKindSpec):
     fields: dict[str, Json] = Field(min_length=1, max_length=100)
 
 
+class DriverSpec(TaskKindSpec):
+    """A driver task has no settings besides the task's `lease`."""
+
+
 KIND_SPECS: dict[TaskKind, type[TaskKindSpec]] = {
     TaskKind.ENV: EnvironmentTaskSpec,
     TaskKind.STAGE: StageTaskSpec,
@@ -816,5 +821,6 @@ KIND_SPECS: dict[TaskKind, type[TaskKindSpec]] = {
     TaskKind.SWITCH: SwitchSpec,
     TaskKind.WORKFLOW: SubWorkflowSpec,
     TaskKind.APPROVE: ApprovalInputSpec,
+    TaskKind.DRIVER: DriverSpec,
 }
 """The spec model for each task kind. In a workflow file, the section is named after the kind."""

@@ -295,6 +295,9 @@ class TaskParser:
             fields = {**fields, kind.value: {"name": fields[kind], "params": fields.get("params") or {}}}
         elif "params" in fields:
             self.problems.append(ValidationProblem((*path, "params"), "only a task with workflow: can have params"))
+        if kind is TaskKind.DRIVER and (len(self.raw_tasks) > 1 or fields.keys() - {kind, "lease", "description"}):
+            message = "a driver must be the only task of its workflow, and can have only a lease and a description"
+            self.problems.append(ValidationProblem(path, message))
         if kind is TaskKind.CALL and EXTERNAL_FIELD in fields:
             call = convert_to_call(fields, path, self.problems)
             if call is None or task is None:

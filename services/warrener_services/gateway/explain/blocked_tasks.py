@@ -329,16 +329,19 @@ def explain_deferred(task: TaskRow, run: RunRow, context: RunExplanationContext,
             f"It is waiting for its child run {task.child_run}; see `warrener why {task.child_run}`.",
         )
     command = f"warrener tasks approve {task.run}/{task.name}"
-    if task.kind == TaskKind.APPROVE:
-        answer_flags = "".join(f" -a {name}=…" for name in get_approval_fields(task.spec))
+    if task.kind == TaskKind.APPROVE or task.wait_type is DeferredWaitType.APPROVAL:
+        awaited = "approval"
+        if task.kind == TaskKind.APPROVE:
+            awaited = "someone to provide input"
+            command += "".join(f" -a {name}=…" for name in get_approval_fields(task.spec))
         return Explanation(
-            "Needs approval",
-            "It is waiting for someone to provide input: "
-            f"`{command}{answer_flags}`{_explain_approval_timeout(task, now)}.",
+            "Needs approval", f"It is waiting for {awaited}: `{command}`{_explain_approval_timeout(task, now)}."
         )
-    if task.wait_type is DeferredWaitType.APPROVAL:
+    if task.wait_type is DeferredWaitType.DRIVER:
         return Explanation(
-            "Needs approval", f"It is waiting for approval: `{command}`{_explain_approval_timeout(task, now)}."
+            "Waiting for its program",
+            "It is waiting for the program that started the run to add tasks or to end the run. "
+            "If that program has died, the task fails when its lease expires.",
         )
     if task.wait_type is DeferredWaitType.TEMPORARY:
         return Explanation("Waiting for temporary files", f"It is waiting, without using a slot, for {task.message}.")

@@ -20,7 +20,7 @@ ROUTE_MODULES = {
     "run_commands": r"runs/[^/]+/(rerun|skip|pause|resume|throttle|approve)",
     "run_files": r"runs/[^/]+/(files|file-pages)",
     "run_graphs": r"runs/[^/]+/(graph|timeline|resources)",
-    "run_revisions": r"runs/[^/]+/(change|add|rescue)",
+    "run_revisions": r"runs/[^/]+/(change|add|drive|rescue)",
     "tasks": r"runs/[^/]+/tasks",
     "task_logs": r"runs/[^/]+/tasks",
     "monitoring": r"tasks|stats|overview|queues|host-failures",

@@ -8,10 +8,18 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from warrener.api.runs import AddTasksRequest, ChangeRunRequest, RerunRequest, RunCommandRequest, RunCommandResponse
+from warrener.api.runs import (
+    AddTasksRequest,
+    ChangeRunRequest,
+    DriveRunRequest,
+    RerunRequest,
+    RunCommandRequest,
+    RunCommandResponse,
+)
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.task_states import TaskFlag
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges
@@ -28,6 +36,7 @@ from warrener_services.gateway.rescue_files import compute_task_digests, list_co
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 from warrener_services.gateway.run_commands import submit_run_command
 from warrener_services.gateway.submission_admission import check_code_package, enforce_policies, validate_submission
+from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
 _MAX_DEFINITION_CHARS = 1_000_000
 """The maximum length of a definition that can be revised. The scheduler does nothing else while it parses it."""
@@ -60,6 +69,33 @@ async def rerun_with_definition(gateway: GatewayContext, run: str, request: Reru
 async def add(run: RunIdParam, request: AddTasksRequest, gateway: GatewayDep) -> RunCommandResponse:
     """Add tasks to an unfinished run. The new tasks may depend on the run's existing tasks."""
     return await _revise_run(gateway, run, "add", request, ChangeRunRequest(), added=request.workflow)
+
+
+@router.post("/drive", status_code=202, summary="Supply the tasks or the result of a run that has a driver")
+async def drive(run: RunIdParam, request: DriveRunRequest, gateway: GatewayDep) -> RunCommandResponse:
+    """Renew the lease of the run's `driver` task, and optionally start tasks or end the run.
+
+    The tasks are checked like a submission by the run's owner. A request can be repeated without adding a task twice.
+    """
+    if request.tasks and request.result:
+        raise ConflictError("result: cannot be combined with `tasks`, because it would cancel them")
+    found = await gateway.read(lambda tx: find_run(tx, run))
+    detail: dict[str, Json] = {"result": request.result}
+    if request.tasks:
+        text = await gateway.read(lambda tx: tx.runs.get_definition(found.digest)) or "{}"
+        if len(text) + len(dump_json(request.tasks)) > _MAX_DEFINITION_CHARS:
+            message = f"the tasks and the run's definition exceed {_MAX_DEFINITION_CHARS:,} characters"
+            raise InvalidWorkflowError([f"tasks: {message}; send fewer tasks at once"])
+        batch = await _validate_for_run(
+            gateway,
+            found,
+            {**json.loads(text), "tasks": request.tasks},
+            json.loads(found.params),
+            priority=found.priority,
+            target=found.target or LOCAL_TARGET,
+        )
+        detail["definition"] = batch.definition.definition
+    return await submit_run_command(gateway, "drive", request, detail, lambda tx: find_run(tx, found.id))
 
 
 @router.get("/rescue", summary="Export a run's rescue file")
@@ -115,16 +151,7 @@ async def _revise_run(
         raise ConflictError(f"the definition of run {found.id} {message}. Continue in a new run instead: {hint}")
     params = {**json.loads(found.params), **change.params}
     definition = await asyncio.to_thread(_build_revised_definition, text, change, added)
-    unchanged = {
-        "owner": found.owner,
-        "task_class": None if found.parent else found.task_class,
-    }
-    unchanged["logical_time"] = None if found.logical_time is None else found.logical_time.isoformat()
-    body = dump_json(
-        {"workflow": definition, "params": params, "key": "revision", "priority": change.priority, **unchanged}
-    ).encode()
-    revised = await validate_submission(gateway, found.project, body)
-    await enforce_policies(gateway, revised)
+    revised = await _validate_for_run(gateway, found, definition, params, priority=change.priority)
     if found.parent is None and revised.rows[0].concurrency not in (None, found.concurrency):
         raise ConflictError(
             f"this change would alter the `concurrency` key of run {found.id}, which is not allowed. Submit a "
@@ -155,6 +182,23 @@ async def _revise_run(
         return find_run(tx, found.id)
 
     return await submit_run_command(gateway, action, request, detail, prepare)
+
+
+async def _validate_for_run(
+    gateway: GatewayContext, run: RunRow, definition: Mapping[str, Json], params: Mapping[str, Json], **fields: Json
+) -> ValidatedSubmission:
+    """Check a definition as if the run's owner had submitted it with these further fields of a submission."""
+    submission = {
+        "workflow": definition,
+        "params": params,
+        "key": "revision",
+        "owner": run.owner,
+        "task_class": None if run.parent else run.task_class,
+        "logical_time": None if run.logical_time is None else run.logical_time.isoformat(),
+    }
+    validated = await validate_submission(gateway, run.project, dump_json(submission | fields).encode())
+    await enforce_policies(gateway, validated)
+    return validated
 
 
 def _load_revisable_run(tx: Transaction, prefix: str, action: CommandAction) -> tuple[RunRow, str]:

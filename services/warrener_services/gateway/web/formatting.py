@@ -151,6 +151,8 @@ def get_group_state(group: TaskGroupView) -> tuple[str, str]:
         state = active
     elif group.state is TaskState.DEFERRED and group.kind == TaskKind.APPROVE:
         return "paused", "Needs approval"
+    elif group.state is TaskState.DEFERRED and group.kind == TaskKind.DRIVER:
+        state = TaskState.RUNNING
     elif group.state is TaskState.SUCCEEDED and group.size and group.cached == group.size:
         state = "cached"
     return state, format_label(state)

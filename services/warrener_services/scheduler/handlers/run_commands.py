@@ -38,6 +38,7 @@ from warrener.workflows.planning.unresolved_spec import list_switch_cases
 from warrener_services.scheduler.lifecycle import admission
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.child_runs import halt_child, resume_child
+from warrener_services.scheduler.lifecycle.drivers import find_driver, handle_drive
 from warrener_services.scheduler.lifecycle.environments import pin_environment
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.pausing import (
@@ -91,6 +92,9 @@ def handle_command(tick: Tick, command: RunCommand) -> bool:
     if _must_wait_for_commit(tick, run, command):
         tick.state.schedule_poll(tick.now)
         return False
+    if command.action in _TASK_REOPENING_ACTIONS and (driver := find_driver(tick, run)) is not None:
+        tick.audit_command(command, f"{driver.name} decides which of its tasks run; start that program again instead")
+        return True
     if command.action in _TASK_REOPENING_ACTIONS and tick.tasks.finished:
         propagate_task_results(tick)
     if command.action in REOPENING_ACTIONS and run.is_finished:
@@ -212,7 +216,7 @@ def execute_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     remove_outdated_tasks(tick, run)
     if command.action == "rerun":
         tick.runs.set_rerun_pending(run, is_pending=False)
-    if command.action not in ("release", "rekey", "inherit_urgency", "admit"):
+    if command.action not in ("release", "rekey", "inherit_urgency", "admit", "drive"):
         tick.audit_command(command, problem)
     return True
 
@@ -623,6 +627,7 @@ _COMMAND_HANDLERS: Mapping[str, Callable[[Tick, RunRow, RunCommand], bool]] = {
     "add": _handle_change,
     "rescue": _handle_rescue,
     "throttle": _handle_throttle,
+    "drive": handle_drive,
     "approve": _handle_approval,
     "reject": _handle_approval,
     "halt": _handle_halt,

@@ -23,6 +23,7 @@ from warrener_services.scheduler.handlers.reports import fail_attempt
 from warrener_services.scheduler.handlers.worker_failures import is_holder_dead, record_silence, record_worker_crash
 from warrener_services.scheduler.lifecycle.attempt_specs import check_next_spec
 from warrener_services.scheduler.lifecycle.child_runs import on_parent_due
+from warrener_services.scheduler.lifecycle.drivers import expire_driver
 from warrener_services.scheduler.lifecycle.environments import is_builder
 from warrener_services.scheduler.lifecycle.requeue import requeue
 from warrener_services.scheduler.lifecycle.site_pinning import check_site_conflict
@@ -56,6 +57,8 @@ def handle_due_task(tick: Tick, loaded: TaskRow) -> None:
             start_task(tick, row)
         case TaskState.DEFERRED if has_active_child_run(row):
             on_parent_due(tick, row)
+        case TaskState.DEFERRED if row.kind == TaskKind.DRIVER:
+            expire_driver(tick, row)
         case TaskState.DEFERRED:
             _handle_approval_timeout(tick, row)
         case TaskState.READY:

@@ -425,6 +425,12 @@ def _start_workerless_task(tick: Tick, row: TaskRow, unresolved_spec: dict[str, 
 
 
 def _enqueue_task(tick: Tick, row: TaskRow) -> None:
+    if row.kind == TaskKind.DRIVER:
+        due_at = tick.now + tick.config.get_lease(row)
+        tick.transition(
+            row, TaskTransition.DEFER, wait_type=DeferredWaitType.DRIVER, started_at=tick.now, due_at=due_at
+        )
+        return
     if row.kind != TaskKind.WORKFLOW:
         tick.make_ready(row, TaskTransition.NEEDS_MET)
         return

@@ -42,7 +42,12 @@ _CONDITION_LABELS = {
     "finally": "finally",
 }
 """The labels of conditional edges. All other edges need the upstream task to succeed, or at least not to fail."""
-_KIND_LABELS = {TaskKind.WORKFLOW: "sub-workflow", TaskKind.SWITCH: "switch", TaskKind.APPROVE: "approval"}
+_KIND_LABELS = {
+    TaskKind.WORKFLOW: "sub-workflow",
+    TaskKind.SWITCH: "switch",
+    TaskKind.APPROVE: "approval",
+    TaskKind.DRIVER: "driver",
+}
 _UNITS = ((86_400, "d"), (3_600, "h"), (60, "min"))
 _BAR_ORDER = (
     TaskState.SUCCEEDED,

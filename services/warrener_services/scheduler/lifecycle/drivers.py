@@ -1,0 +1,129 @@
+"""Runs whose tasks are supplied by an outside program, such as Snakemake.
+
+The definition of such a run has a single task, the *driver*, which stands for the program. It is deferred, so it keeps
+the run open without a worker. Its `due_at` is a lease, which every `drive` command renews.
+
+The program resolves dependencies itself, and sends only tasks that can start. Each batch is planned on its own, and its
+tasks exist only as rows. A revision would instead plan and store the whole definition again for every batch. Because
+the definition does not describe these tasks, the run can be neither revised nor rerun.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from datetime import timedelta
+
+from warrener.core.errors import FailureCause, InvalidWorkflowError
+from warrener.core.field_types import sanitize_for_storage
+from warrener.core.ids import TaskRef
+from warrener.core.json_utils import dump_json, parse_json_object
+from warrener.core.run_states import RunState
+from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
+from warrener.core.task_states import TaskState, TaskTransition
+from warrener.db.rows.run_commands import RunCommand
+from warrener.db.rows.runs import RunRow
+from warrener.db.rows.tasks import TaskRow
+from warrener.scheduling.ordering import NEVER
+from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.plan import TaskPlan
+from warrener.workflows.planning.run_admission import get_run_context
+from warrener.workflows.spec.workflow import MAX_TASKS
+from warrener_services.scheduler.lifecycle.expansion import build_task_row
+from warrener_services.scheduler.lifecycle.rerun import InvalidStateError
+from warrener_services.scheduler.lifecycle.run_completion import request_halt
+from warrener_services.scheduler.state.run_times import get_planned_duration_s
+from warrener_services.scheduler.tick.tick import Tick
+
+_MAX_TIMER_DELAY = timedelta(seconds=10)
+"""If a lease has been over for longer than this when its timer fires, the scheduler itself was down or suspended."""
+
+
+def find_driver(tick: Tick, run: RunRow) -> TaskRow | None:
+    """Return a run's driver task, or None if it has none or is not expanded yet."""
+    rows = tick.tx.tasks.load([TaskRef(run.id, 0)]).values()
+    return next((tick.tasks.get_current(row) for row in rows if row.kind == TaskKind.DRIVER), None)
+
+
+def handle_drive(tick: Tick, run: RunRow, command: RunCommand) -> bool:
+    """Execute a `drive` command. A run can get thousands, so only rejections are recorded in its audit log."""
+    detail = parse_json_object(command.detail)
+    definition = detail.pop("definition", None)
+    try:
+        driver = _get_active_driver(tick, run)
+        _renew_lease(tick, driver)
+        if definition is not None:
+            _add_tasks(tick, run, WorkflowDefinition.load_stored(definition))
+        elif detail.get("result"):
+            _finish_run(tick, run, driver, RunState(detail["result"]), command.reason)
+    except (InvalidStateError, InvalidWorkflowError) as error:
+        tick.audit_command(replace(command, detail=dump_json(detail)), sanitize_for_storage(str(error)))
+    return True
+
+
+def expire_driver(tick: Tick, driver: TaskRow) -> None:
+    """Fail a driver whose lease has expired. Tasks that have started may finish, because their work remains useful."""
+    assert driver.due_at is not None
+    if tick.now - driver.due_at > _MAX_TIMER_DELAY:
+        _renew_lease(tick, driver)  # The program had no chance to renew it.
+        return
+    message = f"its program has not been heard from for {tick.config.get_lease(driver).total_seconds():g} s"
+    tick.transition(driver, TaskTransition.FAIL, cause=FailureCause.LOST, message=message)
+    _halt_other_tasks(tick, driver, f"{driver.name} stopped responding", include_running=False)
+
+
+def _get_active_driver(tick: Tick, run: RunRow) -> TaskRow:
+    if run.state != RunState.RUNNING:
+        raise InvalidStateError(f"the run is {run.state}")
+    if (driver := find_driver(tick, run)) is None:
+        raise InvalidStateError("it has no driver task")
+    if driver.state is not TaskState.DEFERRED:
+        raise InvalidStateError(f"the state of its driver task {driver.name} is {driver.state}")
+    return driver
+
+
+def _renew_lease(tick: Tick, driver: TaskRow) -> None:
+    tick.tasks.mark_dirty(driver)
+    driver.due_at = tick.now + tick.config.get_lease(driver)
+
+
+def _add_tasks(tick: Tick, run: RunRow, batch: WorkflowDefinition) -> None:
+    """Add those tasks of a batch whose names the run does not have yet, and make them ready."""
+    plan = batch.plan(json.loads(run.params), run=get_run_context(run), eval_budget=tick.cost.new_evaluation_budget())
+    if dependent := next((task for task in plan.tasks if not _is_independent(task)), None):
+        raise InvalidStateError(
+            f"{dependent.name} cannot be sent to a worker as it is; a driver's tasks cannot have dependencies, "
+            "software to build, caching or control flow"
+        )
+    existing = tick.tx.tasks.get_numbers_by_name(run.id, [task.name for task in plan.tasks])
+    new = [task for task in tick.prepare_plan(plan).tasks if task.name not in existing]
+    if run.tasks + len(new) > MAX_TASKS:
+        raise InvalidStateError(f"a run can have at most {MAX_TASKS:,} tasks; continue in a new run")
+    rows = [
+        build_task_row(run, replace(task, n=n), 0, get_planned_duration_s(task, None), tick.now, latest_deadline=NEVER)
+        for n, task in enumerate(new, tick.get_last_task_number(run.id) + 1)
+    ]
+    run.tasks += len(rows)
+    run.unfinished += len(rows)
+    for row in rows:
+        tick.tasks.insert(row)
+    tick.expand(run, rows, ())
+
+
+def _is_independent(task: TaskPlan) -> bool:
+    return not (task.needs or task.is_unresolved or task.kind in WORKERLESS_KINDS or task.policy.generates_tasks)
+
+
+def _finish_run(tick: Tick, run: RunRow, driver: TaskRow, result: RunState, reason: str | None) -> None:
+    run.outcome = result  # Only the program knows whether it has made up for a failed task.
+    if result is RunState.SUCCEEDED:
+        tick.transition(driver, TaskTransition.RESOLVE, output="null")
+    else:
+        message = reason or "its program reported a failure"
+        tick.transition(driver, TaskTransition.FAIL, cause=FailureCause.ERROR, message=message)
+    _halt_other_tasks(tick, driver, f"{driver.name} ended the run", include_running=True)
+
+
+def _halt_other_tasks(tick: Tick, driver: TaskRow, reason: str, *, include_running: bool) -> None:
+    if (run := tick.runs.get_for_update(driver.run)) is not None and run.unfinished > 1:
+        request_halt(tick, run, reason, include_running=include_running)
