@@ -134,6 +134,14 @@ async def _run_cache(options: argparse.Namespace, directory: Path) -> None:
     _print_metrics(options, {"on": "fleet", **metrics})
 
 
+async def _run_snakemake(options: argparse.Namespace, directory: Path) -> None:
+    """Run 200 trivial Snakemake jobs with Warrener's executor, and with cluster-generic on a local shell."""
+    from benchmarks.snakemake_executor import compare_executors
+
+    metrics = await asyncio.to_thread(compare_executors, directory, options.tasks or 200, options.repeats)
+    _print_metrics(options, {"on": "embedded", **metrics})
+
+
 async def _run_ui(options: argparse.Namespace, directory: Path) -> None:
     """Measure the web UI in Chromium: first paint, live updates, the list of 1,000,000 runs, and 50 viewers."""
     from benchmarks.ui import PARTS, UiOptions
@@ -155,6 +163,7 @@ async def _run_s3(options: argparse.Namespace, directory: Path) -> None:
 
 _STANDALONE_BENCHMARKS: Mapping[str, Any] = {
     "locality": _run_locality,
+    "snakemake": _run_snakemake,
     "cache": _run_cache,
     "s3": _run_s3,
     "ui": _run_ui,
@@ -236,7 +245,7 @@ def _parse_options() -> argparse.Namespace:
         help="makespan: scale the run times so that the larger of the critical path and the work per slot takes this"
         " many seconds (default 20)",
     )  # fmt: skip
-    parser.add_argument("--repeats", type=int, default=1, help="cache: the number of repeats with new keys (default 1)")
+    parser.add_argument("--repeats", type=int, default=1, help="cache, snakemake: the number of repeats (default 1)")
     parser.add_argument("--kill", nargs="+", choices=_VICTIMS, default=[], help="cache: kill one of these per repeat")
     parser.add_argument(
         "--part", nargs="+", choices=_UI_PARTS, default=_UI_PARTS, help="ui: what to measure (default all)"

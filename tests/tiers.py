@@ -73,6 +73,11 @@ def _unless_installed(name: str, program: str, setup: str, url_variable: str = "
     return skip_reason
 
 
+def _unless_snakemake() -> str:
+    is_installed = (_TESTS.parent / ".warrener/snakemake/bin/snakemake").exists()
+    return "" if is_installed else "Snakemake is not installed. Run `scripts/setup snakemake`."
+
+
 def _unless_root() -> str:
     return "" if os.geteuid() == 0 else "These tests need root. Run them with sudo."
 
@@ -130,6 +135,7 @@ REQUIREMENTS = {
         skip_reason=_unless_installed("Prometheus", "promtool", "prometheus"),
     ),
     "samtools": Requirement("needs bwa, samtools and bcftools", Tier.STANDARD, skip_reason=_unless_samtools),
+    "snakemake": Requirement("needs Snakemake", Tier.ALL, skip_reason=_unless_snakemake),
     "browser": Requirement("needs Chromium", Tier.STANDARD, ("browser",), skip_reason=_chromium_missing),
     "nginx": Requirement(
         "needs nginx", Tier.ALL, ("nginx",), ("nginx",), _unless_installed("nginx", "nginx", "browser")
