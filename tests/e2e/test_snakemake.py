@@ -107,7 +107,9 @@ def get_states(client: Client, project: Project) -> tuple[str, dict[str, str]]:
 def test_checkpoint_groups_and_retries_share_one_run(tmp_path, gateway, client) -> None:
     snakefile = """
         def list_parts(_):
-            return expand("{part}.second", part=os.listdir(checkpoints.split.get().output[0]))
+            parts = glob_wildcards(checkpoints.split.get().output[0] + "/{part,[^.]+}").part
+            os.system("touch updating; timeout 300 sh -c 'until [ -e resume ]; do sleep 0.2; done'")
+            return expand("{part}.second", part=parts)
         rule all:
             input: list_parts, "flaky"
         checkpoint split:
@@ -131,10 +133,16 @@ def test_checkpoint_groups_and_retries_share_one_run(tmp_path, gateway, client) 
                 "test {resources.number} = 2"
     """
     project = Project(tmp_path / "my project", snakefile, WARRENER_GATEWAY=gateway)
-    with project.start("--retries=1") as snakemake:
+    with project.start("--retries=1", "--warrener-lease=20") as snakemake:
         project.wait_for_job(snakemake)
         assert {group.name for group in client.get_graph(project.run_id).groups} >= {"snakemake", "split", "flaky"}
+        # A job ends while Snakemake is busy with its DAG, and the lease must still be renewed.
+        wait_until_sync((project.directory / "updating").exists, timeout_s=TIMEOUT_S)
         (project.directory / "go").touch()
+        wait_until_sync(lambda: client.get_task(project.run_id, "flaky").finished_at, timeout_s=TIMEOUT_S)
+        leases = set()
+        wait_until_sync(lambda: leases.add(client.get_task(project.run_id, "snakemake").due_at) or len(leases) > 2)
+        (project.directory / "resume").touch()
         assert snakemake.wait(TIMEOUT_S) == 0, project.output
     succeeded = dict.fromkeys(["snakemake", "split", "pair.part-a_b", "flaky.attempt-2"], "succeeded")
     assert get_states(client, project) == ("succeeded", succeeded | {"flaky": "failed"})

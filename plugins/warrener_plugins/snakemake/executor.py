@@ -4,6 +4,7 @@ Every Snakemake process imports this module, including the one in each job, and 
 Warrener is therefore imported only when the executor is created.
 
 Snakemake's main thread only writes job scripts. Its status thread sends the new jobs in batches, and polls for results.
+A third thread reports the results. That blocks while Snakemake updates its DAG, which can take longer than the lease.
 """
 
 # Snakemake evaluates the annotations of the settings, so they must not be strings.
@@ -14,6 +15,7 @@ import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Optional
@@ -75,6 +77,7 @@ class Executor(RemoteExecutor):
             slots=workflow.resource_settings.nodes,
         )
         self._namer, self._wakeup, self._last_change_s = TaskNamer(), threading.Event(), time.monotonic()
+        self._reporter = ThreadPoolExecutor(1)
         atexit.register(self._invocation.close)  # Snakemake does not call `shutdown` if there is nothing to do.
         self._call(self._invocation.stop_abandoned_runs)  # Local rules must not overlap with their jobs either.
         super().__init__(workflow, logger)  # This starts the status thread.
@@ -115,12 +118,19 @@ class Executor(RemoteExecutor):
         if new or errors:
             self._last_change_s = time.monotonic()
         for info in active_jobs:
-            if info.aux["name"] not in errors:
+            if info.aux["name"] in errors:
+                self._reporter.submit(self._report, info, errors[info.aux["name"]])
+            else:
                 yield info
-            elif (error := errors[info.aux["name"]]) is None:
+
+    def _report(self, info: SubmittedJobInfo, message: str | None) -> None:
+        try:
+            if message is None:
                 self.report_job_success(info)
             else:
-                self.report_job_error(info, msg=f"{error}\n")
+                self.report_job_error(info, msg=f"{message}\n")
+        except Exception as error:  # noqa: BLE001 - Snakemake would otherwise wait for the job forever
+            self.workflow.scheduler.executor_error_callback(error)
 
     async def sleep(self) -> None:
         # One request covers all jobs, so polling can be frequent. Nothing else runs on this event loop.
@@ -147,6 +157,7 @@ class Executor(RemoteExecutor):
             self.wait = False
         self._wakeup.set()
         self.wait_thread.join()
+        self._reporter.shutdown()
 
     @staticmethod
     def _call(function: Any, *args: Any) -> Any:

@@ -174,6 +174,8 @@ def _choose_blocking_task(explainer: PlacementExplainer, run: RunRow, sample: _T
             task.state in (TaskState.WAITING, TaskState.DEFERRED) and task.child_run is None,
             task.child_run is not None,
         )
+        if task.wait_type is DeferredWaitType.DRIVER and len(sample.tasks) > 1:
+            return None  # Its program is waiting for the other tasks.
         return reasons.index(True) if any(reasons) else None
 
     ranked = [(position, task.n, task) for task in sample.tasks if (position := rank(task)) is not None]

@@ -304,10 +304,10 @@ def test_all_problems_are_reported_together():
         ({**JOB, "needs": [{"task": "u" * 1000, "each": True}]}, "tasks.t.needs[0]: there is no task 'uuu"),
         ({**JOB, "gang": 4}, "tasks.t.gang: 'gang' is not supported yet"),
         ({**JOB, "requires": ["gpu.cout > 1"]}, "tasks.t.requires[0]: there is no attribute 'gpu.cout'"),
-        ({**JOB, "call": {"function": "a.b"}}, "call, switch, workflow, external; this one has job and call"),
-        ({}, "exactly one of shell, argv, env, stage, job, call, switch, workflow, external; this one has none"),
+        ({**JOB, "call": {"function": "a.b"}}, "call, switch, workflow, driver, external; this one has job and call"),
+        ({}, "one of shell, argv, env, stage, job, call, switch, workflow, driver, external; this one has none"),
         ("ls", ("tasks.t: expected a mapping with one of shell, argv, env, stage, job, call, switch, workflow, "
-"external, got the")),
+"driver, external, got the")),
         ({"job": {"shell": "echo '{{ run.id }}'"}}, "tasks.t.job.shell: {{ run.id }} is inside single quotes"),
         ({"job": {"shell": ""}}, "expected the text of a script"),
         ({"job": {"argv": ["{% if x %}"]}}, "tasks.t.job.argv[0]: statements such as {% for %}"),
