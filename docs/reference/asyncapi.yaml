@@ -4551,6 +4551,7 @@ components:
       - switch
       - workflow
       - approve
+      - driver
       title: TaskKind
       type: string
     WorkerSlotLimit:

@@ -142,6 +142,7 @@ def test_no_script_image_or_document_hard_codes_package_server() -> None:
 @pytest.mark.parametrize("lock", sorted(path.name for path in (ROOT / "requirements").glob("*.lock")))
 def test_lock_files_are_not_limited_to_one_platform_wheel(lock: str) -> None:
     single = re.findall(r"^(\w\S*==\S+).*\n +--hash=\S+$", (ROOT / "requirements" / lock).read_text(), re.MULTILINE)
+    single = [item for item in single if not item.startswith("connection-pool==")]  # It is published only as source.
     assert [
         item for item in single if "Tag: py3-none-any" not in distribution(item.partition("=")[0]).read_text("WHEEL")
     ] == []

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import IO
 
-from warrener_services.job_submission.redaction import SecretRedactor, StreamRedactor
+from warrener.targets.redaction import SecretRedactor, StreamRedactor
 
 _MIN_SECRET_CHARS = 4
 """Redacting a shorter value, such as a number of threads, would make the log unreadable."""
