@@ -14,7 +14,6 @@ EXCEPTIONS = {
     "warrener.db.inspection": "Only the `db` package knows the database products.",
     "warrener.broker.rabbitmq.diagnostics": "Only the `rabbitmq` package uses the AMQP library.",
     "warrener.scheduling.fleet.shard_assignment": "It is a pure scheduling rule.",
-    "warrener.transfers.directory_listing": "It is a documented helper for transfer plug-ins.",
 }
 """The modules and packages that stay in the library although they are not shared, each with the reason."""
 

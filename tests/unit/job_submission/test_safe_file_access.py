@@ -34,6 +34,7 @@ ALLOWED = {
     "agent_dir.py": {"lock", "kill_leftover_agent", "_write"},
     "attempt_dir.py": {"open_secrets_file"},  # The file exists only in memory.
     "functions.py": {"_read_sdk"},  # This reads the worker's own installed modules.
+    "url_inputs.py": {"_download"},  # This opens a URL.
     "host_checks.py": {"_create_memory_file", "_supports_hard_links"},  # These open only files that they have created.
     "lifecycle.py": {"_open_lock_file"},  # The lock file is opened for both reading and writing, which never blocks.
     # These open /proc and the cgroup file system, where nobody can create a symlink or a FIFO.
