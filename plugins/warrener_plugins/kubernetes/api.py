@@ -161,6 +161,10 @@ class KubernetesApi:
                         parsedate_to_datetime(response.headers.get("Date", "")).timestamp() - time.time()
                     )
                 yield response
+        except KeyError as error:
+            if error.args != ("token",):
+                raise
+            raise KubernetesError("the kubeconfig's credential plug-in returned no token; use one that does") from None
         except ConfigError as error:
             self._reload()
             raise KubernetesError(f"cannot get credentials for {self.server}: {error}; {_LOGIN_ADVICE}") from error

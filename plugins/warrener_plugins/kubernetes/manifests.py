@@ -28,6 +28,8 @@ STOP_ANNOTATION: Final = "warrener/stop"
 """Why a worker has stopped a Job: `cancelled`, `revoked`, or the error that kept its Pod from starting."""
 
 _DEFAULT_USER: Final = 1000
+_DISK_OVERHEAD_BYTES: Final = 128 * 1024 * 1024
+"""The runner's Python and the container's log count towards the Pod's limit."""
 _MIN_TTL_S: Final = 7 * 86_400
 _MAX_TTL_S: Final = 2**31 - 1
 _NAME_PATTERN: Final = re.compile(r"wr-\w+-(\w+)-(\d+)-(\d+)")
@@ -157,7 +159,7 @@ def _set_resources(pod: Manifest, job: Job, config: KubernetesConfig, overhead_b
     amounts = {
         "cpu": wanted.cpus and f"{math.ceil(round(wanted.cpus * 1000, 3))}m",
         "memory": wanted.memory_bytes and wanted.memory_bytes + overhead_bytes,
-        "ephemeral-storage": wanted.disk_bytes,
+        "ephemeral-storage": wanted.disk_bytes and wanted.disk_bytes + _DISK_OVERHEAD_BYTES,
         config.gpu_resource: wanted.gpus,
     }
     declared = {name: str(amount) for name, amount in amounts.items() if amount}

@@ -167,7 +167,9 @@ class JobMonitor:
             await self._api.request_if_exists("PATCH", path, patch)
 
     async def _get_active_status(self) -> JobActive | JobStatusUnknown:
-        if not status.has_pod_started(pod := self._pod):
+        if (outage := status.detect_node_outage(pod := self._pod)) is not None:
+            return outage
+        if not status.has_pod_started(pod):
             return JobActive("queued", await self._check_wait())
         if self._follower is None:
             if self.status is None:  # An adopted job is reported together with its output so far.
@@ -175,7 +177,7 @@ class JobMonitor:
                     async with asyncio.timeout(_FIRST_LOG_WAIT_S):
                         await self.log.fetch(self._api, pod["metadata"]["name"])
             self._follower = asyncio.create_task(self._follow_log())
-        return status.get_running_status(pod)
+        return JobActive("running")
 
     async def _check_wait(self) -> str:
         """Return why the job is queued, and stop it if it will never start."""

@@ -13,8 +13,8 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final, Literal, NamedTuple
 
-from warrener.targets.base import NEVER_STARTED, JobActive, JobFinished, JobLost, JobStatusUnknown
-from warrener_plugins.kubernetes.manifests import Manifest
+from warrener.targets.base import NEVER_STARTED, JobFinished, JobLost, JobStatusUnknown
+from warrener_plugins.kubernetes.manifests import SECRET_ANNOTATION, Manifest
 from warrener_plugins.kubernetes.protocol import (
     INCOMPATIBLE_EXIT_CODE,
     SETUP_CONTAINER,
@@ -24,6 +24,7 @@ from warrener_plugins.kubernetes.protocol import (
 )
 
 _KILL_REASONS: Final[dict[str, Literal["cancelled", "revoked"]]] = {"cancelled": "cancelled", "revoked": "revoked"}
+_MOUNT_TRIES: Final = 5
 _NORMAL_WAITS: Final = ("ContainerCreating", "PodInitializing")
 _PERMANENT_ERROR: Final = re.compile(
     r"InvalidImageName|ErrImageNeverPull|not found|manifest unknown|access denied|no match for platform|runAsNonRoot"
@@ -40,7 +41,8 @@ class StartError(NamedTuple):
 
     @property
     def is_permanent(self) -> bool:
-        return _PERMANENT_ERROR.search(self.message) is not None
+        # A container runtime that is restarting also says "not found".
+        return "CreateContainerError" not in self.message and _PERMANENT_ERROR.search(self.message) is not None
 
 
 def get_condition(item: Manifest, *types: str, status: str = "True") -> Manifest:
@@ -77,8 +79,8 @@ def read_report(pod: Manifest) -> PodReport | None:
     return parse_report(state["exitCode"], state.get("message", "")) if state else None
 
 
-def get_running_status(pod: Manifest) -> JobActive | JobStatusUnknown:
-    """Return the status of a job whose Pod has started and has not ended."""
+def detect_node_outage(pod: Manifest) -> JobStatusUnknown | None:
+    """Return the status of an unfinished job if its node has stopped reporting."""
     is_unreachable = get_condition(pod, "DisruptionTarget").get("reason") == "DeletionByTaintManager"
     # The node controller clears only `Ready`, whereas a kubelet changes both conditions together.
     is_silent = get_condition(pod, "Ready", status="False") and get_condition(pod, "ContainersReady")
@@ -88,7 +90,7 @@ def get_running_status(pod: Manifest) -> JobActive | JobStatusUnknown:
             f"its node {node} is not ready. The job is not repeated while it may still be running there; "
             f"if the node is gone for good, run `kubectl delete node {node}`"
         )
-    return JobActive("running")
+    return None
 
 
 def explain_wait(job: Manifest, pod: Manifest, warnings: Sequence[Manifest]) -> str | StartError:
@@ -114,7 +116,12 @@ def explain_wait(job: Manifest, pod: Manifest, warnings: Sequence[Manifest]) -> 
                 f"check {where}, and set `image_pull_secrets` for a private registry",
             )
         return StartError(f"its container cannot be created ({_quote(waiting)})", "check the target's settings")
-    return "its Pod is starting" + (f" ({_quote(warnings[-1])})" if warnings else "")
+    if get_container_state(pod, SETUP_CONTAINER).keys() - {"waiting"}:  # Volumes and the network work by now.
+        return "its Pod is starting, which may include pulling the image"
+    # A kubelet may look for the attempt's Secret just before the worker creates it.
+    secret = job.get("metadata", {}).get("annotations", {}).get(SECRET_ANNOTATION, "")
+    lasting = [one for one in warnings if secret not in one.get("message", "") or one.get("count", 1) > _MOUNT_TRIES]
+    return "its Pod is starting" + (f" ({_quote(lasting[-1])})" if lasting else "")
 
 
 def _explain_missing_pod(job: Manifest, warnings: Sequence[Manifest]) -> str | StartError:
