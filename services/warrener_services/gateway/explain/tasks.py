@@ -205,7 +205,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
             summary = "No worker has started it" if is_start_overdue(task, now) else "Sent to a worker"
             return Explanation(summary, _explain_dispatched(task, now))
         case TaskState.QUEUED | TaskState.RUNNING | TaskState.SUSPENDED:
-            running = _explain_running(task, attempts, workers, now, progress)
+            running = _explain_running(task, attempts, workers, now, progress).extend(after=_explain_lost_job(attempts))
             return running.extend(after=context.describe_past_waits(task) if task.state is TaskState.RUNNING else "")
         case TaskState.UNREACHABLE:
             return Explanation(_UNREACHABLE_SUMMARY, _explain_unreachable(task, workers, now))
@@ -610,6 +610,14 @@ def _explain_running(
         return Explanation("Waiting at its target", f"It has been assigned to {held}. Status: {progress_text}.")
     running = Explanation("Running", f"It has been running on {held}{_format_timeout(task, attempts)}.")
     return running.extend(after=f" Progress: {progress_text}." if progress_text else "")
+
+
+def _explain_lost_job(attempts: Sequence[EndedAttemptRow]) -> str:
+    """Return the target's reason if it has lost the task's previous job. The task is repeated at once in that case."""
+    last = next((attempt for attempt in reversed(attempts) if not attempt.is_cache_attempt), None)
+    if last is None or last.cause != FailureCause.LOST or not (last.job_id and last.message):
+        return ""
+    return f" Its previous job was lost: {format_one_line(last.message).rstrip('.')}."
 
 
 def _format_timeout(task: TaskRow, attempts: Sequence[EndedAttemptRow]) -> str:
