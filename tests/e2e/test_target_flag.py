@@ -341,7 +341,7 @@ def test_batch_options_without_a_target_do_not_run_jobs_locally(project: Project
 def test_unusable_target_is_reported_before_a_run_starts(project: Project) -> None:
     project.write("w.yaml", tasks={"t": {"shell": "true"}})
     for flags, message in {
-        ("slrum",): "installed: local, slurm",
+        ("slrum",): "installed: kubernetes, local, slurm",
         ("hpc:/scratch",): "--target: write local, slurm",
         ("ssh://127.0.0.1:1",): "refused",
         ("ssh://HPC/root/jobs",): "Permission denied",

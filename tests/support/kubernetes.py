@@ -3,28 +3,48 @@
 from __future__ import annotations
 
 import json
+import os
 import socket
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
-from tests.support.servers.kubernetes import TOOLS, Namespace
+from tests.support.servers.kubernetes import CLUSTER_VARIABLE, TOOLS, KubernetesCluster, Namespace, run_cluster
 from tests.support.servers.process import ManagedProcess, find_free_port
 from tests.support.waiting import wait_until_sync
 from warrener.config.settings import Settings
 from warrener.core.ids import WorkerName
 from warrener_plugins.kubernetes.provider import KubernetesTargetProvider
-from warrener_plugins.kubernetes.target import KubernetesTarget
+
+if TYPE_CHECKING:  # `scripts/chaos` imports this module even without the extra.
+    from warrener_plugins.kubernetes.target import KubernetesTarget
 
 _providers: list[KubernetesTargetProvider] = []
 
 
+@contextmanager
+def open_cluster() -> Iterator[KubernetesCluster]:
+    """Provide a script with the cluster that `TEST_KUBERNETES_DIR` names, or else with one of its own."""
+    if given := os.environ.get(CLUSTER_VARIABLE):
+        yield KubernetesCluster(Path(given))
+        return
+    with tempfile.TemporaryDirectory(prefix="warrener-") as parent, run_cluster(Path(parent, "cluster")) as cluster:
+        yield cluster
+
+
 def build_config(kubeconfig: Path, runner_image: str, volume: Path | None, **others: Any) -> str:
-    """Return a `target_config` whose jobs request no CPU, with a directory of this machine as the shared volume."""
+    """Return a `target_config` whose jobs request little CPU, with a directory of this machine as the shared volume."""
     shared = {"volume": {"hostPath": {"path": str(volume)}}} if volume else {}
     return json.dumps(
-        {"kubeconfig": str(kubeconfig), "runner_image": runner_image, "resources": {}, **shared, **others}
+        {
+            "kubeconfig": str(kubeconfig),
+            "runner_image": runner_image,
+            "resources": {"requests": {"cpu": "30m"}},
+            **shared,
+            **others,
+        }
     )
 
 

@@ -52,6 +52,7 @@ def import_warrener_image(cluster: KubernetesCluster, *, with_services: bool = F
     layers: list[Path | bytes] = [
         _cache_layer(cluster, _PROGRAMS, lambda: build_layer(_PROGRAMS)),
         _cache_layer(cluster, sys.version, _build_python_layer),
+        _pack({"/bin/sh": Path("/bin/sh").read_bytes()}),  # BusyBox's shell would ignore the GNU programs.
     ]
     if with_services:
         packages = _list_dependencies()
