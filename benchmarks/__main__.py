@@ -126,6 +126,14 @@ async def _run_locality(options: argparse.Namespace, _: Path) -> None:
         _print_metrics(options, locality(Path(file)))
 
 
+async def _run_kubernetes(options: argparse.Namespace, directory: Path) -> None:
+    """Measure the delay that Warrener adds before a Kubernetes Job is created, and after its Pod ends."""
+    from benchmarks.kubernetes import measure_delays
+
+    async with asyncio.timeout(options.timeout):
+        _print_metrics(options, {"on": "embedded", **await measure_delays(directory, options.tasks or 20)})
+
+
 async def _run_cache(options: argparse.Namespace, directory: Path) -> None:
     """Run 4,096 cached queries for 5 keys on a fleet, and check that each key is computed once, without overlap."""
     from benchmarks.cache import cache
@@ -164,6 +172,7 @@ async def _run_s3(options: argparse.Namespace, directory: Path) -> None:
 _STANDALONE_BENCHMARKS: Mapping[str, Any] = {
     "locality": _run_locality,
     "snakemake": _run_snakemake,
+    "kubernetes": _run_kubernetes,
     "cache": _run_cache,
     "s3": _run_s3,
     "ui": _run_ui,

@@ -10,10 +10,10 @@ import tempfile
 from pathlib import Path
 
 from tests.chaos.campaign import CampaignOptions, run_campaign
-from tests.chaos.campaigns import containers, duplicate_jobs, failover, remote_site, shared_resources, slurm
+from tests.chaos.campaigns import containers, duplicate_jobs, failover, kubernetes, remote_site, shared_resources, slurm
 from tests.chaos.plans import PLANS
 from tests.support.history.checker import check_history
-from tests.support.servers.process import ServerError
+from tests.support.servers.process import ServerError, install_cleanup_signal_handlers
 from tests.support.servers.virtual_hosts import reexec_in_namespaces
 from warrener.runtime.logs import configure_logs
 
@@ -21,6 +21,7 @@ _STANDALONE_CAMPAIGNS = {
     "batch": (slurm.run_campaign, slurm.DESCRIPTION, slurm.MINUTES),
     "containers": (containers.run_campaign, containers.DESCRIPTION, containers.MINUTES),
     "duplicates": (duplicate_jobs.run_campaign, duplicate_jobs.DESCRIPTION, duplicate_jobs.MINUTES),
+    "kubernetes": (kubernetes.run_campaign, kubernetes.DESCRIPTION, kubernetes.MINUTES),
     "sharing": (shared_resources.run_campaign, shared_resources.DESCRIPTION, shared_resources.MINUTES),
     "failover": (failover.run_campaign, failover.DESCRIPTION, failover.MINUTES),
     "sites": (remote_site.run_campaign, remote_site.DESCRIPTION, remote_site.MINUTES),
@@ -32,6 +33,9 @@ def main() -> int:
     options = _parse_options()
     if options.campaign == "check":
         return check_history(options.file).print_report(options.file)
+    if options.campaign == "kubernetes":  # The cluster has its own namespaces.
+        install_cleanup_signal_handlers()
+        return _run_campaign(options)
     try:
         reexec_in_namespaces("tests.chaos")
     except ServerError as error:
