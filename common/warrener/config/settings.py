@@ -291,12 +291,14 @@ class SiteSettings(CommonSettings):
     """Settings for a worker's site: its directories and the locations from which it may stage files."""
 
     site: OptionalName = "local"
-    """The name of the worker's site. All workers of a site share a file system."""
+    """The name of the worker's site. All workers of a site share a file system, or the same `storage`."""
     site_root: OptionalPath = None
     """The site's root directory on this host. The default is `<state>/site`."""
     storage: Annotated[str, AfterValidator(_validate_bucket_url)] = ""
     """The location in a bucket, as `s3://BUCKET/PREFIX`, where Warrener may keep its own files. The default is none.
 
+    In a distributed installation, it holds the files of all runs, so that workers need no shared file system. Set it on
+    the gateway and on all job, staging and environment workers of a site. Each installation needs its own prefix.
     Workflows cannot refer to anything below it. The server and the credentials come from the usual AWS configuration.
     """
     stage_roots: Annotated[tuple[Path | str, ...], BeforeValidator(_parse_stage_roots)] = ()
@@ -375,7 +377,7 @@ class SiteSettings(CommonSettings):
     """The size of a site's cache for downloaded files that have a `sha256`, such as `50GB`.
 
     Another run that needs the same file gets a local copy instead of transferring it again. By default, no files are
-    cached, except that the caches on SSH job hosts, for cross-site jobs and for the `s3://` inputs of jobs hold
+    cached, except that the caches on SSH job hosts, for cross-site jobs, for `storage` and for `s3://` inputs hold
     10 GB. This setting is read only when a worker starts, because it depends on the disk of one site.
     """
 
@@ -386,6 +388,11 @@ class SiteSettings(CommonSettings):
     @property
     def site_dir(self) -> Path:
         return self.site_root or self.state / "site"
+
+    @property
+    def run_storage(self) -> str:
+        """The `storage` that holds the files of runs. It is empty if all workers are in one process, and need none."""
+        return "" if self.has_memory_broker else self.storage
 
     @property
     def ssh_dir(self) -> Path:

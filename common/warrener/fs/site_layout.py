@@ -20,6 +20,8 @@
 <root>/cross-site/<worker>/           a worker's attempts that also have a directory at another site
 <root>/remote/<store>/                the records of the files that are kept on a remote target
 <root>/remote-runs/<target>           the runs on a remote target that cleanup has recognized as this site's
+<root>/checkouts/<run>-<n>-<attempt>/  an attempt's copy of the files of a run that is kept in `storage`
+<root>/blobs/                         the cache of the contents of those files
 <root>/site-id                        a unique ID of this directory, independent of the site's name
 <root>/spool/<worker>/                reports that have not been acknowledged yet
 """
@@ -42,6 +44,8 @@ class SiteLayout:
 
     name: str
     root: Path
+    storage: str = ""
+    """The URL at which runs keep their files instead of `runs_dir`. The directories may then be private to a host."""
 
     def get_run_dir(self, run: RunId, project: str = DEFAULT_PROJECT) -> Path:
         return self.runs_dir / run if project == DEFAULT_PROJECT else self.runs_dir / project / run
@@ -49,6 +53,14 @@ class SiteLayout:
     @property
     def runs_dir(self) -> Path:
         return self.root / "runs"
+
+    @property
+    def checkouts_dir(self) -> Path:
+        return self.root / "checkouts"
+
+    @property
+    def blobs_dir(self) -> Path:
+        return self.root / "blobs"
 
     @property
     def outputs_dir(self) -> Path:

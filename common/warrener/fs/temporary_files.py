@@ -31,6 +31,11 @@ def get_placeholder_dir(work_dir: Path, run: RunId) -> Path:
     return work_dir.with_name(REPLACED_DIR_NAME) / run / "deleted"
 
 
+def encode_placeholder(file: JobFile) -> bytes:
+    """Return the content of the placeholder for a file with a digest."""
+    return json.dumps([file.mode, file.size_bytes, file.sha256]).encode()
+
+
 def read_placeholder(directory: Path, placeholder: JobFile) -> JobFile:
     """Return the description of the deleted file for which an entry of a placeholder directory stands."""
     if placeholder.kind != "file":
@@ -86,7 +91,7 @@ class DeletedOutputs:
             if file.kind != "file":
                 create_entry(self._directory, file)
                 continue
-            content = json.dumps([file.mode, file.size_bytes, file.sha256]).encode()
+            content = encode_placeholder(file)
             with open_parent(self._directory, file.name, create=True) as parent_fd:
                 # Written elsewhere first, because a partial file in the directory would look like a placeholder.
                 with open_directory(self._directory.parent) as dir_fd:

@@ -159,6 +159,10 @@ class AttemptWorkDirectory:
             if unmodified_in is None or compute_fingerprint(unmodified_in, name) == expected
         ]
 
+    def forget_outputs(self) -> None:
+        """Delete the record of the task's outputs, because its run directory was only one attempt's copy."""
+        self._retained_dir.with_suffix(_MANIFEST_SUFFIX).unlink(missing_ok=True)
+
     def commit_outputs(
         self, names: Sequence[str], run_dir: Path, on_moved: Callable[[], None] = lambda: None, *,
         inputs: Sequence[str] = (), iteration: int = 1,

@@ -65,7 +65,10 @@ def list_run_entries(site: SiteLayout) -> dict[RunId, list[DirectoryEntry]]:
     directories = [
         (directory, _RUN_PATTERN) for directory in (*list_project_dirs(site), site.replaced_dir, site.failed_dir)
     ]
-    directories += [(directory, _ATTEMPT_PATTERN) for directory in (site.attempts_dir, site.outputs_dir, site.work_dir)]
+    directories += [
+        (directory, _ATTEMPT_PATTERN)
+        for directory in (site.attempts_dir, site.outputs_dir, site.work_dir, site.checkouts_dir)
+    ]
     for directory, pattern in directories:
         for run, name in _iter_matching_names(directory, pattern):
             found.setdefault(RunId(run), []).append((directory, name))
@@ -222,7 +225,7 @@ class LocalSiteCleaner:
         usage = self._measure(entries)
         unneeded_s = None if over_s is None else max(0.0, min(over_s, self._scanned_at_s - usage.changed_at_s))
         if status is None and unneeded_s is not None:
-            unneeded_s = _apply_unknown_run_delay(unneeded_s) if usage.files else None
+            unneeded_s = apply_unknown_run_delay(unneeded_s) if usage.files else None
         return CleanupCandidate(
             "run", run, usage.size_bytes, unneeded_s, retriable=status is not None and status.retriable
         )
@@ -235,7 +238,7 @@ class LocalSiteCleaner:
         The result is `None` if it has not yet been unused for `min_age_s`.
         """
         since: dict[RunId, float | None] = {
-            run: statuses[run].finished_ago_s if run in statuses else _apply_unknown_run_delay(self._scanned_at_s - at)
+            run: statuses[run].finished_ago_s if run in statuses else apply_unknown_run_delay(self._scanned_at_s - at)
             for run, at in used.uses.items()
         }
         finished = {run: over_s for run, over_s in since.items() if over_s is not None}
@@ -326,6 +329,7 @@ class LocalSiteCleaner:
             site.outputs_dir,
             site.input_cache_dir,
             site.work_dir,
+            site.checkouts_dir,
             site.replaced_dir,
             site.failed_dir,
         )
@@ -373,6 +377,6 @@ def _get_min_age_s(retention: SiteCleanupPolicy) -> float | None:
     return min((age for age in ages if age is not None), default=float("inf"))
 
 
-def _apply_unknown_run_delay(unneeded_s: float) -> float | None:
+def apply_unknown_run_delay(unneeded_s: float) -> float | None:
     """Return the idle time of files whose run is not in the database, or `None` to keep them if it is under a week."""
     return unneeded_s if unneeded_s >= _UNKNOWN_RUN_RETENTION_S else None

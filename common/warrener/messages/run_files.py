@@ -21,7 +21,7 @@ from warrener.messages.base import MessageBody, MessageModel, ProjectText, RunId
 RUN_FILE_TOPIC = "run-file"
 PAGE_BYTES = 512 * 1024
 MAX_PATH_LENGTH = 4_096
-_PAGE_ENTRIES = 500
+PAGE_ENTRIES = 500
 _UNSUPPORTED_CHARACTERS = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 """Control characters, and the surrogates that stand for the bytes of a name that is not UTF-8."""
 
@@ -66,12 +66,21 @@ class RunFilePage(MessageBody):
     """Whether no worker has started that download yet. `waiting` is then the error to report if none does."""
     content: str = Field(default="", max_length=2 * PAGE_BYTES)
     """The bytes of a file, in Base64."""
-    entries: list[DirectoryEntry] | None = Field(default=None, max_length=_PAGE_ENTRIES)
+    entries: list[DirectoryEntry] | None = Field(default=None, max_length=PAGE_ENTRIES)
     """The entries of a directory, sorted by name. It is `None` for a file."""
     size_bytes: int = Field(default=0, ge=0, le=2**62)
     version: str = Field(default="", max_length=100)
     """See `get_file_version`."""
     next: int | None = Field(default=None, ge=0, le=2**50)
+
+
+def build_directory_entry(
+    name: str, kind: Literal["file", "directory", "other"], size_bytes: int = 0
+) -> DirectoryEntry:
+    """Return the entry for any name that a file system permits."""
+    if _UNSUPPORTED_CHARACTERS.search(name):
+        return DirectoryEntry(name=_UNSUPPORTED_CHARACTERS.sub("\ufffd", name), type="other")
+    return DirectoryEntry(name=name, type=kind, size_bytes=size_bytes)
 
 
 def get_file_version(stats: os.stat_result) -> str:
@@ -120,18 +129,16 @@ def _request_download(site: SiteLayout, run_dir: Path, path: str, link: RemoteLi
 
 def _list_directory(dir_fd: int, start: int) -> RunFilePage:
     names = sorted(name for name in os.listdir(dir_fd) if name != DOWNLOADS_DIR)
-    entries, end = [], start + _PAGE_ENTRIES
+    entries, end = [], start + PAGE_ENTRIES
     for name in names[start:end]:
         with suppress(FileNotFoundError):  # A running task may have removed it.
             stats = os.stat(name, dir_fd=dir_fd, follow_symlinks=False)
-            if _UNSUPPORTED_CHARACTERS.search(name):
-                entries.append(DirectoryEntry(name=_UNSUPPORTED_CHARACTERS.sub("\ufffd", name), type="other"))
-            elif (link := read_remote_link(name, dir_fd)) is not None:
-                entries.append(DirectoryEntry(name=name, type="file", size_bytes=link.size_bytes))
+            if (link := read_remote_link(name, dir_fd)) is not None:
+                entries.append(build_directory_entry(name, "file", link.size_bytes))
             elif stat.S_ISREG(stats.st_mode):
-                entries.append(DirectoryEntry(name=name, type="file", size_bytes=stats.st_size))
+                entries.append(build_directory_entry(name, "file", stats.st_size))
             else:
-                entries.append(DirectoryEntry(name=name, type="directory" if stat.S_ISDIR(stats.st_mode) else "other"))
+                entries.append(build_directory_entry(name, "directory" if stat.S_ISDIR(stats.st_mode) else "other"))
     return RunFilePage(
         entries=entries, version=get_file_version(os.fstat(dir_fd)), next=end if end < len(names) else None
     )

@@ -24,7 +24,7 @@ from warrener.worker.attempt_manager import AttemptManager
 from warrener.worker.control_messages import ControlMessageHandler
 from warrener.worker.dispatch_consumer import DispatchConsumer
 from warrener.worker.executor import TaskExecutor
-from warrener.worker.host.site_inventory import get_site_dir_id
+from warrener.worker.host.site_inventory import get_run_location_id
 from warrener.worker.host.slot_limiter import SlotLimiter
 from warrener.worker.instance_context import WorkerConfig, WorkerDependencies, WorkerInstanceContext
 from warrener.worker.metrics import build_worker_samples
@@ -180,7 +180,7 @@ class WorkerService:
                 f"{identity.site.root}: {error}"
             ) from error
         if identity.kind is not TaskKind.CALL:  # A function worker may not share the site's files.
-            self.heartbeats.site_dir_id = await asyncio.to_thread(get_site_dir_id, identity.site.root)
+            self.heartbeats.site_dir_id = await asyncio.to_thread(get_run_location_id, identity.site)
         # Recover before any step that needs the broker, so that the leases of recovered attempts are tracked and
         # enforced even during an outage.
         self.heartbeats.recovery_complete = await self._attempts.recover()

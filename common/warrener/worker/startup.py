@@ -62,7 +62,7 @@ def get_worker_name(settings: WorkerSettings, kind: TaskKind, apps: Sequence[str
 
 def get_site(settings: SiteSettings) -> SiteLayout:
     """Return the layout of the site that the settings specify."""
-    return SiteLayout(settings.site, settings.site_dir)
+    return SiteLayout(settings.site, settings.site_dir, settings.run_storage)
 
 
 class SlotSharingWorkerGroup(ABC):
@@ -96,7 +96,7 @@ async def run_worker(
         apps: The apps or targets that the worker serves.
         slot_group: If given, the worker shares this group's slots instead of using those in the settings.
         failover: If given, the worker first waits as a standby while another worker with its name is active.
-        open_cleaner: Opens the cleaner of a target that has its own file system.
+        open_cleaner: Opens the cleaner of a target that has its own file system, or of the runs in storage.
 
     Raises:
         FencedError: If another worker takes over the active role.

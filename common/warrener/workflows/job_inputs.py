@@ -57,7 +57,7 @@ _QUERY_FIELDS = (
     "results_dir",
 )  # fmt: skip
 """The fields of a job, besides `inputs` and `files`, that determine its source files."""
-_MAX_SCRIPT_BYTES = 1024 * 1024
+MAX_SCRIPT_BYTES = 1024 * 1024
 
 
 class JobInput(NamedTuple):
@@ -400,14 +400,14 @@ class _InputResolver:
     def _scan_script(self, script: JobInput) -> Iterator[CommandWord]:
         """Yield the possible paths in a shell script, or the local modules that a Python script imports."""
         name = script.file.name
-        if script.file.size_bytes > _MAX_SCRIPT_BYTES:
+        if script.file.size_bytes > MAX_SCRIPT_BYTES:
             return
         with suppress(OSError):
             with open_regular_file(script.path) as file:
                 first_line = file.readline(200).decode(errors="replace").strip()
             first_line = first_line if first_line.startswith("#!") else ""
             if name.endswith(".sh") or first_line.endswith("sh"):
-                text = read_regular_file(script.path, _MAX_SCRIPT_BYTES).decode(errors="replace")
+                text = read_regular_file(script.path, MAX_SCRIPT_BYTES).decode(errors="replace")
                 yield from list_script_words(text, self._spec.env)
             elif name.endswith(".py") or "python" in first_line:
                 base = self._run_dir if script.origin == "run" else self._directory

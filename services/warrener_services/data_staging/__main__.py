@@ -8,10 +8,13 @@ if __name__ == "__main__":
     begin_service_imports()
 
 import sys
+from functools import partial
 
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
+from warrener.maintenance.storage_cleanup import open_storage_cleaner
 from warrener.runtime.service import run_service
+from warrener.storage.runs import open_stored_runs
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
 from warrener_services.data_staging.executor import StageExecutor
@@ -21,9 +24,11 @@ async def run(
     settings: Settings, broker: Broker | None = None, slot_group: SlotSharingWorkerGroup | None = None
 ) -> None:
     """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
-    async with TransferRegistry(settings) as transfers:
+    async with TransferRegistry(settings) as transfers, open_stored_runs(settings) as stored_runs:
         transfers.load("file")  # This reports mistakes in WARRENER_STAGE_ROOTS at startup.
-        await run_worker(settings, broker, StageExecutor(transfers), slot_group=slot_group)
+        open_cleaner = partial(open_storage_cleaner, settings.run_storage) if stored_runs else None
+        executor = StageExecutor(transfers, stored_runs)
+        await run_worker(settings, broker, executor, slot_group=slot_group, open_cleaner=open_cleaner)
 
 
 if __name__ == "__main__":

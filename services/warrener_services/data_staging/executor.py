@@ -31,10 +31,11 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.fs.temporary_files import get_placeholder_dir
 from warrener.fs.threads import run_in_steps, run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
-from warrener.messages.cache import TEMPORARY_FIELD
+from warrener.messages.cache import TEMPORARY_FIELD, TemporaryOutputsRequest
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.attempt_progress import AttemptProgressSample, update_progress
 from warrener.ssh.connections import LoginRequiredError
+from warrener.storage.runs import StoredRuns
 from warrener.transfers.base import (
     DirectoryCapableTransfer,
     Transfer,
@@ -52,6 +53,7 @@ from warrener.worker.temporary_outputs import run_temporary_request
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
 from warrener.workflows.planning.map_items import ReadItemFileSpec, get_glob_page, read_item_page
 from warrener.workflows.planning.stored_items import read_stored_page
+from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.spec.task_kinds import PublishSpec, StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.input_cache import InputCache
@@ -149,7 +151,8 @@ class StageExecutor:
 
     kind = TaskKind.STAGE
 
-    def __init__(self, transfers: TransferRegistry) -> None:
+    def __init__(self, transfers: TransferRegistry, stored_runs: StoredRuns | None = None) -> None:
+        self._stored_runs = stored_runs
         self._transfers, self._settings = transfers, transfers.context.settings
         self._http = RestrictedHttpClient(self._settings.stage_hosts)
 
@@ -160,12 +163,35 @@ class StageExecutor:
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
         site, dispatch = assignment.site, assignment.dispatch
+        if self._stored_runs is not None:
+            try:
+                return await self._execute_stored(assignment, self._stored_runs)
+            finally:
+                await self._stored_runs.remove_checkout(dispatch.ref)
         assignment.failure_note = site.get_removal_hint(dispatch.run)
         directory = site.get_run_dir(dispatch.run, dispatch.project)
+        return await self._execute_in(assignment, directory, get_placeholder_dir(site.work_dir, dispatch.run))
+
+    async def _execute_stored(self, assignment: AssignedAttempt, runs: StoredRuns) -> Json:
+        """Execute a task whose run keeps its files in storage, in a checkout with the files that it reads."""
+        body, report_wait = assignment.dispatch.body, partial(_report_wait, assignment)
+        # Publishing nothing from a run whose files are gone would look like a success.
+        checkout = await runs.start_checkout(assignment.dispatch, report_wait, create=not body.get("publish"))
+        if TEMPORARY_FIELD in body:
+            return await checkout.handle_temporary(TemporaryOutputsRequest.model_validate(body[TEMPORARY_FIELD]))
+        await checkout.add(_list_read_paths(assignment), download="glob" not in body)
+        output = await self._execute_in(assignment, checkout.run_dir, checkout.placeholder_dir)
+        await checkout.commit_staged()
+        # Each later task has the run directory at another path.
+        return output | {"directory": "."} if output.get("directory") == str(checkout.run_dir) else output
+
+    async def _execute_in(self, assignment: AssignedAttempt, directory: Path, deleted: Path) -> Json:
+        """Execute a task, given its run directory and the directory of the run's placeholders."""
+        site, dispatch = assignment.site, assignment.dispatch
         run = RunDirectoryTransfer(site, directory)
         if "glob" in dispatch.body:
             access = LocalAccess.from_settings(self._settings)
-            listing, deleted = assignment.parse_spec(ReadItemFileSpec), get_placeholder_dir(site.work_dir, dispatch.run)
+            listing = assignment.parse_spec(ReadItemFileSpec)
             assert listing.glob is not None
             if found := await (
                 list_url_glob_items(listing.glob, self._transfers.get_object_store(listing.glob.pattern))
@@ -191,7 +217,7 @@ class StageExecutor:
         copies = [self._plan_copy(item, run, spec) for item in items]
         destinations = await asyncio.to_thread(lambda: [copy.normalize_destination() for copy in copies])
         _check_distinct(items, destinations)
-        if has_stores(site):
+        if has_stores(site) and self._stored_runs is None:
             copies = [await _prepare_remote_files(copy, run, assignment) for copy in copies]
         transferred = await self._copy_when_logged_in(copies, run, assignment)
         _check_nothing_overwritten(items, destinations, transferred)
@@ -316,6 +342,15 @@ def _report_published(
         assignment.log("stdout", "".join(f"not from this run: {name}\n" for name in names))
         output |= {"leftovers": [name[:200] for name in names[:5]], "leftover_count": len(leftovers)}
     return output
+
+
+def _list_read_paths(assignment: AssignedAttempt) -> Sequence[str]:
+    """Return the paths and patterns that a task may read in its run directory."""
+    if {"glob", "read"} & assignment.dispatch.body.keys():
+        listing = assignment.parse_spec(ReadItemFileSpec)
+        return [to_star_pattern(listing.glob.pattern) if listing.glob else listing.read or ""]
+    spec = assignment.parse_spec(StageTaskSpec)
+    return spec.publish.files if spec.publish else [item.source for item in spec.items if not has_scheme(item.source)]
 
 
 def _report_wait(assignment: AssignedAttempt, reason: str) -> None:

@@ -26,6 +26,7 @@ from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.config_sync import apply_dynamic_config
 from warrener.runtime.service import run_service
 from warrener.runtime.ui_address import format_socket_url, open_ui_socket
+from warrener.storage.runs import open_stored_runs
 from warrener_services.gateway.cluster_status import GossipMemberRegistry
 from warrener_services.gateway.context import CacheProbeHandler, FullLogReader, GatewayContext, LocalServer
 from warrener_services.gateway.metrics import GatewayMetrics
@@ -59,6 +60,7 @@ async def run(
         async with (
             open_store(settings.store_url) as store,
             use_or_open_broker(broker, settings.broker, name=name) as connection,
+            open_stored_runs(settings) as stored_runs,
         ):
             members = GossipMemberRegistry(lambda: get_effective_settings(settings).max_workers)
             clock = DatabaseSyncedClock(SystemClock(), store.now)
@@ -76,6 +78,7 @@ async def run(
                 is_single_user=settings.is_single_user,
                 relies_on_local_mail=settings.has_memory_broker and settings.mail_servers == (LOCAL_MAIL_SERVER,),
                 site=SiteLayout(settings.site, settings.site_dir),
+                stored_runs=stored_runs,
                 read_full_log=read_full_log,
                 probe_cache=probe_cache,
                 local_server=local_server,

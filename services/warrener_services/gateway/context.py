@@ -34,6 +34,7 @@ from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import FullLogPage
 from warrener.runtime.db_startup import migrate_when_available
 from warrener.runtime.readiness import notify_ready
+from warrener.storage.runs import StoredRuns
 from warrener.workflows.planning.run_admission import RunQuotaTracker
 from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
 from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
@@ -167,6 +168,8 @@ class GatewayContext:
     """The hosts with private addresses that webhooks are allowed to use."""
     site: SiteLayout | None = None
     """The site of this host. The gateway reads the files of a run itself if the run directory is there."""
+    stored_runs: StoredRuns | None = None
+    """The runs that keep their files in storage, which the gateway also reads itself."""
     read_full_log: FullLogReader | None = None
     """Reads a page of an attempt's full log from a byte offset. Only a gateway that runs without workers has it."""
     probe_cache: CacheProbeHandler | None = None

@@ -22,16 +22,17 @@ from pathlib import Path, PurePosixPath
 
 from pydantic import ValidationError
 
+from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url
 from warrener.core.task_queues import get_job_queue
-from warrener.fs.job_files import JobFile, filter_by_names, open_parent, set_mode
+from warrener.fs.job_files import JobFile, WaitReporter, filter_by_names, open_parent, set_mode
 from warrener.fs.remote_files import RemoteStore, find_store, has_stores
 from warrener.fs.remote_links import read_remote_link
 from warrener.fs.site_layout import SiteLayout
-from warrener.fs.temporary_files import DeletedOutputs, get_placeholder_dir
+from warrener.fs.temporary_files import DeletedOutputs
 from warrener.fs.threads import run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.cache import (
@@ -44,6 +45,8 @@ from warrener.messages.cache import (
 from warrener.messages.dispatches import CachedJobOptions, CodePackageDownloadLink, Dispatch
 from warrener.sdk.encoding import VALUES_DIR, iter_references
 from warrener.sdk.storage import ValueStore
+from warrener.storage.checkout import check_cached
+from warrener.storage.runs import StoredRuns
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.temporary_outputs import TemporaryOutputs
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
@@ -60,6 +63,7 @@ from warrener_services.job_submission.cached_files import (
 from warrener_services.job_submission.code_fetcher import CodePackageFetcher
 from warrener_services.job_submission.file_stager import JobFileStager, copy_in_thread
 from warrener_services.job_submission.functions import get_staging_spec, list_value_paths, move_values, restore_values
+from warrener_services.job_submission.stored_jobs import StoredJobFiles
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
 _MIN_LINKED_BYTES = 1024 * 1024
@@ -74,7 +78,7 @@ class ResultCacheFileHandler:
         self._site, self._stager = site, stager
         self._files = CachedFileStore(site, stager.access, inherited_env)
 
-    async def run(self, dispatch: Dispatch) -> Json:
+    async def run(self, dispatch: Dispatch, report_wait: WaitReporter = lambda _: None) -> Json:
         """Run a cache attempt.
 
         Returns:
@@ -87,6 +91,12 @@ class ResultCacheFileHandler:
         if dispatch.run_site is not None:
             raise TaskFailedError(FailureCause.ERROR, "it runs at another site than its run directory")
         dispatch = dispatch.model_copy(update={"body": request.job})
+        if (runs := self._stager.stored_runs) is not None:
+            if request.restore is not None:
+                return await _restore_stored(runs, dispatch, request.restore.ref, report_wait)
+            files = StoredJobFiles(runs, self._stager, self._site)
+            await files.check_out_inputs(dispatch, _parse_job(dispatch.body), report_wait)
+            return await self._hash_inputs(dispatch)
         # The digests must describe the inputs that the job will see, so earlier outputs are rolled back first.
         await run_in_thread(self._get_work_dir(dispatch).prepare, self._get_run_dir(dispatch), dispatch.iteration)
         if request.restore is None:
@@ -143,8 +153,13 @@ class ResultCacheFileHandler:
         spec, run_dir = _parse_job(dispatch.body), self._get_run_dir(dispatch)
         code_files = await _install_code(self._stager.code_fetcher, spec, dispatch.code_address, run_dir)
         is_fast = _get_options(dispatch).is_fast
-        deleted_dir = get_placeholder_dir(self._site.work_dir, dispatch.run)
+        deleted_dir = self._stager.get_placeholder_dir(dispatch)
         hashing = partial(self._files.hash_inputs, spec, run_dir, code_files, is_fast=is_fast, deleted_dir=deleted_dir)
+        if (checkout := self._stager.get_checkout(dispatch)) is not None:
+            # The status of a file differs between checkouts, so it must not be part of the stamp.
+            hashing = partial(
+                hashing, placeholders={name: file.to_job_file(name) for name, file in checkout.files.items()}
+            )
         remote = None
         if self._stager.file_manager is not None:
             try:
@@ -223,7 +238,7 @@ class ResultCacheFileHandler:
             self._files.save_record(dispatch.ref, record)
 
     def _get_run_dir(self, dispatch: Dispatch) -> Path:
-        return self._site.get_run_dir(dispatch.run, dispatch.project)
+        return self._stager.get_run_dir(dispatch)
 
     def _get_work_dir(self, dispatch: Dispatch) -> AttemptWorkDirectory:
         return AttemptWorkDirectory(self._site.work_dir, dispatch.ref)
@@ -239,7 +254,10 @@ class CacheProber:
         code_fetcher: CodePackageFetcher,
         inherited_env: Mapping[str, str],
         url_inputs: UrlInputFetcher,
+        *,
+        stored_runs: StoredRuns | None = None,
     ) -> None:
+        self._stored_runs = stored_runs
         self._url_inputs = url_inputs
         self._site, self._access, self._code_fetcher = site, access, code_fetcher
         self._files = CachedFileStore(site, access, inherited_env, is_read_only=True)
@@ -247,7 +265,7 @@ class CacheProber:
     async def probe(self, request: CacheProbeRequest) -> CacheProbeResponse:
         """Hash a job's inputs, list the items of a glob, or check cached outputs, as `request` asks."""
         try:
-            records = [await run_in_thread(self._files.load_record, holder.ref) for holder in request.holders]
+            records = await map_concurrently(self._load_record, (holder.ref for holder in request.holders))
             if request.job is not None:
                 return await self._hash_inputs(request, _parse_job(request.job), records)
             if request.glob is not None:
@@ -264,11 +282,19 @@ class CacheProber:
             for holder, record in zip(request.holders, records, strict=True):
                 directory = self._site.get_run_dir(holder.run, request.project)
                 kept, temporary = record.split_temporary(request.temporary)
+                if (runs := self._stored_runs) is not None:
+                    is_complete &= await check_cached(runs.storage, await runs.load_cached(holder.ref), temporary)
+                    continue
                 await run_in_thread(self._files.verify_outputs, directory, kept.all_files)
                 is_complete &= await run_in_thread(_are_intact, self._files, directory, temporary)
         except (TaskFailedError, OSError, ValidationError) as error:
             return CacheProbeResponse(problem=str(error)[:_MAX_PROBLEM_LENGTH])
         return CacheProbeResponse(lacks_temporary=not is_complete)
+
+    async def _load_record(self, holder: AttemptRef) -> OutputRecord:
+        if self._stored_runs is None:
+            return await run_in_thread(self._files.load_record, holder)
+        return OutputRecord.from_stored(await self._stored_runs.load_cached(holder))
 
     async def _hash_inputs(
         self, request: CacheProbeRequest, spec: JobSpec, records: Sequence[OutputRecord]
@@ -325,6 +351,15 @@ class CacheProber:
             except TaskFailedError as error:
                 return _build_error_response(error)
         return CacheProbeResponse(items=[*items.values()][: MAX_DRY_RUN_TASKS + 1])
+
+
+async def _restore_stored(runs: StoredRuns, dispatch: Dispatch, holder: AttemptRef, report_wait: WaitReporter) -> bool:
+    """Restore outputs that are in storage, and return whether that includes the temporary ones. No file is copied."""
+    checkout = await runs.start_checkout(dispatch, report_wait)
+    record = await checkout.retry(partial(runs.load_cached, holder))
+    _, temporary = OutputRecord.from_stored(record).split_temporary(dispatch.body.get("temporary", ()))
+    await checkout.retry(partial(runs.save_cached, dispatch.ref, record))
+    return await checkout.commit_cached(record, temporary)
 
 
 def _build_error_response(error: TaskFailedError) -> CacheProbeResponse:

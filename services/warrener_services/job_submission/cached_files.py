@@ -30,6 +30,7 @@ from warrener.fs.safe_io import open_directory, read_regular_file, write_atomica
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.temporary_files import select_temporary
 from warrener.messages.cache import MAX_KEY_FILE_NAME_CHARS, MAX_KEY_FILES, InputDigests
+from warrener.storage.run_state import LogRecord
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.job_inputs import AbsoluteInputs, JobInput, resolve_inputs
@@ -57,6 +58,13 @@ class OutputRecord(NamedTuple):
     may_link: bool
     references: Sequence[Json] = ()
     value_files: Sequence[JobFile] = ()
+
+    @classmethod
+    def from_stored(cls, record: LogRecord) -> OutputRecord:
+        """Return the outputs of an attempt whose run is in storage."""
+        return cls(
+            record.names, [file.to_job_file(name) for name, file in (record.outputs or {}).items()], may_link=False
+        )
 
     @property
     def all_files(self) -> list[JobFile]:

@@ -73,6 +73,7 @@ from warrener_services.job_submission.outcome import (
 from warrener_services.job_submission.poller import JobStatusPoller
 from warrener_services.job_submission.progress import JobProgressTracker, get_run_time_s, report_job, report_wait
 from warrener_services.job_submission.run_dir_sync import RunDirectorySync
+from warrener_services.job_submission.stored_jobs import StoredJobFiles
 from warrener_services.job_submission.undeclared_files import WrittenFiles, format_names
 
 log = structlog.get_logger(__name__)
@@ -149,8 +150,10 @@ class JobExecutor:
         self._job_env = {} if isinstance(target, EnvironmentProvidingTarget) else self._base_env
         self._worker, self._cache_attempts = worker, ResultCacheFileHandler(site, self._stager, self._base_env)
         self._cache_prober = CacheProber(
-            site, self._stager.access, self._stager.code_fetcher, self._base_env, self._stager.url_inputs
+            site, self._stager.access, self._stager.code_fetcher, self._base_env, self._stager.url_inputs, stored_runs=self._stager.stored_runs
         )
+        stored_runs = self._stager.stored_runs
+        self._stored = None if stored_runs is None else StoredJobFiles(stored_runs, self._stager, site)
         self._functions = FunctionJobs(self._stager, site, remote_python)
         file_manager = self._stager.file_manager
         self._external = ExternalInputSender(self._stager, file_manager) if file_manager else None
@@ -170,14 +173,46 @@ class JobExecutor:
         try:
             if CACHE_ATTEMPT_FIELD in assignment.dispatch.body:
                 assignment.timeout_start_s = float("inf")  # The timeout is meant for the job itself.
-                return await self._cache_attempts.run(assignment.dispatch)
+                return await self._cache_attempts.run(assignment.dispatch, partial(report_wait, assignment))
             if assignment.dispatch.recreates is not None and assignment.dispatch.run_site is not None:
                 return False  # Files cannot be compared across sites, so the task itself is rerun.
+            if self._stored is not None and assignment.dispatch.run_site is None:
+                return await self._execute_stored_job(assignment, self._stored)
             return await self._execute_job(assignment)
         except BaseException as error:
             if assignment.stop_reason is not None or not isinstance(error, asyncio.CancelledError):
                 await _await_uninterrupted(self._stager.roll_back(assignment.dispatch))
             raise
+
+    async def _execute_stored_job(self, assignment: AssignedAttempt, stored: StoredJobFiles) -> Json:
+        """Execute a job whose run keeps its files in storage."""
+        assignment.timeout_start_s = float("inf")
+        if (existing := self._handles.get(assignment.ref)) is None:
+            await self._check_out(assignment, stored)
+        else:
+            try:
+                await _shield_from_stop(assignment, stored.resume(assignment))
+            except TaskFailedError:
+                await _await_uninterrupted(self._kill_and_wait(existing, assignment.stop_reason or "revoked"))
+                raise
+        try:
+            output = await self._execute_job(assignment)
+        except (TaskFailedError, asyncio.CancelledError) as error:
+            if assignment.ref in self._handles:
+                assignment.timeout_start_s = float("inf")
+                await stored.commit_failure(assignment, error)
+            raise
+        if assignment.dispatch.recreates is None:
+            await stored.commit(assignment, output)
+        return output
+
+    async def _check_out(self, assignment: AssignedAttempt, stored: StoredJobFiles) -> None:
+        self._report_initial_status(assignment)
+        spec = assignment.parse_spec(JobSpec)
+        is_whole = _works_in_run_dir(assignment.dispatch, spec)
+        if spec.function is not None and self._remote_site is None:
+            is_whole = await run_in_thread(self._functions.works_in_run_dir, spec)
+        await stored.check_out(assignment, spec, is_whole=is_whole)
 
     async def _stage_inputs(self, assignment: AssignedAttempt, spec: JobSpec, job: Job) -> Job:
         """Stage all files of a job, and return the job with the paths that they have on its target."""
@@ -194,6 +229,8 @@ class JobExecutor:
         if self._external is not None and sent:
             await self._external.record(dispatch.ref, sent)
             job = replace(await self._prepare(assignment), secrets=job.secrets)
+        if (checkout := self._stager.get_checkout(dispatch)) is not None:
+            await checkout.save()
         if spec.declares_files:
             crash_point("worker.inputs-staged")
         return job
@@ -274,7 +311,7 @@ class JobExecutor:
         site, assignment.partial_output_host = remote_site or self._site, self._host
         if not spec.has_private_dir:
             # This is not the run directory that the user knows.
-            if remote_site is not None and assignment.job is not None and assignment.job.phase != "queued":
+            if remote_site and not self._stored and assignment.job is not None and assignment.job.phase != "queued":
                 assignment.partial_output_dir = site.get_run_dir(assignment.dispatch.run, assignment.dispatch.project)
             return
         written = WrittenFiles(self._site, assignment.ref, spec)
@@ -377,7 +414,8 @@ class JobExecutor:
         if dispatch.recreates is not None:
             await _shield_from_stop(assignment, self._stager.detach_outputs(dispatch, spec))
             await self._stager.download_outputs(dispatch, spec.temporary, may_keep=True)
-            return await _await_uninterrupted(self._stager.put_back_outputs(dispatch, spec))
+            putting_back = self._stager.put_back_outputs(dispatch, spec)
+            return await (putting_back if self._stored else _await_uninterrupted(putting_back))
         is_cacheable = (
             dispatch.cache is not None
             and is_reproducible
@@ -387,7 +425,7 @@ class JobExecutor:
         if spec.declares_files or values:
             await _shield_from_stop(assignment, self._stager.detach_outputs(assignment.dispatch, spec))
             await self._publish_outputs(assignment, (*spec.outputs, *values))
-        if is_cacheable and (spec.outputs or spec.function):
+        if is_cacheable and (spec.outputs or spec.function) and self._stored is None:
             is_cacheable = await _shield_from_stop(assignment, self._cache_attempts.record_outputs(dispatch, output))
         assignment.is_uncacheable = dispatch.cache is not None and not is_cacheable
         return output
@@ -460,6 +498,13 @@ class JobExecutor:
         return await self._cache_prober.probe(request)
 
     async def read_run_file(self, request: RunFileRequest) -> RunFilePage:
+        try:
+            if (runs := self._stager.stored_runs) and (
+                page := await runs.read_page(request.run, request.path, request.start)
+            ):
+                return page
+        except TaskFailedError as error:
+            return RunFilePage(error=str(error)[:1_000])
         run_dir = self._site.get_run_dir(request.run, request.project)
         return await asyncio.to_thread(read_run_file, self._site, run_dir, request.path, request.start)
 
@@ -479,12 +524,16 @@ class JobExecutor:
         existing = self._handles.get(assignment.ref)
         dispatch = assignment.dispatch
         directory = (self._remote_site or assignment.site).get_run_dir(dispatch.run, dispatch.project)
+        if (checkout := self._stager.get_checkout(dispatch)) is not None and self._remote_site is None:
+            directory = checkout.run_dir
         try:
             spec = apply_default_image(assignment.parse_spec(JobSpec), self._default_image)
             building = self._build_job(dispatch, spec, directory)
             job = await (building if existing is None else _shield_from_stop(assignment, building))
             if self._sync is not None and _works_in_run_dir(dispatch, spec):
                 job = replace(job, deletions_file=str(self._sync.get_deletions_file(dispatch.ref)))
+                if checkout is not None and self._ephemeral is None:
+                    job = replace(job, directory=self._sync.get_remote_dir(dispatch))
             if source_dir := self._functions.get_source_dir(dispatch, spec):
                 return replace(job, source_dir=source_dir)
             return self._stager.locate_job(job, dispatch.ref, get_staging_spec(spec))

@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
+from warrener.storage.runs import open_stored_runs
 from warrener.targets.base import EphemeralFileTarget, Target
 from warrener.targets.host_checks import get_base_env
 from warrener.targets.provider import TARGET_PROVIDERS, CrossSiteStager, TargetProvider
@@ -54,6 +55,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
         open_cross_site_stager(provider) as cross_site,
         open_file_manager(provider, target) as file_manager,
         UrlInputFetcher(site, settings) as url_inputs,
+        open_stored_runs(settings) as stored_runs,
     ):
         yield JobExecutor(
             target,
@@ -69,6 +71,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
                 access=LocalAccess.from_settings(settings),
                 file_manager=file_manager,
                 url_inputs=url_inputs,
+                stored_runs=stored_runs,
             ),
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
             host=settings.target_address.host if has_job_host else settings.host,

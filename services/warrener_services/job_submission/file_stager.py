@@ -46,6 +46,8 @@ from warrener.fs.threads import acquire_in_thread, run_in_steps, run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
 from warrener.runtime.crash_points import crash_point
+from warrener.storage.checkout import Checkout
+from warrener.storage.runs import StoredRuns
 from warrener.targets.base import (
     DISK_FULL_ADVICE,
     DISK_FULL_PATTERN,
@@ -103,6 +105,7 @@ class JobFileStager:
 
     `remote_site` is the directory layout on the target, if the target has its own file system. `access` says which
     files outside the site the jobs may use as inputs. Without a `file_manager`, all remote outputs are downloaded.
+    With `stored_runs`, an attempt's checkout is its run directory.
     """
 
     def __init__(
@@ -116,8 +119,9 @@ class JobFileStager:
         access: LocalAccess = LocalAccess(),  # noqa: B008 - it is immutable
         file_manager: RemoteFileManager | None = None,
         url_inputs: UrlInputFetcher | None = None,
+        stored_runs: StoredRuns | None = None,
     ) -> None:
-        self.file_manager = file_manager
+        self.file_manager, self.stored_runs = file_manager, stored_runs
         self.url_inputs = url_inputs or UrlInputFetcher(site)
         self._site, self.remote_site = site, remote_site
         self.code_fetcher = CodePackageFetcher(site.packages_dir, gateway)
@@ -177,7 +181,10 @@ class JobFileStager:
         self, dispatch: Dispatch, names: Sequence[str], report_wait: WaitReporter = lambda _: None
     ) -> None:
         """Download the files at and below some paths of the run directory, if they are still on a remote target."""
-        await download_remote_files(self._site, self.get_run_dir(dispatch), names, report_wait)
+        if (checkout := self.get_checkout(dispatch)) is not None:
+            await checkout.download(names)
+        else:
+            await download_remote_files(self._site, self.get_run_dir(dispatch), names, report_wait)
 
     async def _stage_private_inputs(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> None:
         work_dir, run = self._get_local_work_dir(dispatch.ref), self.get_run_dir(dispatch)
@@ -200,7 +207,7 @@ class JobFileStager:
                 stager = self.get_cross_site_stager(dispatch)
                 code_files |= {*await stager.stage_sources(dispatch, query, run, report_wait, code_files)}
                 spec = spec.model_copy(update={"needs_directory": False})
-        deleted = get_placeholder_dir(self._site.work_dir, dispatch.run)
+        deleted = self.get_placeholder_dir(dispatch)
         absolute = None if self.file_manager is None else AbsoluteInputs([], [], spec.directory)
         inputs = await run_in_thread(
             partial(resolve_inputs, spec, run, self.access, code_files, placeholder_dir=deleted, absolute=absolute)
@@ -324,6 +331,8 @@ class JobFileStager:
         """Like `download_outputs`, but between any two directories of the attempt. Raises `OSError`."""
         assert self._remote_store is not None
         run = self.get_run_dir(dispatch)
+        # Only a target that keeps its files in the same storage makes them available to the other workers.
+        may_keep &= self.stored_runs is None or isinstance(self._remote_store, EphemeralFileTarget)
         file_manager = self.file_manager if may_keep and dispatch.run_site is None else None
         list_outputs = self._remote_store.cache_outputs if file_manager is None else file_manager.target.list_outputs
         files = await run_in_thread(validate_remote_files, await list_outputs(directory, names), names)
@@ -358,13 +367,15 @@ class JobFileStager:
                 names,
                 run,
                 lambda: crash_point("worker.moved-output"),
-                inputs=dispatch.body.get("inputs", ()),
+                inputs=() if self.stored_runs else dispatch.body.get("inputs", ()),  # Storage keeps the old versions.
                 iteration=dispatch.iteration,
             )
 
     async def put_back_outputs(self, dispatch: Dispatch, spec: JobSpec) -> bool:
         """Move recreated temporary outputs into the run directory, and return whether they equal the deleted ones."""
         assert dispatch.recreates is not None
+        if (checkout := self.get_checkout(dispatch)) is not None:
+            return await checkout.put_back(self._get_local_work_dir(dispatch.ref).files_dir, spec.temporary)
         outputs = TemporaryOutputs(
             self._site, dispatch.project, dispatch.ref._replace(n=dispatch.recreates), spec.temporary
         )
@@ -399,6 +410,8 @@ class JobFileStager:
                 await asyncio.get_running_loop().run_in_executor(self._removal_pool, work_dir.remove)
         if self._cross_site is not None:
             await self._cross_site.clean_up(ref)
+        if self.stored_runs is not None:
+            await self.stored_runs.remove_checkout(ref)
 
     async def recover(self, active: Collection[AttemptRef]) -> None:
         """Clean up the files that earlier worker processes staged from other sites, except for `active` attempts."""
@@ -525,8 +538,19 @@ class JobFileStager:
     def _get_local_work_dir(self, ref: AttemptRef) -> AttemptWorkDirectory:
         return AttemptWorkDirectory(self._site.work_dir, ref)
 
+    def get_checkout(self, dispatch: Dispatch) -> Checkout | None:
+        """Return an attempt's copy of its run's files, if those are in storage."""
+        return None if self.stored_runs is None else self.stored_runs.checkouts.get(dispatch.ref)
+
+    def get_placeholder_dir(self, dispatch: Dispatch) -> Path:
+        """Return the directory with the placeholders of the run's deleted temporary outputs."""
+        checkout = self.get_checkout(dispatch)
+        return checkout.placeholder_dir if checkout else get_placeholder_dir(self._site.work_dir, dispatch.run)
+
     def get_run_dir(self, dispatch: Dispatch) -> Path:
-        """Return the run directory or, if that is at another site, a local directory that stands in for it."""
+        """Return the run directory or, if that is elsewhere, a local directory that stands in for it."""
+        if (checkout := self.get_checkout(dispatch)) is not None:
+            return checkout.run_dir
         if dispatch.run_site is None:
             return self._site.get_run_dir(dispatch.run, dispatch.project)
         return self._get_local_work_dir(dispatch.ref).directory / "run"

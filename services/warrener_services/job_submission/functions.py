@@ -154,6 +154,10 @@ class FunctionJobs:
             reason = str(error)
         return None, f"and not in the workflow's directory, because {reason}"
 
+    def works_in_run_dir(self, spec: JobSpec) -> bool:
+        """Return whether a function has neither a private directory nor the workflow's directory. This blocks."""
+        return not spec.has_private_dir and self._choose_directory(spec)[0] is None
+
     def get_source_dir(self, dispatch: Dispatch, spec: JobSpec) -> str:
         """Return where a function's source files wait on a remote target until it starts, or "" if it gets none."""
         if spec.function is None or spec.has_private_dir or spec.directory is None or self._stager.remote_site is None:
@@ -227,7 +231,7 @@ class FunctionJobs:
             digests = await self._fetch_values(dispatch, spec, code_dir, report_wait)
             if not self._is_remote(dispatch) and has_stores(self._site):
                 # A function that works in the run directory may read any file there.
-                is_in_run = not spec.has_private_dir and (await run_in_thread(self._choose_directory, spec))[0] is None
+                is_in_run = await run_in_thread(self.works_in_run_dir, spec)
                 paths = [f"{VALUES_DIR}/{digest}" for digest in digests]
                 await self._stager.download_remote_files(dispatch, [*paths, "*"] if is_in_run else paths, report_wait)
             if self._stager.remote_site is not None:
@@ -247,13 +251,18 @@ class FunctionJobs:
         run_dir, needed = self._stager.get_run_dir(dispatch), set[str]()
         store = ValueStore(run_dir / VALUES_DIR)
         pending = {get_digest(found): found for value in spec.kwargs.values() for found in iter_references(value)}
+        checkout, is_local = self._stager.get_checkout(dispatch), not self._is_remote(dispatch)
         for digest, reference in pending.items():
             if reference.keys() & {"task", "parameter"} and not await run_in_thread(store.contains, digest):
                 await self._download_value(dispatch, store, reference, report_wait)
         constants = ValueStore(code_dir / VALUES_DIR)
-        while pending and (self._is_remote(dispatch) or has_stores(self._site)):
+        while pending and (checkout or not is_local or has_stores(self._site)):
             new = await run_in_thread(lambda: {d: r for d, r in pending.items() if not constants.contains(d)})  # noqa: B023
             needed.update(new)
+            if checkout is not None:
+                for download in (True, False):  # This worker reads the values that refer to other values.
+                    names = (d for d, reference in new.items() if download == bool(is_local or reference.get("nested")))
+                    await checkout.add((f"{VALUES_DIR}/{name}" for name in names), download=download)
             if dispatch.run_site is not None:
                 missing = await run_in_thread(lambda: [f"{VALUES_DIR}/{d}" for d in new if not store.contains(d)])  # noqa: B023
                 for start in range(0, len(missing), _CROSS_SITE_BATCH):

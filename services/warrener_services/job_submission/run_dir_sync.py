@@ -85,7 +85,7 @@ class RunDirectorySync:
     def __init__(self, stager: JobFileStager, file_manager: RemoteFileManager, remote_site: SiteLayout) -> None:
         self._stager, self._file_manager = stager, file_manager
         self._site, self._remote_site = file_manager.store.site, remote_site
-        self.is_per_attempt = isinstance(file_manager.target, EphemeralFileTarget)
+        self.is_per_attempt = isinstance(file_manager.target, EphemeralFileTarget) or bool(stager.stored_runs)
         self._runs = WeakValueDictionary[RunId | AttemptRef, _RunState]()
         self._install_lock = asyncio.Lock()
         self._states: dict[AttemptRef, _RunState] = {}
@@ -114,6 +114,8 @@ class RunDirectorySync:
 
     def get_deletions_file(self, ref: AttemptRef) -> Path:
         """Return the `deletions_file` of an attempt's job."""
+        if self.is_per_attempt:
+            return self._stager.get_work_dir(ref).with_name(f"{ref.file_name}.job")
         return self._remote_site.replaced_dir / ref.run / f"{ref.file_name}.job"
 
     async def push(
@@ -188,7 +190,7 @@ class RunDirectorySync:
             await self._stager.upload_copies(dispatch, inputs, directory, report_wait)
         changes = {name: version for name, version in versions.items() if not is_file_version(version)}
         changes |= {i.file.name: versions.get(i.file.name, "file new") for i in inputs}
-        return await self._file_manager.target.update_run_files(directory, self._get_remote_dir(dispatch), changes)
+        return await self._file_manager.target.update_run_files(directory, self.get_remote_dir(dispatch), changes)
 
     async def pull(self, dispatch: Dispatch, spec: JobSpec, log: Callable[[str], object]) -> list[str]:
         """Bring the changes on the target into the run directory, after a job has ended, and `log` the deletions.
@@ -260,7 +262,7 @@ class RunDirectorySync:
         for batch in _split(changes):
             copied: _Versions = {}
             if files := [name for name, version in batch.items() if is_file_version(version)]:
-                versions = await self._file_manager.target.copy_run_files(source, self._get_remote_dir(dispatch), files)
+                versions = await self._file_manager.target.copy_run_files(source, self.get_remote_dir(dispatch), files)
                 copied = {name: versions[name] for name in files if is_file_version(versions.get(name))}
                 await run_in_thread(lambda: self._site.work_dir.mkdir(mode=0o700, parents=True, exist_ok=True))
                 await self._stager.download_files(dispatch, [*copied], source, directory, may_keep=True)
@@ -288,7 +290,7 @@ class RunDirectorySync:
     async def _list_remote(self, dispatch: Dispatch, *, is_complete: bool) -> tuple[_Versions, bool]:
         """Return the versions in the remote directory, and whether the host has lost some of its files."""
         versions = await self._file_manager.target.list_run_files(
-            self._get_remote_dir(dispatch), is_complete=is_complete
+            self.get_remote_dir(dispatch), is_complete=is_complete
         )
         shared = await run_in_thread(lambda: {n: text for n, text in versions.items() if is_shared_name(n)})
         if shared and not await run_in_thread(self._get_record_path(dispatch.ref).exists):
@@ -298,7 +300,8 @@ class RunDirectorySync:
     def _get_transfer_dir(self, dispatch: Dispatch) -> Path:
         return self._site.work_dir / dispatch.ref.file_name / _TRANSFER_DIR
 
-    def _get_remote_dir(self, dispatch: Dispatch) -> Path:
+    def get_remote_dir(self, dispatch: Dispatch) -> Path:
+        """Return the directory on the target that is synchronized for an attempt."""
         if self.is_per_attempt:
             return self._stager.get_work_dir(dispatch.ref).with_name("run")
         return self._remote_site.get_run_dir(dispatch.run, dispatch.project)

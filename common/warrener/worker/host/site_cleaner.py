@@ -86,7 +86,7 @@ class PeriodicSiteCleaner:
             try:
                 await (self.clean() if open_remote is None else self.clean_remote(open_remote))
             except Exception as error:  # noqa: BLE001 - a remote host can return anything
-                where = str(self._site.root) if open_remote is None else "remote target"
+                where = str(self._site.root) if open_remote is None else "remote target or storage"
                 log.warning("site cleanup failed, retrying at the next interval", site=where, reason=str(error))
 
     async def clean(self) -> list[SelectedRemoval]:

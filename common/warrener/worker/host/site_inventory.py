@@ -128,6 +128,13 @@ def get_site_dir_id(root: Path) -> str:
     return found if found.isalnum() and len(found) <= 32 else ""  # noqa: PLR2004 - the maximum length in a heartbeat
 
 
+def get_run_location_id(site: SiteLayout) -> str:
+    """Return the ID that is equal for the workers that can serve the same runs: that of their storage or directory."""
+    if site.storage:  # It sorts before every directory, so a host that lacks the setting is reported as the exception.
+        return "0" * 12 + hashlib.sha256(site.storage.encode()).hexdigest()[:8]
+    return get_site_dir_id(site.root)
+
+
 def get_site_fingerprint(root: Path) -> str:
     """Return a short ID of a site directory that is the same on all hosts that share it, and differs for a copy."""
     return hashlib.sha256(os.fsencode(f"{get_site_dir_id(root)} {root.resolve()}")).hexdigest()[:8]

@@ -31,7 +31,8 @@ class SyncedRunDirectory:
 
     def __init__(self, root: Path, run_dir: Path) -> None:
         self._site, self._run_dir = SiteLayout("remote", root), run_dir
-        self._manifest = self._site.replaced_dir / run_dir.name / "manifest"
+        is_private = run_dir.is_relative_to(self._site.work_dir)  # One attempt's copy has its lists beside it.
+        self._manifest = (run_dir.parent if is_private else self._site.replaced_dir / run_dir.name) / "manifest"
 
     def list_versions(self, *, is_complete: bool) -> dict[str, str]:
         """Return the version of each entry, and update the manifest. See `list_run_files` of the target."""

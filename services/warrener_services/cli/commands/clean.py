@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from itertools import count
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
@@ -56,6 +56,7 @@ MaxSizeOption = Annotated[
 ]
 DryRunOption = Annotated[bool, typer.Option("--dry-run", help="List what would be deleted, without deleting it.")]
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
+StorageOption = Annotated[bool, typer.Option("--storage", help="Clean the bucket in WARRENER_STORAGE instead.")]
 
 
 @command(_EPILOG)
@@ -64,6 +65,7 @@ def clean(
     older_than: OlderThanOption = None,
     keep_free: KeepFreeOption = None,
     max_size: MaxSizeOption = None,
+    storage: StorageOption = False,
     dry_run: DryRunOption = False,
     as_json: JsonOption = False,
     yes: YesOption = False,
@@ -72,25 +74,40 @@ def clean(
     from warrener.config.settings import Settings
 
     retention = parse_retention(older_than, keep_free, max_size)
-    clean_site(read_settings(Settings), retention, on_target=False, dry_run=dry_run, as_json=as_json, yes=yes)
+    clean_site(
+        read_settings(Settings),
+        retention,
+        place="storage" if storage else "host",
+        dry_run=dry_run,
+        as_json=as_json,
+        yes=yes,
+    )
 
 
 def clean_site(
-    settings: Settings, retention: SiteCleanupPolicy, *, on_target: bool, dry_run: bool, as_json: bool, yes: bool
+    settings: Settings,
+    retention: SiteCleanupPolicy,
+    *,
+    place: Literal["host", "target", "storage"],
+    dry_run: bool,
+    as_json: bool,
+    yes: bool,
 ) -> None:
     """List a site's old run directories and unused environments, ask for confirmation, and delete them.
 
-    With `on_target`, clean the target on which this worker runs its jobs, which may have its own file system.
+    The `target` is that on which this worker runs its jobs, which may have its own file system.
     """
     from warrener.fs.cleanup_policy import CleanupResult, select_removals
     from warrener.worker.targets import create_provider
 
     if not (dry_run or yes) and (as_json or not sys.stdin.isatty()):
         raise InvalidRequestError("cannot ask for confirmation here: use --yes to delete, or --dry-run to preview")
-    provider = create_provider(settings) if on_target else None
+    provider = create_provider(settings) if place == "target" else None
     remote = provider if provider is not None and provider.is_remote else None
     where = settings.target if remote else str(settings.site_dir)
-    with _open_cleaner(settings, remote, dry_run=dry_run) as cleaner:
+    if place == "storage" and not (where := settings.storage):
+        raise InvalidRequestError("there is no storage to clean; set WARRENER_STORAGE as on the workers")
+    with _open_cleaner(settings, remote, is_storage=place == "storage", dry_run=dry_run) as cleaner:
         if cleaner is None:
             verb = "Would delete" if dry_run else "Deleted"
             text = f"{verb} any files in {settings.storage} whose runs `warrener admin clean` has removed."
@@ -107,7 +124,7 @@ def clean_site(
                 )
             candidates = select_removals(found, retention, free_bytes)
             if not as_json:
-                _print_candidates(candidates, where, free_bytes)
+                _print_candidates(candidates, where, "" if place == "storage" else format_size(free_bytes))
             if candidates and not (dry_run or yes):
                 typer.confirm("Delete these permanently?", abort=True)
             done = CleanupResult() if dry_run else cleaner.remove(candidates)
@@ -126,8 +143,10 @@ def clean_site(
 
 
 @contextmanager
-def _open_cleaner(settings: Settings, remote: TargetProvider | None, *, dry_run: bool) -> Iterator[Cleaner | None]:
-    """Yield the object that deletes old run directories: on the `remote` target if given, or else on this host.
+def _open_cleaner(
+    settings: Settings, remote: TargetProvider | None, *, is_storage: bool, dry_run: bool
+) -> Iterator[Cleaner | None]:
+    """Yield the object that deletes old run directories: in storage, on the `remote` target, or on this host.
 
     It is `None` for a target that has no directories, but only the files of remote links.
     """
@@ -135,20 +154,28 @@ def _open_cleaner(settings: Settings, remote: TargetProvider | None, *, dry_run:
 
     from warrener.fs.site_layout import SiteLayout
     from warrener.maintenance.site_cleanup import LocalSiteCleaner
+    from warrener.maintenance.storage_cleanup import open_storage_cleaner
 
     with open_client() as client:
 
         def get_statuses(runs: Collection[RunId]) -> Mapping[RunId, RunCompletionStatus]:
             return {completion.run: completion for completion in client.list_run_completions(list(runs))}
 
-        if remote is None:
+        if remote is None and not is_storage:
             site = SiteLayout(settings.site, settings.site_dir)
             yield LocalSiteCleaner(site, get_statuses, on_file=_create_progress_callback())
             return
         with asyncio.Runner() as runner:
             wait, stack = runner.get_loop().run_until_complete, AsyncExitStack()
-            stack.push_async_callback(remote.close)
             try:
+                if remote is None:
+                    yield wait(
+                        stack.enter_async_context(
+                            open_storage_cleaner(settings.storage, get_statuses, wait, collect=not dry_run)
+                        )
+                    )
+                    return
+                stack.push_async_callback(remote.close)
                 cleaner = wait(stack.enter_async_context(remote.open_cleaner(get_statuses, wait)))
                 if cleaner is None and not remote.storage_url:
                     raise InvalidRequestError(f"{settings.target} keeps no files, so there is nothing to clean")
@@ -205,9 +232,9 @@ def _create_progress_callback() -> Callable[[], None]:
 # Output
 
 
-def _print_candidates(candidates: Sequence[SelectedRemoval], where: str, free_bytes: int) -> None:
+def _print_candidates(candidates: Sequence[SelectedRemoval], where: str, free: str) -> None:
     if not candidates:
-        print_line(f"Nothing to delete in {where} ({format_size(free_bytes)} free).")
+        print_line(f"Nothing to delete in {where}" + (f" ({free} free)." if free else "."))
         return
     rows = [
         (
@@ -221,7 +248,7 @@ def _print_candidates(candidates: Sequence[SelectedRemoval], where: str, free_by
     print_table(("ITEM", "SIZE", "UNUSED FOR", "REASON"), rows, right=("SIZE",))
     if len(candidates) > _MAX_LISTED_ITEMS:
         print_line(f"… and {len(candidates) - _MAX_LISTED_ITEMS:,} more")
-    print_line(f"{_format_totals(candidates)} in {where}; {format_size(free_bytes)} currently free.")
+    print_line(f"{_format_totals(candidates)} in {where}" + (f"; {free} currently free." if free else "."))
 
 
 def _print_summary(candidates: Sequence[SelectedRemoval], done: CleanupResult) -> None:

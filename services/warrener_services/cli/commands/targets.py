@@ -242,7 +242,7 @@ def clean(
     Example: warrener admin targets clean --older-than 30d --dry-run
     """
     retention = parse_retention(older_than, keep_free, max_size)
-    clean_site(_load_target_settings(name), retention, on_target=True, dry_run=dry_run, as_json=as_json, yes=yes)
+    clean_site(_load_target_settings(name), retention, place="target", dry_run=dry_run, as_json=as_json, yes=yes)
 
 
 def _load_target_settings(name: str | None) -> Settings:

@@ -126,7 +126,8 @@ class RunDirectoryTransfer(LocalTransfer):
 
     def __init__(self, site: SiteLayout, directory: Path) -> None:
         # The root is the directory of all runs, because a job could replace its run directory with a symlink.
-        self.directory = ConfinedPath(site.runs_dir, directory.relative_to(site.runs_dir).parts)
+        root = site.checkouts_dir if directory.is_relative_to(site.checkouts_dir) else site.runs_dir
+        self.directory = ConfinedPath(root, directory.relative_to(root).parts)
 
     def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:  # noqa: ARG002 - all files are writable
         return self.directory.join(location)

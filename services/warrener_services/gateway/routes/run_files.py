@@ -20,6 +20,7 @@ from warrener.core.errors import (
     InvalidMessageError,
     InvalidRequestError,
     NotFoundError,
+    TaskFailedError,
 )
 from warrener.core.ids import new_token
 from warrener.db.rows.runs import RunRow
@@ -110,6 +111,11 @@ async def _read_or_request_page(
     gateway: GatewayContext, run: RunRow, path: str, start: int
 ) -> tuple[RunFilePage, str | None]:
     """Return a page, and the absolute path if the whole file or directory is on this host."""
+    try:
+        if gateway.stored_runs and (stored := await gateway.stored_runs.read_page(run.id, path, start)):
+            return stored, None
+    except TaskFailedError as error:
+        raise ConflictError(f"the files of run {run.id} cannot be read: {error}") from error
     site = gateway.site
     run_dir = None if site is None or site.name != run.site else site.get_run_dir(run.id, run.project)
     if site is None or run_dir is None or not await asyncio.to_thread(run_dir.is_dir):
