@@ -20,13 +20,13 @@ from warrener.environments.base import (
 )
 from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost
 from warrener.messages.dispatches import Dispatch
+from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.startup import get_site
 from warrener.worker.targets import create_provider
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_plugins.testing.environment_builders import EnvironmentBuilderTestCase, EnvironmentBuilderTestSuite
-from warrener_services.env_setup.executor import EnvironmentTaskExecutor
 
 
 @pytest.mark.integration

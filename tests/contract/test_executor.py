@@ -27,6 +27,7 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.targets.local import LocalTarget
+from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.executor import (
     AssignedAttempt,
     CallbackBasedExecutor,
@@ -38,7 +39,6 @@ from warrener.worker.functions.thread_pool import FunctionThreadPool
 from warrener.worker.functions.worker import FunctionCallExecutor
 from warrener.worker.targets import create_provider
 from warrener_services.data_staging.executor import StageExecutor
-from warrener_services.env_setup.executor import EnvironmentTaskExecutor
 from warrener_services.job_submission.executor import JobExecutor
 
 Spec = dict[str, Json]

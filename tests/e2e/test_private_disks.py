@@ -14,7 +14,9 @@ from typing import Any
 
 import pytest
 
+from tests.support.kubernetes import build_config
 from tests.support.servers.installation import LocalInstallation
+from tests.support.servers.kubernetes import Namespace
 from tests.support.servers.s3 import Bucket, MinioServer
 from tests.support.servers.sshd import SshServer
 from tests.support.terminal import Terminal
@@ -98,7 +100,7 @@ def fleet(minio: MinioServer, tmp_path_factory: pytest.TempPathFactory) -> Itera
         fleet.start("jobs")
         fleet.start("other", WARRENER_TARGET_NAME="other")
         wait_until_sync((services.state / "gateway.sock").exists, timeout_s=200)
-        client.apply_targets({"targets": {"other": {}, "hpc": {}}}, after=0)
+        client.apply_targets({"targets": {"other": {}, "hpc": {}, "pods": {}}}, after=0)
         yield fleet
 
 
@@ -199,11 +201,38 @@ def test_undeclared_files_code_and_an_ssh_target(fleet: Fleet, sshd: SshServer, 
     assert "1 cached" in fleet.call(tmp_path, "run", "w.yaml", "--dir", "code", "--dry-run")
 
 
+def test_job_worker_builds_its_own_copy_of_an_environment(fleet: Fleet) -> None:
+    run = fleet.run({"a": {"pip": [], "shell": "python -c 'import sys; print(sys.prefix)' > prefix"}})
+    assert "/disks/jobs/envs/" in fleet.read(run, "prefix")
+
+
+def test_pods_exchange_files_with_other_workers_through_the_bucket(
+    fleet: Fleet, kubernetes_namespace: Namespace, runner_image: str
+) -> None:
+    tasks = {
+        "a": {"outputs": ["one"], "shell": "head -c 1000000 /dev/zero > one"},
+        "b": {"target": "pods", "inputs": ["one"], "outputs": ["two"], "shell": "cat one one > two"},
+        "c": {"target": "pods", "needs": ["b"], "shell": "cat one two > three; rm one"},
+        "d": {"needs": ["c"], "shell": "test ! -e one; wc -c < three > size"},
+    }
+    with kubernetes_namespace.cluster.forward_to_host(fleet.bucket.server.port) as address:
+        config = json.loads(build_config(kubernetes_namespace.kubeconfig, runner_image, None))
+        config |= {"storage_endpoint": f"http://{address}", "share_credentials": True}
+        fleet.start(
+            "pods", WARRENER_TARGET_NAME="pods", WARRENER_TARGET="kubernetes", WARRENER_TARGET_CONFIG=json.dumps(config)
+        )
+        try:
+            assert fleet.read(fleet.run(tasks), "size") == "3000000\n"
+        finally:
+            fleet.services.stop("pods")
+    assert all(path.lstat().st_size < 10**6 for path in fleet.services.directory.glob("disks/pods/blobs/*"))
+
+
 def test_cleanup_empties_the_bucket_and_a_rerun_starts_afresh(fleet: Fleet, tmp_path: Path) -> None:
     run = fleet.run(
         {"a": {"shell": "echo a >> log"}, "b": {"needs": ["a"], "target": "other", "shell": "echo b >> log"}}
     )
     assert "Removed" in fleet.call(tmp_path, "admin", "clean", "--storage", "--older-than", "1ms", "--yes")
-    assert fleet.bucket.list_keys() == []
+    assert not [key for name in ("runs", "refs", "blobs") for key in fleet.bucket.list_keys(f"w/{name}/")]
     fleet.call(tmp_path, "rerun", run, "--from", "a", "--watch")
     assert fleet.read(run, "log") == "a\nb\n"

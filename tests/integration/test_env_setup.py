@@ -14,14 +14,14 @@ from warrener.core.ids import InstanceId, RunId
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.environments.base import EnvironmentRequest
+from warrener.environments.store import BuiltEnvironment, get_or_build
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.targets import create_provider
 from warrener_plugins.testing.environment_builders import open_local_host
 from warrener_services.env_setup.builders.pip import PipBuilder
-from warrener_services.env_setup.executor import EnvironmentTaskExecutor
-from warrener_services.env_setup.store import BuiltEnvironment, get_or_build
 
 
 def assignment(site: SiteLayout, body: dict[str, Json], printed: list[str]) -> AssignedAttempt:

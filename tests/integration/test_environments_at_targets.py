@@ -28,9 +28,9 @@ from warrener.core.errors import TaskFailedError
 from warrener.fs.cleanup_policy import SiteCleanupPolicy, select_removals
 from warrener.messages.control import RunCompletionStatus
 from warrener.targets.provider import TargetProvider
+from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.targets import create_provider
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput
-from warrener_services.env_setup.executor import EnvironmentTaskExecutor
 from warrener_services.job_submission.job_builder import activate_environment
 
 pytestmark = pytest.mark.timeout(300)

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
+from warrener.core.backoff import Backoff
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId
 from warrener.plugins import PluginGroup
+
+T = TypeVar("T")
+_MAX_RETRY_DELAY_S = 15.0
 
 
 class StorageUnavailableError(TaskFailedError):
@@ -18,6 +22,22 @@ class StorageUnavailableError(TaskFailedError):
 
     def __init__(self, message: str) -> None:
         super().__init__(FailureCause.STAGE, message)
+
+
+async def retry_while_unavailable(request: Callable[[], Awaitable[T]], report_wait: Callable[[str], None]) -> T:
+    """Repeat a request until the storage answers it. `report_wait` receives the reason, and finally an empty string."""
+    backoff, has_waited = Backoff(initial_s=1.0, max_s=_MAX_RETRY_DELAY_S), False
+    try:
+        while True:
+            try:
+                return await request()
+            except StorageUnavailableError as error:
+                has_waited = True
+                report_wait(f"waiting for the run's storage: {error}")
+                await backoff.wait()
+    finally:
+        if has_waited:
+            report_wait("")
 
 
 class RunUsage(NamedTuple):

@@ -57,8 +57,9 @@ class BlobCache:
     def add(self, file: StoredFile, directory: Path, name: str) -> None:
         """Keep a file that has been uploaded and flushed to disk, if possible. This blocks."""
         with suppress(OSError), open_parent(directory, name) as parent_fd:
-            self._make_room(file)
-            os.link(PurePosixPath(name).name, self._get_path(file), src_dir_fd=parent_fd, follow_symlinks=False)
+            if not (directory / name).is_symlink():  # A second name would keep a remote link's file on its target.
+                self._make_room(file)
+                os.link(PurePosixPath(name).name, self._get_path(file), src_dir_fd=parent_fd, follow_symlinks=False)
 
     def _get_path(self, file: StoredFile) -> Path:
         return self._directory / hashlib.sha256(ascii(tuple(file)).encode()).hexdigest()

@@ -24,7 +24,6 @@ from io import BufferedReader
 from pathlib import Path, PurePosixPath
 from typing import Literal, TypeVar
 
-from warrener.core.backoff import Backoff
 from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.fs.file_digests import FileDigestStore
@@ -49,7 +48,7 @@ from warrener.fs.tree_removal import generate_trash_name
 from warrener.messages.cache import TemporaryOutputsRequest
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.encoding import VALUES_DIR
-from warrener.storage.base import Storage, StorageUnavailableError
+from warrener.storage.base import Storage, retry_while_unavailable
 from warrener.storage.blob_cache import BlobCache
 from warrener.storage.run_log import RunLog
 from warrener.storage.run_state import FileVersion, LogRecord, Selection, StoredFile, describe_content, iter_parents
@@ -57,7 +56,6 @@ from warrener.storage.run_state import FileVersion, LogRecord, Selection, Stored
 T = TypeVar("T")
 _LINK_STORE = "storage"
 _MAX_BASELINE_BYTES = 256 * 1024 * 1024
-_MAX_RETRY_DELAY_S = 15.0
 _LOCAL_NAME_PATTERN = re.compile(r"\.code$|\.warrener-|\.values/\.new-|(?:.*/)?__pycache__$")
 """The paths that every worker can create for itself."""
 
@@ -103,19 +101,8 @@ class Checkout:
 
     async def retry(self, request: Callable[[], Awaitable[T]]) -> T:
         """Repeat a request for as long as the storage is unavailable."""
-        backoff, has_waited = Backoff(initial_s=1.0, max_s=_MAX_RETRY_DELAY_S), False
-        try:
-            while True:
-                try:
-                    with _translate_os_errors():
-                        return await request()
-                except StorageUnavailableError as error:
-                    has_waited = True
-                    self._report_wait(f"waiting for the run's storage: {error}")
-                    await backoff.wait()
-        finally:
-            if has_waited:
-                self._report_wait("")
+        with _translate_os_errors():
+            return await retry_while_unavailable(request, self._report_wait)
 
     # Before the attempt's work
 

@@ -22,7 +22,7 @@ from warrener.core.ids import RunId
 from warrener.environments.agent import EnvironmentAgent
 from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder, EnvironmentRequest
 from warrener.environments.host import BuildLogCallback, EnvironmentHost
-from warrener_services.env_setup.store import BuiltEnvironment, get_or_build
+from warrener.environments.store import BuiltEnvironment, get_or_build
 
 
 @dataclass(frozen=True)

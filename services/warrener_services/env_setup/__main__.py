@@ -12,17 +12,23 @@ import sys
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.runtime.service import run_service
+from warrener.storage.runs import open_stored_runs
+from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
+from warrener.worker.stored_environments import StoredEnvironments, builds_on_own_disk
 from warrener.worker.targets import create_provider, get_served_targets
-from warrener_services.env_setup.executor import EnvironmentTaskExecutor
 
 
 async def run(
     settings: Settings, broker: Broker | None = None, slot_group: SlotSharingWorkerGroup | None = None
 ) -> None:
     """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
-    async with create_provider(settings) as provider:
-        executor = EnvironmentTaskExecutor(provider)
+    async with create_provider(settings) as provider, open_stored_runs(settings) as runs:
+        executor = (
+            StoredEnvironments(provider, runs.storage)
+            if runs and builds_on_own_disk(provider)
+            else EnvironmentTaskExecutor(provider)
+        )
         await run_worker(settings, broker, executor, apps=get_served_targets(settings), slot_group=slot_group)
 
 

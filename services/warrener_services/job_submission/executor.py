@@ -11,7 +11,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 import structlog
 
@@ -76,6 +76,9 @@ from warrener_services.job_submission.run_dir_sync import RunDirectorySync
 from warrener_services.job_submission.stored_jobs import StoredJobFiles
 from warrener_services.job_submission.undeclared_files import WrittenFiles, format_names
 
+if TYPE_CHECKING:
+    from warrener.worker.stored_environments import StoredEnvironments
+
 log = structlog.get_logger(__name__)
 
 T = TypeVar("T")
@@ -117,6 +120,7 @@ class JobExecutor:
             site.
         get_log_retention: Returns how long full logs are kept.
         host: The name by which users reach the host that has the jobs' files.
+        environments: Builds this worker's copies of environments, if it cannot see the originals.
         remote_python: The interpreter for function jobs on a remote target.
         inherit_env: Whether jobs that share this worker's files inherit its whole environment.
         default_image: The image for jobs without one, if the target runs every job in a container.
@@ -134,6 +138,7 @@ class JobExecutor:
         stager: JobFileStager | None = None,
         get_log_retention: Callable[[], timedelta] = lambda: timedelta(days=1),
         host: str = "",
+        environments: StoredEnvironments | None = None,
         remote_python: str = "python3",
         inherit_env: bool = False,
         default_image: str = "",
@@ -152,7 +157,7 @@ class JobExecutor:
         self._cache_prober = CacheProber(
             site, self._stager.access, self._stager.code_fetcher, self._base_env, self._stager.url_inputs, stored_runs=self._stager.stored_runs
         )
-        stored_runs = self._stager.stored_runs
+        stored_runs, self._environments = self._stager.stored_runs, environments
         self._stored = None if stored_runs is None else StoredJobFiles(stored_runs, self._stager, site)
         self._functions = FunctionJobs(self._stager, site, remote_python)
         file_manager = self._stager.file_manager
@@ -209,6 +214,8 @@ class JobExecutor:
     async def _check_out(self, assignment: AssignedAttempt, stored: StoredJobFiles) -> None:
         self._report_initial_status(assignment)
         spec = assignment.parse_spec(JobSpec)
+        if self._environments is not None and spec.environment is not None and spec.environment.manager != "modules":
+            await self._environments.use_own_copy(assignment, spec.environment)
         is_whole = _works_in_run_dir(assignment.dispatch, spec)
         if spec.function is not None and self._remote_site is None:
             is_whole = await run_in_thread(self._functions.works_in_run_dir, spec)

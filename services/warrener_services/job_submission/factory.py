@@ -57,6 +57,11 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
         UrlInputFetcher(site, settings) as url_inputs,
         open_stored_runs(settings) as stored_runs,
     ):
+        environments = None
+        if stored_runs is not None:
+            from warrener.worker.stored_environments import StoredEnvironments, builds_on_own_disk
+
+            environments = StoredEnvironments(provider, stored_runs.storage) if builds_on_own_disk(provider) else None
         yield JobExecutor(
             target,
             settings.secrets_dir,
@@ -75,6 +80,7 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
             ),
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
             host=settings.target_address.host if has_job_host else settings.host,
+            environments=environments,
             remote_python=settings.target_python,
             inherit_env=settings.inherit_env,
             default_image=provider.default_image,

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from warrener.environments.base import EnvironmentRequest
+from warrener.environments.store import compute_key
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
-from warrener_services.env_setup.store import compute_key
 
 PLATFORM, NEWER = '{"libc": "glibc 2.36"}', '{"libc": "glibc 2.37"}'
 

@@ -22,8 +22,8 @@ from warrener.environments.base import (
     EnvironmentRequest,
 )
 from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost
+from warrener.environments.store import get_or_build
 from warrener_services.env_setup.builders.pip import PipBuilder, list_python_packages
-from warrener_services.env_setup.store import get_or_build
 
 if TYPE_CHECKING:
     from warrener.config.settings import SiteSettings

@@ -19,6 +19,7 @@ from warrener.environments.agent import EnvironmentAgent
 from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder
 from warrener.environments.host import AgentCall, EnvironmentHost, build_failure
 from warrener.environments.lifecycle import EnvironmentIntegrityChecker
+from warrener.environments.store import BuiltEnvironment, get_or_build
 from warrener.scheduling.attempt_progress import AttemptProgressSample
 from warrener.scheduling.placement.resources import get_cache_keys
 from warrener.targets.provider import ResolvedImage, TargetProvider
@@ -26,7 +27,6 @@ from warrener.targets.shell_setup import wrap_with_setup
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.host.site_inventory import register_environment
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
-from warrener_services.env_setup.store import BuiltEnvironment, get_or_build
 
 _RECONNECT_DELAY_S = 5.0
 
@@ -97,7 +97,7 @@ class EnvironmentTaskExecutor:
             except UnavailableError as error:
                 if reason != (reason := f"waiting for the target: {error}"):
                     assignment.log("stderr", f"{reason}\n")
-                _report_wait(assignment, reason)
+                report_wait(assignment, reason)
             except OSError as error:
                 advice = "Check that the directory is writable, and that its file system supports flock."
                 raise build_failure("its directory cannot be written", str(error), advice) from error
@@ -125,9 +125,9 @@ class EnvironmentTaskExecutor:
             exact = str(reference) if reference.digest else name
             image = ResolvedImage(exact, exact)
         else:
-            report_wait = partial(_report_wait, assignment)
-            image = await self._provider.resolve_image(assignment.ref, name, spec.config, report_wait)
-            report_wait("")
+            report = partial(report_wait, assignment)
+            image = await self._provider.resolve_image(assignment.ref, name, spec.config, report)
+            report("")
         if image.warning:
             assignment.log("stderr", f"warning: {image.warning}\n")
         assignment.log("stdout", f"using the image {image.identity}\n")
@@ -154,7 +154,8 @@ class EnvironmentTaskExecutor:
         return self._builders[manager]
 
 
-def _report_wait(assignment: AssignedAttempt, reason: str) -> None:
+def report_wait(assignment: AssignedAttempt, reason: str) -> None:
+    """Show what an attempt waits for, or that it no longer waits if `reason` is empty."""
     assignment.progress = AttemptProgressSample(None, shorten_reason(reason), time.monotonic(), is_waiting=bool(reason))
 
 

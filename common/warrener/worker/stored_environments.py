@@ -1,0 +1,89 @@
+"""Makes an environment available to the job workers of a run in storage, which cannot see the disk that has it.
+
+An environment contains absolute paths, so it cannot be copied. Its env task stores the request with the resolved
+packages instead, and each job worker builds exactly those before its first job that needs them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from cachetools import LRUCache
+
+from warrener.core.control_characters import shorten_reason
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import RunId
+from warrener.core.json_utils import Json, dump_json
+from warrener.core.task_kinds import TaskKind
+from warrener.fs.threads import run_in_thread
+from warrener.storage.base import Storage, retry_while_unavailable
+from warrener.targets.provider import TargetProvider
+from warrener.worker.environment_executor import EnvironmentTaskExecutor, report_wait
+from warrener.worker.executor import AssignedAttempt
+from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput
+
+_MAX_REMEMBERED_COPIES = 1_000
+
+
+def builds_on_own_disk(provider: TargetProvider) -> bool:
+    """Return whether a target's environments are in the site directory of the worker that builds them."""
+    return not (provider.is_remote or provider.default_image)
+
+
+class StoredEnvironments:
+    """Executes env tasks in an environment worker, and reproduces their results in a job worker."""
+
+    kind = TaskKind.ENV
+
+    def __init__(self, provider: TargetProvider, storage: Storage) -> None:
+        self._executor, self._storage = EnvironmentTaskExecutor(provider), storage
+        self._copies = LRUCache[tuple[RunId, str], Json](_MAX_REMEMBERED_COPIES)
+
+    async def execute(self, assignment: AssignedAttempt) -> Json:
+        output = await self._executor.execute(assignment)
+        key = _get_key(EnvironmentTaskOutput.model_validate(output))
+        request = {**assignment.dispatch.body, "pinned": output.get("packages", [])}
+        request.pop("pinned_digest", None)
+        create = partial(self._storage.create, assignment.dispatch.run, key, dump_json(request).encode())
+        await retry_while_unavailable(create, partial(report_wait, assignment))
+        return output
+
+    async def use_own_copy(self, assignment: AssignedAttempt, original: EnvironmentTaskOutput) -> None:
+        """Change a job's dispatch so that it uses this worker's copy of its environment, and build that if necessary.
+
+        Raises:
+            TaskFailedError: If the copy cannot be built, or has other packages.
+        """
+        dispatch, key = assignment.dispatch, _get_key(original)
+        copy = self._copies.get((dispatch.run, key))
+        if copy is None or not await run_in_thread(Path(copy["path"], copy["details"]["stamp"]).exists):
+            read = partial(self._storage.read, dispatch.run, key)
+            if (request := await retry_while_unavailable(read, partial(report_wait, assignment))) is None:
+                return  # The job reports that its environment is missing, and the scheduler repeats the env task.
+            copy = self._copies[dispatch.run, key] = await self._build(assignment, json.loads(request), original.digest)
+        assignment.dispatch = dispatch.model_copy(update={"body": {**dispatch.body, "environment": copy}})
+
+    async def _build(self, assignment: AssignedAttempt, request: dict[str, Json], digest: str) -> Json:
+        dispatch, problem = assignment.dispatch, "this worker cannot build its own copy of the job's environment"
+        building = replace(assignment, dispatch=dispatch.model_copy(update={"body": request}))
+        building.log = lambda _stream, text, missing_bytes=0: assignment.log("stderr", text, missing_bytes)
+        report_wait(assignment, "building this worker's copy of the job's environment")
+        try:
+            copy = await self._executor.execute(building)
+        except TaskFailedError as error:
+            raise TaskFailedError(error.cause, shorten_reason(f"{problem}: {error}")) from error
+        finally:
+            report_wait(assignment, "")
+        others = ", ".join(sorted({*copy.pop("packages", ())} - {*request["pinned"]})) or "other packages or modules"
+        if copy["digest"] != digest:
+            advice = "give it the platform and the package indexes of the environment worker, or use a container"
+            raise TaskFailedError(FailureCause.ENV, shorten_reason(f"{problem}: it gets {others}; {advice}"))
+        return copy
+
+
+def _get_key(environment: EnvironmentTaskOutput) -> str:
+    return f"environments/{hashlib.sha256(ascii((environment.path, environment.digest)).encode()).hexdigest()}"
