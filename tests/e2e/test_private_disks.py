@@ -23,7 +23,7 @@ from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 from warrener import Client
 
-pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.rabbitmq, pytest.mark.slow, pytest.mark.timeout(600)]
 
 FLOW = """
 from pathlib import Path
@@ -90,13 +90,15 @@ def fleet(minio: MinioServer, tmp_path_factory: pytest.TempPathFactory) -> Itera
     settings = {**minio.env, "WARRENER_STORAGE": f"{bucket.url}/w", "WARRENER_LEASE": "10s", "WARRENER_SLOTS": "4"}
     with (
         tempfile.TemporaryDirectory() as directory,
-        LocalInstallation(Path(directory), settings=settings) as services,
+        LocalInstallation(Path(directory), database="sqlite", settings=settings) as services,
         Client(f"unix:{services.state}/gateway.sock") as client,
     ):
         fleet = Fleet(services, bucket, client)
         for service in ("scheduler", "gateway", "env_setup"):
             fleet.start(service, service)
-        fleet.start("staging", "data_staging", WARRENER_STAGE_ROOTS=str(tmp_path_factory.getbasetemp()))
+        fleet.start(
+            "staging", "data_staging", WARRENER_STAGE_ROOTS=f"{tmp_path_factory.getbasetemp()}:{bucket.url}/results"
+        )
         fleet.start("jobs")
         fleet.start("other", WARRENER_TARGET_NAME="other")
         wait_until_sync((services.state / "gateway.sock").exists, timeout_s=200)
@@ -151,7 +153,8 @@ def test_pipeline_survives_a_lost_disk_and_is_cached_across_workers(fleet: Fleet
     ran.write_text("")
     fleet.services.stop("other")
     fleet.start("replacement", WARRENER_TARGET_NAME="other")
-    assert fleet.read(fleet.run(tasks), "report") == "A B C\n"
+    fleet.run(tasks, publish={"files": ["report"], "to": f"{fleet.bucket.url}/results/"})
+    assert fleet.bucket.read("results/report") == b"A B C\n"
     assert not ran.read_text()
 
     tasks["report"]["shell"] += "; echo again >> report"

@@ -155,7 +155,12 @@ class JobExecutor:
         self._job_env = {} if isinstance(target, EnvironmentProvidingTarget) else self._base_env
         self._worker, self._cache_attempts = worker, ResultCacheFileHandler(site, self._stager, self._base_env)
         self._cache_prober = CacheProber(
-            site, self._stager.access, self._stager.code_fetcher, self._base_env, self._stager.url_inputs, stored_runs=self._stager.stored_runs
+            site,
+            self._stager.access,
+            self._stager.code_fetcher,
+            self._base_env,
+            self._stager.url_inputs,
+            stored_runs=self._stager.stored_runs,
         )
         stored_runs, self._environments = self._stager.stored_runs, environments
         self._stored = None if stored_runs is None else StoredJobFiles(stored_runs, self._stager, site)
