@@ -6,4 +6,5 @@ run_log.py     reading that log, and appending to it
 blob_cache.py  a worker's copies of file contents
 checkout.py    the private run directory of one attempt
 runs.py        the entry point for workers and gateways
+factory.py     opening it from the settings
 """

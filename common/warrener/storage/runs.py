@@ -6,25 +6,24 @@ import asyncio
 import posixpath
 from base64 import b64encode
 from collections import defaultdict
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from contextlib import suppress
 from weakref import WeakValueDictionary
 
 from cachetools import LRUCache
 
-from warrener.config.settings import SiteSettings
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
-from warrener.fs.job_files import WaitReporter
+from warrener.fs.job_files import JobFile, WaitReporter
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.fs.tree_removal import empty_trash, move_to_trash
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.run_files import PAGE_BYTES, PAGE_ENTRIES, RunFilePage, build_directory_entry
-from warrener.storage.base import Storage, create_storage
+from warrener.storage.base import Storage
 from warrener.storage.blob_cache import BlobCache
-from warrener.storage.checkout import Checkout
+from warrener.storage.checkout import Checkout, check_cached
 from warrener.storage.run_log import RunLog
 from warrener.storage.run_state import LogRecord, RunState, decode_records, encode_records
 
@@ -34,20 +33,12 @@ _REUSE_PERIOD_S = 60.0
 """How long the copy of a whole run directory waits for the run's next job."""
 
 
-def open_stored_runs(settings: SiteSettings) -> AbstractAsyncContextManager[StoredRuns | None]:
-    """Open the runs in storage. The result is `None` if runs keep their files in the site's directory."""
-    if not settings.run_storage:
-        return nullcontext()
-    cache_bytes = _DEFAULT_CACHE_BYTES if settings.input_cache_size is None else settings.input_cache_size
-    return StoredRuns(create_storage(settings.run_storage), SiteLayout(settings.site, settings.site_dir), cache_bytes)
-
-
 class StoredRuns(AsyncCloseable):
     """The logs that one process has read, and the checkouts of its attempts. It closes the `storage`."""
 
-    def __init__(self, storage: Storage, site: SiteLayout, cache_bytes: int = _DEFAULT_CACHE_BYTES) -> None:
+    def __init__(self, storage: Storage, site: SiteLayout, cache_bytes: int | None = None) -> None:
         self.storage, self._site = storage, site
-        self._cache = BlobCache(storage, site.blobs_dir, cache_bytes)
+        self._cache = BlobCache(storage, site.blobs_dir, _DEFAULT_CACHE_BYTES if cache_bytes is None else cache_bytes)
         self._logs = WeakValueDictionary[RunId, RunLog]()
         self._recent_logs = LRUCache[RunId, RunLog](_MAX_REMEMBERED_RUNS)
         self.checkouts: dict[AttemptRef, Checkout] = {}
@@ -126,6 +117,10 @@ class StoredRuns(AsyncCloseable):
             message = f"its cached outputs in run {ref.run} were deleted, or are not in {self.storage.url}"
             raise TaskFailedError(FailureCause.ERROR, message) from error
         return record
+
+    async def check_cached(self, ref: AttemptRef, temporary: list[JobFile]) -> bool:
+        """Return whether a hit would include its `temporary` outputs. Raise `TaskFailedError` if it would fail."""
+        return await check_cached(self.storage, await self.load_cached(ref), temporary)
 
     async def read_page(self, run: RunId, path: str, start: int) -> RunFilePage | None:
         """Return what `read_run_file` would, or `None` if the run is not in storage. Raises `TaskFailedError`."""

@@ -14,7 +14,7 @@ from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.maintenance.storage_cleanup import open_storage_cleaner
 from warrener.runtime.service import run_service
-from warrener.storage.runs import open_stored_runs
+from warrener.storage.factory import open_stored_runs
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
 from warrener_services.data_staging.executor import StageExecutor

@@ -16,7 +16,7 @@ from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import unquote
 
 from warrener.core.control_characters import shorten_reason
@@ -35,7 +35,6 @@ from warrener.messages.cache import TEMPORARY_FIELD, TemporaryOutputsRequest
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.attempt_progress import AttemptProgressSample, update_progress
 from warrener.ssh.connections import LoginRequiredError
-from warrener.storage.runs import StoredRuns
 from warrener.transfers.base import (
     DirectoryCapableTransfer,
     Transfer,
@@ -60,6 +59,9 @@ from warrener_services.data_staging.input_cache import InputCache
 from warrener_services.data_staging.publishing import ObjectStorePublisher, Publisher
 from warrener_services.data_staging.transfers.file import FileUrlTransfer, RunDirectoryTransfer
 from warrener_services.data_staging.transfers.job_host import JobHostTransfer, find_job_host_transfer
+
+if TYPE_CHECKING:
+    from warrener.storage.runs import StoredRuns
 
 _PROGRESS_INTERVAL_S: Final = 1.0
 _MAX_LOGGED_LEFTOVERS: Final = 1_000

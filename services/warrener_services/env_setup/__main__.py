@@ -12,7 +12,7 @@ import sys
 from warrener.broker.base import Broker
 from warrener.config.settings import Settings
 from warrener.runtime.service import run_service
-from warrener.storage.runs import open_stored_runs
+from warrener.storage.factory import open_stored_runs
 from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
 from warrener.worker.stored_environments import StoredEnvironments, builds_on_own_disk

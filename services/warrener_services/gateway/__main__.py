@@ -26,7 +26,7 @@ from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.config_sync import apply_dynamic_config
 from warrener.runtime.service import run_service
 from warrener.runtime.ui_address import format_socket_url, open_ui_socket
-from warrener.storage.runs import open_stored_runs
+from warrener.storage.factory import open_stored_runs
 from warrener_services.gateway.cluster_status import GossipMemberRegistry
 from warrener_services.gateway.context import CacheProbeHandler, FullLogReader, GatewayContext, LocalServer
 from warrener_services.gateway.metrics import GatewayMetrics

@@ -10,7 +10,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
-from typing import Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 import structlog
 
@@ -34,7 +34,6 @@ from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import FullLogPage
 from warrener.runtime.db_startup import migrate_when_available
 from warrener.runtime.readiness import notify_ready
-from warrener.storage.runs import StoredRuns
 from warrener.workflows.planning.run_admission import RunQuotaTracker
 from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
 from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
@@ -50,6 +49,9 @@ from warrener_services.gateway.metrics import GatewayMetrics
 from warrener_services.gateway.run_graphs.reader import RunGraphReader
 from warrener_services.gateway.submissions.validation import TargetsAndSchedulingPolicy
 from warrener_services.gateway.submissions.writer import RunBacklogLimiter, SubmissionWriter
+
+if TYPE_CHECKING:
+    from warrener.storage.runs import StoredRuns
 
 
 @dataclass(slots=True)

@@ -19,6 +19,7 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path, PurePosixPath
+from typing import TYPE_CHECKING
 
 from pydantic import ValidationError
 
@@ -45,8 +46,6 @@ from warrener.messages.cache import (
 from warrener.messages.dispatches import CachedJobOptions, CodePackageDownloadLink, Dispatch
 from warrener.sdk.encoding import VALUES_DIR, iter_references
 from warrener.sdk.storage import ValueStore
-from warrener.storage.checkout import check_cached
-from warrener.storage.runs import StoredRuns
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.temporary_outputs import TemporaryOutputs
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
@@ -65,6 +64,9 @@ from warrener_services.job_submission.file_stager import JobFileStager, copy_in_
 from warrener_services.job_submission.functions import get_staging_spec, list_value_paths, move_values, restore_values
 from warrener_services.job_submission.stored_jobs import StoredJobFiles
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
+
+if TYPE_CHECKING:
+    from warrener.storage.runs import StoredRuns
 
 _MIN_LINKED_BYTES = 1024 * 1024
 """Smaller outputs are always copied, so that they stay writable."""
@@ -283,7 +285,7 @@ class CacheProber:
                 directory = self._site.get_run_dir(holder.run, request.project)
                 kept, temporary = record.split_temporary(request.temporary)
                 if (runs := self._stored_runs) is not None:
-                    is_complete &= await check_cached(runs.storage, await runs.load_cached(holder.ref), temporary)
+                    is_complete &= await runs.check_cached(holder.ref, temporary)
                     continue
                 await run_in_thread(self._files.verify_outputs, directory, kept.all_files)
                 is_complete &= await run_in_thread(_are_intact, self._files, directory, temporary)

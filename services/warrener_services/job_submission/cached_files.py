@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import starmap
 from pathlib import Path, PurePosixPath
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
@@ -30,11 +30,13 @@ from warrener.fs.safe_io import open_directory, read_regular_file, write_atomica
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.temporary_files import select_temporary
 from warrener.messages.cache import MAX_KEY_FILE_NAME_CHARS, MAX_KEY_FILES, InputDigests
-from warrener.storage.run_state import LogRecord
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.transfers.local_access import LocalAccess
 from warrener.workflows.job_inputs import AbsoluteInputs, JobInput, resolve_inputs
 from warrener.workflows.spec.task_kinds import JobSpec
+
+if TYPE_CHECKING:
+    from warrener.storage.run_state import LogRecord
 
 _VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
 _MAX_RECORD_BYTES = 64 * 1024 * 1024

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
-from warrener.storage.runs import open_stored_runs
+from warrener.storage.factory import open_stored_runs
 from warrener.targets.base import EphemeralFileTarget, Target
 from warrener.targets.host_checks import get_base_env
 from warrener.targets.provider import TARGET_PROVIDERS, CrossSiteStager, TargetProvider

@@ -19,6 +19,7 @@ from dataclasses import replace
 from functools import partial
 from io import BufferedReader
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import structlog
 
@@ -46,8 +47,6 @@ from warrener.fs.threads import acquire_in_thread, run_in_steps, run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
 from warrener.runtime.crash_points import crash_point
-from warrener.storage.checkout import Checkout
-from warrener.storage.runs import StoredRuns
 from warrener.targets.base import (
     DISK_FULL_ADVICE,
     DISK_FULL_PATTERN,
@@ -88,6 +87,10 @@ from warrener_services.job_submission.input_links import (
 from warrener_services.job_submission.remote_files import RemoteFileManager, select_remote_outputs
 from warrener_services.job_submission.undeclared_files import WrittenFiles
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
+
+if TYPE_CHECKING:
+    from warrener.storage.checkout import Checkout
+    from warrener.storage.runs import StoredRuns
 
 log = structlog.get_logger(__name__)
 

@@ -9,6 +9,7 @@ import asyncio
 import re
 from dataclasses import replace
 from functools import partial
+from typing import TYPE_CHECKING
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
@@ -18,9 +19,6 @@ from warrener.fs.threads import run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.encoding import VALUES_DIR, iter_references
-from warrener.storage.checkout import Checkout
-from warrener.storage.run_state import LogRecord
-from warrener.storage.runs import StoredRuns
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.job_inputs import MAX_SCRIPT_BYTES, resolve_inputs
 from warrener.workflows.spec.task_kinds import JobSpec
@@ -28,6 +26,11 @@ from warrener_services.job_submission.file_stager import JobFileStager, translat
 from warrener_services.job_submission.functions import get_staging_spec, list_value_paths
 from warrener_services.job_submission.job_builder import CHECKPOINTS_DIR
 from warrener_services.job_submission.progress import report_wait
+
+if TYPE_CHECKING:
+    from warrener.storage.checkout import Checkout
+    from warrener.storage.run_state import LogRecord
+    from warrener.storage.runs import StoredRuns
 
 _VALUE_PATTERN = re.compile(rf"{re.escape(VALUES_DIR)}/[0-9a-f]{{64}}")
 _OWN_DIRECTORIES = (VALUES_DIR, CHECKPOINTS_DIR)
