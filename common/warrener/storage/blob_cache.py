@@ -48,7 +48,7 @@ class BlobCache:
         with ExitStack() as stack:
             async with self._locks.setdefault(path, asyncio.Lock()):
                 if (opened := await run_in_thread(_open_if_intact, path, file, stack)) is None:
-                    await run_in_thread(self._make_room, file)
+                    await run_in_thread(self._evict_for, file)
                     await self._storage.download(file.sha256, new := path.with_name(f".{secrets.token_hex(8)}"))
                     opened = await run_in_thread(_install, new, path, file, stack)
             may_link &= file.size_bytes >= _MIN_LINKED_BYTES
@@ -58,13 +58,13 @@ class BlobCache:
         """Keep a file that has been uploaded and flushed to disk, if possible. This blocks."""
         with suppress(OSError), open_parent(directory, name) as parent_fd:
             if not (directory / name).is_symlink():  # A second name would keep a remote link's file on its target.
-                self._make_room(file)
+                self._evict_for(file)
                 os.link(PurePosixPath(name).name, self._get_path(file), src_dir_fd=parent_fd, follow_symlinks=False)
 
     def _get_path(self, file: StoredFile) -> Path:
         return self._directory / hashlib.sha256(ascii(tuple(file)).encode()).hexdigest()
 
-    def _make_room(self, file: StoredFile) -> None:
+    def _evict_for(self, file: StoredFile) -> None:
         """Evict entries, but only after a tenth of the capacity has been added, because that lists all of them."""
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._added_bytes += max(file.size_bytes, _MIN_ENTRY_BYTES)

@@ -7,8 +7,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
+from warrener.environments.image_references import ImageReference
 from warrener.workflows.spec.software import SoftwareSpec
-from warrener_services.env_setup.builders.container import ImageReference
 from warrener_services.env_setup.builders.image_digest import fetch_digest
 
 DIGEST = "sha256:" + "0" * 64

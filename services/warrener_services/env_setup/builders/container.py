@@ -13,11 +13,12 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.environments.base import EnvironmentBuilder, EnvironmentBuildPlan, EnvironmentRequest
 from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost, build_failure
+from warrener.environments.image_references import DIGEST_PATTERN, REFERENCE_PATTERN, ImageReference
 from warrener.environments.images import IMAGE_RECORD, format_usage_tag, parse_usage_tag
 
 if TYPE_CHECKING:
@@ -27,46 +28,7 @@ _OCI_ENGINES = ("docker", "podman")
 _SIF_ENGINES = ("apptainer", "singularity")
 _SIF_NAME = "image.sif"
 _SIF_PATTERN = re.compile(r"(?P<path>~?/[^\x00-\x1f]+)|(?:oras|library|https)://[\w./:@%+~-]+", re.ASCII)
-_DIGEST_PATTERN = re.compile(r"sha256:[0-9a-f]{64}")
-_REFERENCE_PATTERN = re.compile(
-    r"(?:(?P<registry>localhost(?::\d+)?|[a-zA-Z0-9][a-zA-Z0-9-]*(?:\.[a-zA-Z0-9.-]+(?::\d+)?|:\d+))/)?"
-    r"(?P<repository>[a-z0-9][a-z0-9._-]*(?:/[a-z0-9][a-z0-9._-]*)*)"
-    rf"(?::(?P<tag>\w[\w.-]{{0,127}}))?(?:@(?P<digest>{_DIGEST_PATTERN.pattern}))?",
-    re.ASCII,
-)
-_MAX_REFERENCE_LENGTH = 1000
 _PULL_ADVICE = "Check the image's name and tag. If it is private, run `{} login` on the target's host."
-
-
-class ImageReference(NamedTuple):
-    """The parts of an image's name, with Docker's defaults filled in. `digest` may be empty."""
-
-    registry: str
-    repository: str
-    tag: str
-    digest: str
-
-    @classmethod
-    def parse(cls, text: str) -> Self:
-        """Parse a name such as `debian:12` or `docker://quay.io/a/b@sha256:…`. Raise `ValueError` if it is invalid."""
-        found = _REFERENCE_PATTERN.fullmatch(text.removeprefix("docker://"))
-        if found is None or len(text) > _MAX_REFERENCE_LENGTH or text.endswith(".sif"):
-            raise ValueError(
-                f"{text[:80]!r} is not a valid image; write a name such as debian:12 or quay.io/lab/tool:1.2, "
-                "or the path of a .sif file on the target"
-            )
-        registry, repository = found["registry"] or "docker.io", found["repository"]
-        if registry == "docker.io" and "/" not in repository:
-            repository = f"library/{repository}"
-        return cls(registry, repository, found["tag"] or "latest", found["digest"] or "")
-
-    @property
-    def is_loopback(self) -> bool:
-        """Whether the registry is on the same host. As in Docker, it then needs no TLS."""
-        return self.registry.partition(":")[0] in ("localhost", "127.0.0.1")
-
-    def __str__(self) -> str:
-        return f"{self.registry}/{self.repository}" + (f"@{self.digest}" if self.digest else f":{self.tag}")
 
 
 class ContainerImageBuilder(EnvironmentBuilder):
@@ -101,7 +63,7 @@ class ContainerImageBuilder(EnvironmentBuilder):
         return await _plan_oci_image(host, engine, image.removeprefix("docker://"))
 
     def pin(self, request: EnvironmentRequest, packages: Sequence[str]) -> EnvironmentRequest:
-        return replace(request, requirements=(packages[0],)) if _REFERENCE_PATTERN.fullmatch(packages[0]) else request
+        return replace(request, requirements=(packages[0],)) if REFERENCE_PATTERN.fullmatch(packages[0]) else request
 
 
 async def _choose_engine(host: EnvironmentHost, programs: Sequence[str]) -> str:
@@ -196,7 +158,7 @@ async def _inspect(host: EnvironmentHost, program: str, name: str) -> dict[str, 
 
 def _find_digest(image: dict[str, Any], reference: ImageReference) -> str:
     """Return the digest of a local image in the reference's repository, or nothing if it did not come from there."""
-    names = map(ImageReference.parse, filter(_REFERENCE_PATTERN.fullmatch, image.get("RepoDigests") or ()))
+    names = map(ImageReference.parse, filter(REFERENCE_PATTERN.fullmatch, image.get("RepoDigests") or ()))
     return min((name.digest for name in names if name[:2] == reference[:2]), default="")
 
 
@@ -205,7 +167,7 @@ async def _plan_conversion(host: EnvironmentHost, engine: str, reference: ImageR
     if not reference.digest:
         script = Path(__file__).with_name("image_digest.py").read_text()
         result = await host.run([host.python, "-I", "-c", script, *reference[:3]], check=False)
-        if not _DIGEST_PATTERN.fullmatch(result.stdout):
+        if not DIGEST_PATTERN.fullmatch(result.stdout):
             # The engine may know a mirror or a credential helper. Otherwise it gives its own error.
             host.log("stderr", f"cannot look up the digest of {reference}: {result.stderr.strip()}\n")
             return _plan_download(host, engine, f"docker://{reference}", version=host.run_id or "")
