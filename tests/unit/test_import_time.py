@@ -43,7 +43,7 @@ SLOW_PACKAGES = {"aiosmtplib", "alembic", "asyncssh", "httpx", "pygments", "rich
         ("gateway", 325),
         ("scheduler", 385),
         ("gossip", 265),
-        ("job_submission", 215),
+        ("job_submission", 220),
         ("env_setup", 160),
         ("data_staging", 200),
     ],

@@ -18,7 +18,6 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES, RECREATE_SUFFIX, TaskKind
 from warrener.environments.agent import EnvironmentAgent
 from warrener.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder
 from warrener.environments.host import AgentCall, EnvironmentHost, build_failure
-from warrener.environments.image_references import ImageReference
 from warrener.environments.lifecycle import EnvironmentIntegrityChecker
 from warrener.environments.store import BuiltEnvironment, get_or_build
 from warrener.scheduling.attempt_progress import AttemptProgressSample
@@ -106,6 +105,8 @@ class EnvironmentTaskExecutor:
 
     async def _resolve_image(self, assignment: AssignedAttempt, spec: EnvironmentTaskSpec) -> BuiltEnvironment:
         """Pin an image for a target that pulls images itself. Nothing is built, so the environment has no directory."""
+        from warrener.environments.image_references import ImageReference
+
         request, target = spec.to_request(), self._provider.settings.target_address.type
         if request.manager != "container":
             raise TaskFailedError(

@@ -14,8 +14,8 @@ from warrener.config.settings import Settings
 from warrener.runtime.service import run_service
 from warrener.storage.factory import open_stored_runs
 from warrener.worker.environment_executor import EnvironmentTaskExecutor
+from warrener.worker.executor import TaskExecutor
 from warrener.worker.startup import SlotSharingWorkerGroup, run_worker
-from warrener.worker.stored_environments import StoredEnvironments, builds_on_own_disk
 from warrener.worker.targets import create_provider, get_served_targets
 
 
@@ -24,11 +24,11 @@ async def run(
 ) -> None:
     """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
     async with create_provider(settings) as provider, open_stored_runs(settings) as runs:
-        executor = (
-            StoredEnvironments(provider, runs.storage)
-            if runs and builds_on_own_disk(provider)
-            else EnvironmentTaskExecutor(provider)
-        )
+        executor: TaskExecutor = EnvironmentTaskExecutor(provider)
+        if runs is not None:
+            from warrener.worker.stored_environments import StoredEnvironments, builds_on_own_disk
+
+            executor = StoredEnvironments(provider, runs.storage) if builds_on_own_disk(provider) else executor
         await run_worker(settings, broker, executor, apps=get_served_targets(settings), slot_group=slot_group)
 
 
