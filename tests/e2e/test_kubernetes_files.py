@@ -116,13 +116,14 @@ def test_large_files_stay_in_the_bucket_until_their_runs_are_removed(
 
 def test_jobs_without_declared_files_share_the_run_directory(project: Project) -> None:
     (project / "tool.sh").write_text("echo tool")
-    tasks = {
+    tasks: dict[str, object] = {
         "a": {"shell": "echo local >log; touch old; mkdir empty", "target": "local"},
         "b": {"shell": "sh tool.sh >>log; rm old; seq 100000 >empty/numbers; ln -s log link", "needs": ["a"]},
         "c": {"shell": "test ! -e old; tail -1 empty/numbers >>link", "needs": ["b"]},
     }
-    project.run(tasks=tasks, publish=["log"])
-    assert (project / "results/log").read_text() == "local\ntool\n100000\n"
+    tasks["d"] = {"shell": "sh same.sh", "files": {"same.sh": "true"}, "for_each": [1, 2]}
+    project.run(tasks=tasks)
+    assert project.find("runs/*/log")[0].read_text() == "local\ntool\n100000\n"
 
 
 def test_changes_that_would_be_lost_fail_their_jobs(project: Project) -> None:

@@ -30,7 +30,7 @@ import structlog
 from pydantic import TypeAdapter
 
 from warrener.core.backoff import Backoff
-from warrener.core.concurrency import map_concurrently
+from warrener.core.concurrency import cancel_and_wait, map_concurrently
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, warning
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
 from warrener.core.ids import AttemptRef
@@ -68,6 +68,7 @@ T = TypeVar("T")
 _MARKER_NAME: Final = "created"
 _MAX_CONCURRENT_UPLOADS: Final = 4
 _RETRY_AFTER_S: Final = 5.0
+_CLOSE_TIMEOUT_S: Final = 10.0
 _COLLECTION_INTERVAL_S: Final = 3600.0
 _ABANDONED_AFTER_S: Final = 24 * 3600.0
 """When an attempt without a Job is removed. Until then, another process may still be uploading its inputs."""
@@ -111,6 +112,7 @@ class StagingTarget:
         self._upload_locks = WeakValueDictionary[str, asyncio.Lock]()
         self._upload_slots = asyncio.Semaphore(_MAX_CONCURRENT_UPLOADS)
         self._next_collection_s = 0.0
+        self._collection: asyncio.Task[None] | None = None
 
     @property
     def _client(self) -> S3Client:
@@ -124,6 +126,9 @@ class StagingTarget:
 
     async def close(self) -> None:
         """Close the connections to the bucket."""
+        if self._collection is not None:
+            await asyncio.wait([self._collection], timeout=_CLOSE_TIMEOUT_S)
+            await cancel_and_wait(self._collection)
         if self._storage:
             await self._client.close()
 
@@ -197,8 +202,8 @@ class StagingTarget:
             try:
                 await self._remove_attempt(job.ref.file_name)
                 if time.monotonic() >= self._next_collection_s:
-                    await self._collect_garbage()
-            except (S3Error, UnavailableError) as error:  # A later collection removes the attempt.
+                    self._start_collection()
+            except S3Error as error:  # A later collection removes the attempt.
                 log.warning("cannot remove an attempt's files from the bucket", attempt=str(job.ref), error=str(error))
 
     async def _remove_attempt(self, name: str) -> None:
@@ -207,15 +212,24 @@ class StagingTarget:
             f"{self._attempts_url}/{name}/{key}" for key in (OUTPUTS_NAME, INPUTS_NAME, _MARKER_NAME)
         )
 
+    def _start_collection(self) -> asyncio.Task[None]:
+        """Collect garbage in a task that `close` waits for, because an interrupted collection delays later uploads."""
+        if self._collection is None or self._collection.done():
+            self._next_collection_s = time.monotonic() + _COLLECTION_INTERVAL_S
+            self._collection = asyncio.create_task(self._collect_garbage())
+        return self._collection
+
     async def _collect_garbage(self) -> None:
         """Remove the attempts that killed workers have left, and then all blobs without references."""
-        self._next_collection_s = time.monotonic() + _COLLECTION_INTERVAL_S
-        found = self._client.list_objects(f"{self._attempts_url}/")
-        old = {entry.url.split("/")[-2] async for entry in found if time.time() - entry.mtime_s > _ABANDONED_AFTER_S}
-        if old - self._attempts.keys():
-            old -= {job.ref.file_name for job in await self.jobs.list_jobs()}
-            await map_concurrently(self._remove_attempt, old - self._attempts.keys())
-        await self._blobs.collect()
+        try:
+            found, limit_s = self._client.list_objects(f"{self._attempts_url}/"), time.time() - _ABANDONED_AFTER_S
+            old = {entry.url.split("/")[-2] async for entry in found if entry.mtime_s < limit_s}
+            if old - self._attempts.keys():
+                old -= {job.ref.file_name for job in await self.jobs.list_jobs()}
+                await map_concurrently(self._remove_attempt, old - self._attempts.keys())
+            await self._blobs.collect()
+        except (S3Error, UnavailableError) as error:
+            log.warning("cannot delete unused files in the bucket", error=str(error))
 
     async def connect(self) -> None:
         if self._storage:
@@ -352,9 +366,11 @@ class StagingTarget:
     async def release_files(self, links: Sequence[RemoteLink]) -> None:
         try:
             await map_concurrently(lambda link: self._blobs.release(link.token, [link.sha256]), links)
-            await self._collect_garbage()
-        except (TaskFailedError, UnavailableError) as error:
+        except TaskFailedError as error:
             raise OSError(str(error)) from error
+        if self._collection is not None:  # It may have read the references before they were released.
+            await asyncio.wait([self._collection])
+        await asyncio.wait([self._start_collection()])
 
     async def inspect_inputs(
         self, query: Mapping[str, Any], digest: str, watch: PurePath | None

@@ -281,7 +281,7 @@ class JobFileStager:
             raise TaskFailedError(
                 FailureCause.REJECTED,
                 f"the job changed {changed[0].removeprefix(str(self.get_copies_dir(ref)))}, but it has only a copy of "
-                f"its input on {self.file_manager.store.host}, so the change would be lost; write to a declared output "
+                "its input on the target, so the change would be lost; write to a declared output "
                 "instead, or give the task `target: local`; if the file is an index, "
                 "create it first and add it to inputs",
             )

@@ -243,7 +243,7 @@ class RunDirectorySync:
                         _keep_deleted(run_dir, name, deleted_dir)
                         deleted.append(name)
                 elif _are_equal(name, directory, version, run_dir, here[name]) and not (
-                    self.is_per_attempt and _are_separate_writes(version, here[name])
+                    self.is_per_attempt and name not in spec.files and _are_separate_writes(version, here[name])
                 ):
                     old_here[name] = here[name]
                 elif version:

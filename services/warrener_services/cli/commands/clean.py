@@ -194,6 +194,8 @@ async def _release_unused_files(provider: TargetProvider) -> None:
     if isinstance(target := await provider.create_target(), RemoteFileTarget):
         try:
             await RemoteFileManager(target, get_store(provider), ()).release_unused()
+            if provider.storage_url:  # This also deletes the files that never had a link.
+                await target.release_files([])
         except OSError as error:
             raise InvalidRequestError(f"{provider.settings.target} cannot be cleaned: {error}") from error
 
