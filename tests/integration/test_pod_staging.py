@@ -141,6 +141,18 @@ async def test_wrong_keys_in_the_named_secret_reject_the_job(rig: Rig, monkeypat
     assert caught.value.cause is FailureCause.REJECTED
 
 
+async def test_missing_pod_settings_are_explained(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    await rig.restart_worker()
+    assert "Pods cannot reach" in (await rig.target.check()).message
+    await rig.submit()
+    for name in rig.bucket.server.env:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("AWS_METADATA_ENDPOINT", "http://127.0.0.1:1")
+    with pytest.raises(TaskFailedError, match=r"no keys and no workload identity.*storage_secret") as caught:
+        await asyncio.to_thread(stage_in, rig.staging)
+    assert caught.value.cause is FailureCause.REJECTED
+
+
 async def test_pods_use_their_workload_identity_by_default(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     await rig.restart_worker()
     await rig.submit()

@@ -24,6 +24,7 @@ from contextlib import aclosing, suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import PurePath
 from typing import Any, Final, Literal, TypeVar
+from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
 
 import structlog
@@ -139,9 +140,13 @@ class StagingTarget:
         try:
             await self._client.put(f"{self._attempts_url}/check/{_MARKER_NAME}", b"")
             await self._remove_attempt("check")
+            endpoint = self._config.storage_endpoint or (await self._client.get_access(self._attempts_url)).endpoint
         except S3Error as error:
             problem, _, remedy = str(error).rpartition("; ")
             return fault("storage", problem or remedy, remedy if problem else "check the setting `storage`")
+        if urlsplit(endpoint).hostname in ("localhost", "127.0.0.1", "::1"):
+            remedy = "set `storage_endpoint` in `target_config` to the server's URL inside the cluster"
+            return fault("storage", f"Pods cannot reach the S3 server at {endpoint}", remedy)
         return ok("storage", f"files move through {self._storage}")
 
     async def start(self, ref: AttemptRef, job: Job, *, metadata: str) -> JobHandle | JobPostponed:

@@ -618,6 +618,9 @@ def _translate_error(error: Exception, action: str, connection: _BucketConnectio
     kind: type[S3Error] = S3Error
     if "SSLError" in classes:
         reason = f"{message}; check AWS_ENDPOINT_URL, and set AWS_CA_BUNDLE for a private certificate authority"
+    elif is_cut and connection and connection.access.uses_workload_identity and "/latest/api/token" in str(error):
+        # obstore asks the instance metadata service only if it has found no other identity.
+        kind, reason = S3AccessError, f"there are no keys and no workload identity; {_CREDENTIALS_ADVICE}"
     elif is_cut or status in (408, 429, 500, 502, 503, 504) or code in _TRANSIENT_CODES:
         kind = S3UnavailableError
         reason = f"{server} is unavailable ({explain_connection_error(message)}); check it and AWS_ENDPOINT_URL"
