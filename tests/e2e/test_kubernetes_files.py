@@ -36,7 +36,9 @@ class Project:
         return self.terminal.directory / name
 
     def warrener(self, *args: str, code: int = 0) -> str:
-        config = ", ".join(f"{name} = {json.dumps(value)}" for name, value in self.config.items())
+        config = ", ".join(
+            f"{name} = {json.dumps(value, separators=(',', '='))}" for name, value in self.config.items()
+        )
         (self / "warrener.toml").write_text(
             f'[profiles.cloud]\ntarget = "kubernetes"\nstorage = "{self.storage}"\ntarget_config = {{{config}}}\n'
         )
