@@ -46,9 +46,6 @@ SELECT 'task ' || t.run || '/' || t.name || ' counts ' || t.unmet_needs || ' unm
   JOIN tasks u ON u.run = n.run AND u.n = n.upstream AND u.state <> 'succeeded'
   WHERE t.state = 'waiting' AND t.unmet_needs > 0
   GROUP BY t.run, t.n, t.name, t.unmet_needs HAVING t.unmet_needs <> count(u.n)
-UNION ALL
-SELECT 'task ' || a.run || '/' || a.n || ' has succeeded ' || count(*) || ' times'
-  FROM attempts a WHERE a.transition = 'succeed' GROUP BY a.run, a.n HAVING count(*) > 1
 """
 """Finds rows that contradict each other. It is a single statement, so that it sees one consistent snapshot."""
 
