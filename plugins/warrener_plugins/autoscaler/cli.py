@@ -128,4 +128,4 @@ def serve_worker(
     if rebalance_interval is not None:
         interval = parse_duration_option("--rebalance-interval", rebalance_interval)
     run = create_multi_kind_worker(kinds or DEFAULT_KINDS, app or [], interval, settings)
-    run_service_and_exit("worker", lambda _: run(), settings)
+    run_service_and_exit("worker", run, settings)

@@ -76,8 +76,10 @@ def _parse_bounds(minimum: str | None, maximum: str | None) -> SlotBounds:
 
 def create_multi_kind_worker(
     kinds: str, app: Sequence[str], settle: timedelta, settings: Settings
-) -> Callable[[], Awaitable[None]]:
+) -> Callable[[Settings], Awaitable[None]]:
     """Validate the options, and return a function that runs all kinds of workers until cancelled.
+
+    That function takes the final settings, which include the address of the Serf agent and the discovered addresses.
 
     Raises:
         InvalidSettingsError: If an option is invalid or an app cannot be loaded.
@@ -89,7 +91,7 @@ def create_multi_kind_worker(
     )
     entry_points = {task_queue: _get_entry_point(task_queue, apps) for task_queue in task_queues}
 
-    async def run() -> None:
+    async def run(settings: Settings) -> None:
         async with (
             open_broker(settings.broker, name=f"worker-{settings.worker or settings.host}") as broker,
             asyncio.TaskGroup() as workers,
