@@ -11,13 +11,9 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from warrener.core.errors import InvalidSettingsError
+from warrener.core.mounted_secrets import is_mounted_secret
 
 FILE_SUFFIX = "_FILE"
-MOUNTED_SECRETS_DIR = Path("/run/secrets")
-"""The directory in which container engines mount secrets.
-
-Its files are world-readable (0444), which is acceptable because a container has no other users.
-"""
 _MAX_FILE_BYTES = 64 * 1024
 
 
@@ -43,11 +39,6 @@ def read_setting_files(environ: Mapping[str, str], variables: Iterable[str]) -> 
     if problems:
         raise InvalidSettingsError("\n".join(problems))
     return found
-
-
-def is_mounted_secret(path: Path) -> bool:
-    """Return whether a file is a secret mounted by a container engine."""
-    return path.absolute().is_relative_to(MOUNTED_SECRETS_DIR)
 
 
 def is_readable_by_others(path: Path) -> bool:

@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.mounted_secrets import is_mounted_secret
 from warrener.core.redaction import SECRET_NAME_PATTERN, SECRET_NAME_RULE, SECRET_PREFIX
 from warrener.fs.safe_io import open_regular_file
 
@@ -27,8 +28,13 @@ def read_secret(reference: str, secrets_dir: Path, reader: str = "worker") -> st
     name = reference.removeprefix(SECRET_PREFIX)
     if not SECRET_NAME_PATTERN.fullmatch(name):
         raise _build_secret_error(name, SECRET_NAME_RULE)
+    path = secrets_dir / name
+    is_mounted = is_mounted_secret(path)
+    # Kubernetes mounts each entry of a Secret as a link into a subdirectory. Other links are not followed.
+    if is_mounted and (target := Path(os.path.realpath(path))).is_relative_to(os.path.realpath(secrets_dir)):
+        path = target
     try:
-        found = open_regular_file(secrets_dir / name)
+        found = open_regular_file(path)
     except FileNotFoundError as error:
         raise _build_secret_error(
             name, f"there is no such file in this {reader}'s WARRENER_SECRETS directory"
@@ -38,7 +44,7 @@ def read_secret(reference: str, secrets_dir: Path, reader: str = "worker") -> st
             name, f"this {reader} cannot read it from its secrets directory ({error.strerror})"
         ) from error
     with found as file:
-        if os.fstat(file.fileno()).st_mode & 0o077:
+        if os.fstat(file.fileno()).st_mode & 0o077 and not is_mounted:
             raise _build_secret_error(name, "the file must be accessible only to its owner; run chmod 600 on it")
         value = file.read(_MAX_BYTES + 1).removesuffix(b"\n")
     if not value or len(value) > _MAX_BYTES or b"\0" in value:

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from warrener.config import secret_files as setting_files
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettingsError
+from warrener.core.errors import InvalidSettingsError, TaskFailedError
+from warrener.fs.secrets import read_secret
 
 
 @pytest.fixture(autouse=True)
@@ -98,8 +98,23 @@ def test_group_readable_file_and_world_readable_mounted_secret_are_accepted(
     monkeypatch.setenv("WARRENER_TOKEN_FILE", str(_write_file(tmp_path / "token", "abc", 0o640)))
     assert Settings.read().token == "abc"
     (tmp_path / "token").chmod(0o444)
-    monkeypatch.setattr(setting_files, "MOUNTED_SECRETS_DIR", tmp_path)
+    monkeypatch.setattr("warrener.core.mounted_secrets.MOUNTED_SECRETS_DIR", tmp_path)
     assert Settings.read().token == "abc"
+
+
+def test_mounted_workflow_secret_may_link_only_into_its_own_directory(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    directory = tmp_path / "workflows"
+    (directory / "..data").mkdir(parents=True)
+    (directory / "inside").symlink_to(_write_file(directory / "..data/inside", "abc", 0o644))
+    (directory / "outside").symlink_to(_write_file(tmp_path / "dispatch.key", "abc", 0o644))
+    with pytest.raises(TaskFailedError):
+        read_secret("secret://inside", directory)
+    monkeypatch.setattr("warrener.core.mounted_secrets.MOUNTED_SECRETS_DIR", tmp_path)
+    assert read_secret("secret://inside", directory) == "abc"
+    with pytest.raises(TaskFailedError):
+        read_secret("secret://outside", directory)
 
 
 def test_invalid_value_error_names_file_variable(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from warrener.config import secret_files as setting_files
 from warrener.core.errors import ForgedMessageError, InvalidSettingsError
 from warrener.core.ids import AttemptRef, InstanceId, RunId, WorkerName
 from warrener.messages.signing import (
@@ -59,7 +58,7 @@ def test_world_readable_keys_are_accepted_in_mounted_secrets_directory(
 ) -> None:
     for path in directory.iterdir():
         path.chmod(0o444)
-    monkeypatch.setattr(setting_files, "MOUNTED_SECRETS_DIR", directory)
+    monkeypatch.setattr("warrener.core.mounted_secrets.MOUNTED_SECRETS_DIR", directory)
     read_keys(directory)
 
 

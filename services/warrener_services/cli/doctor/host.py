@@ -20,6 +20,7 @@ from typing import Any
 
 import psutil
 
+from warrener.config.secret_files import is_readable_by_others
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
 from warrener.core.errors import InvalidSettingsError
@@ -257,7 +258,7 @@ def _evaluate_secrets(directory: Path) -> Iterator[DoctorFinding]:
     if not directory.is_dir():
         return
     try:
-        exposed = sorted(path.name for path in directory.iterdir() if path.is_file() and path.stat().st_mode & 0o077)
+        exposed = sorted(path.name for path in directory.iterdir() if path.is_file() and is_readable_by_others(path))
     except OSError as error:
         yield fault("secrets", f"{directory} cannot be read: {error.strerror}", "make it readable by this user only")
         return
