@@ -1,4 +1,4 @@
-"""`warrener admin`, with the commands `doctor` and `keys`. Its other commands have their own modules."""
+"""`warrener admin`, with the commands `doctor`, `migrate` and `keys`. Its other commands have their own modules."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import typer
 
 from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.command_groups import create_group
-from warrener_services.cli.formatting.terminal import print_json, print_line
+from warrener_services.cli.formatting.terminal import print_json, print_line, print_result
 from warrener_services.cli.options import JsonOption
 
 _DOCTOR_EPILOG = """
@@ -42,6 +42,32 @@ def doctor(
 
     configure_logs("error")  # Report problems as findings, not as log messages.
     raise typer.Exit(1 if run_doctor(as_json=as_json) else 0)
+
+
+_MIGRATE_EPILOG = """
+[bold]Example[/bold]
+  warrener admin migrate
+
+Services do this themselves when they start. Run it before an upgrade, to learn whether the new version can use the \
+database in WARRENER_STORE before you stop any service.
+"""
+
+
+@admin.command(epilog=_MIGRATE_EPILOG)
+def migrate(*, as_json: JsonOption = False) -> None:
+    """Create or upgrade the database's tables."""
+    import asyncio
+
+    from warrener.config.settings import Settings
+    from warrener.db.store import open_store
+    from warrener_services.cli.local_settings import read_settings
+
+    async def migrate_store(settings: Settings) -> int:
+        async with open_store(settings.store_url) as store:
+            return (await store.migrate(shards=settings.shards)).shards
+
+    shards = asyncio.run(migrate_store(read_settings(Settings)))
+    print_result({"shards": shards}, f"The database is up to date. Shards: {shards}.", as_json=as_json)
 
 
 _KEYS_EPILOG = """
