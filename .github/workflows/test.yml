@@ -32,5 +32,10 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - if: github.event_name == 'push' || github.event_name == 'pull_request'
         run: scripts/test
+      # scripts/setup takes the S3 servers, Kubernetes, Helm and two container engines from conda-forge.
+      - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
         run: scripts/test --all
