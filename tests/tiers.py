@@ -101,6 +101,12 @@ def _unless_container_tools() -> str:
     return "The container engines are not installed. Install micromamba, and run `scripts/setup containers` as root."
 
 
+def _unless_helm() -> str:
+    if (kubernetes.TOOLS / "helm").exists():
+        return ""
+    return "Helm is not installed. Install micromamba, and run `scripts/setup kubernetes` as root."
+
+
 _chromium_missing = _unless_installed("Chromium", "chromium", "browser")
 _slurm_missing = _unless_installed("Slurm", "slurmctld", "cluster")
 
@@ -157,6 +163,7 @@ REQUIREMENTS = {
         programs=("dockerd", "docker-registry"),
         skip_reason=lambda: _unless_container_tools() or _unless_root(),
     ),
+    "helm": Requirement("needs Helm, but no cluster", Tier.ALL, skip_reason=_unless_helm),
     "kubernetes": Requirement(
         "needs a Kubernetes cluster", Tier.ALL, ("kubernetes",), skip_reason=cache(kubernetes.get_skip_reason)
     ),

@@ -45,6 +45,7 @@ def _examples(language: str) -> list[ParameterSet]:
         for number, (content, text) in enumerate(_BLOCK.findall(page.read_text()))
         if content == language
         and not text.startswith("routes:\n")  # Alert routes are checked in tests/unit/gossip/alerting/test_routes.py.
+        and not text.startswith("# values.yaml\n")  # These are checked in tests/integration/test_helm_templates.py.
     ]
 
 

@@ -31,6 +31,7 @@ from warrener_plugins.kubernetes.runtime import build_runtime
 
 _CHECKOUT = Path(__file__).parents[3]
 _PROGRAMS = ("bash", "flock", "setsid", "seq", "sleep", "head", "tr", "sort", "env")
+_SERVICE_PROGRAMS = ("serf", "setpriv", "tini")
 _LIBRARY = f"/usr/local/lib/python{sysconfig.get_python_version()}"
 _PACKAGES = f"{_LIBRARY}/site-packages"
 _UNUSED_DIRS = {"site-packages", "dist-packages", "test", "idlelib", "tkinter", "lib2to3", "ensurepip"}
@@ -57,7 +58,10 @@ def import_warrener_image(cluster: KubernetesCluster, *, with_services: bool = F
     if with_services:
         packages = _list_dependencies()
         versions = sorted((package.name, package.version) for package in packages)
-        layers += [_cache_layer(cluster, versions, lambda: _build_package_layer(packages)), _build_source_layer()]
+        layers += [
+            _cache_layer(cluster, (versions, _SERVICE_PROGRAMS), lambda: _build_package_layer(packages)),
+            _build_source_layer(),
+        ]
     with tempfile.TemporaryDirectory() as directory:
         build_runtime(Path(directory))
         layers.append(
@@ -118,7 +122,7 @@ def _list_package_files(package: Distribution) -> dict[str, Path]:
 
 def _build_package_layer(packages: list[Distribution]) -> bytes:
     files = {name: path for package in packages for name, path in _list_package_files(package).items()}
-    files |= {f"/usr/bin/{name}": Path(path) for name in ("serf", "tini") if (path := shutil.which(name))}
+    files |= {f"/usr/bin/{name}": Path(path) for name in _SERVICE_PROGRAMS if (path := shutil.which(name))}
     return _pack(_add_libraries(files))
 
 

@@ -1,0 +1,51 @@
+{{ include "warrener.workload" (dict
+  "root" .
+  "component" "gateway"
+  "values" .Values.gateway
+  "args" (list "serve" "gateway")
+  "settings" (dict "listen" "http://0.0.0.0:8080" "trust_network" true "token_file" "/run/secrets/warrener/token")
+  "keys" (list "token")
+  "uses" (list "broker" "database" "storage" "workflowSecrets")
+) }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "warrener.metadata" (list . "gateway") | nindent 2 }}
+  annotations: {{- toYaml .Values.service.annotations | nindent 4 }}
+spec:
+  type: {{ .Values.service.type }}
+  selector:
+    {{- include "warrener.selector" . | nindent 4 }}
+    app.kubernetes.io/component: gateway
+  ports:
+    - {name: http, port: {{ .Values.service.port }}, targetPort: http}
+{{- with .Values.ingress }}
+{{- if .enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  {{- include "warrener.metadata" (list $ "gateway") | nindent 2 }}
+  annotations: {{- toYaml .annotations | nindent 4 }}
+spec:
+  {{- with .className }}
+  ingressClassName: {{ quote . }}
+  {{- end }}
+  tls:
+    - hosts: [{{ quote .host }}]
+      {{- with .tlsSecret }}
+      secretName: {{ quote . }}
+      {{- end }}
+  rules:
+    - host: {{ quote .host }}
+      http:
+        paths:
+          - path: {{ quote .path }}
+            pathType: Prefix
+            backend:
+              service:
+                name: {{ include "warrener.name" $ }}-gateway
+                port: {name: http}
+{{- end }}
+{{- end }}

@@ -1,0 +1,116 @@
+# See docs/operating/helm.md. Every Secret that is named here must exist in the release's namespace.
+
+image:
+  repository: "" # Required. No image is published yet, so build and push services/Dockerfile.
+  tag: "" # The default is the chart's appVersion. Append @sha256:… to pin a digest.
+  pullPolicy: IfNotPresent
+  pullSecrets: [] # Names of Secrets.
+
+# Required: the Secrets with the URLs postgresql://user:password@host/database and amqp://user:password@host/vhost.
+database: {existingSecret: "", key: url}
+broker: {existingSecret: "", key: url}
+
+keys:
+  # A Secret with the files of `warrener admin keys`, and the gateway's `token`. By default, the chart generates one and
+  # keeps it. Set this if you deploy with `helm template` or Argo CD, which would generate new keys each time.
+  existingSecret: ""
+
+workflowSecrets:
+  existingSecret: "" # Workflows can use each of its entries as secret://NAME.
+
+# The volume at /data. All workers share it, unless `storage.url` is set. Then only the Kubernetes worker has it.
+volume:
+  existingClaim: ""
+  storageClass: "" # The default is the cluster's default class.
+  accessModes: [] # The default is ReadWriteMany, or ReadWriteOnce with `storage.url`.
+  size: 20Gi
+
+storage:
+  url: "" # s3://BUCKET/PREFIX keeps the files of runs in a bucket, so that workers need no shared volume.
+  existingSecret: "" # Variables such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL, for gateways, workers and the Pods of jobs.
+
+mail:
+  # The SMTP password. Set mail_servers, mail_from and mail_to in `common.settings`.
+  existingSecret: ""
+  key: password
+
+# Values for all Pods. `scheduler`, `gateway`, `gossip`, `migration`, `kubernetes` and each pool in `workers` accept the
+# same keys. Their maps are merged into these, and their lists replace these.
+common:
+  settings: {} # Any of Warrener's settings, such as {log: debug}. They are not stored as secrets.
+  env: []
+  volumes: []
+  volumeMounts: []
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+    limits: {memory: 1Gi}
+  serviceAccountName: "" # An existing account. The Kubernetes worker gets a new one by default.
+  podLabels: {}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
+  podSecurityContext:
+    runAsNonRoot: true
+    runAsUser: 10001
+    runAsGroup: 10001
+    fsGroup: 10001
+    fsGroupChangePolicy: OnRootMismatch
+    seccompProfile: {type: RuntimeDefault}
+  securityContext:
+    allowPrivilegeEscalation: false
+    readOnlyRootFilesystem: true
+    capabilities: {drop: [ALL]}
+  terminationGracePeriodSeconds: 30 # The setting stop_timeout is 10 seconds less.
+
+scheduler:
+  replicas: 2
+  resources:
+    requests: {cpu: 500m}
+
+gateway:
+  replicas: 2
+
+# Detects failed workers with Serf, and sends alerts.
+gossip:
+  replicas: 1
+
+# The Job that creates or migrates the tables before Helm changes anything else.
+migration: {}
+
+# Pools of workers, by name. Their jobs run inside the worker's container, and share its resources.
+workers:
+  default:
+    replicas: 2
+    kinds: [job, stage, env]
+    settings: {slots: 6}
+    resources:
+      requests: {cpu: "1", memory: 1Gi}
+      limits: {memory: 4Gi}
+
+# A worker for `--target kubernetes`, which runs each job in a Pod of its own.
+kubernetes:
+  enabled: false
+  namespace: "" # An existing namespace for the jobs. The default is the release's. Another one needs `storage.url`.
+  config: {} # The setting target_config. The chart provides runner_image, image_pull_secrets, and volume or storage_secret.
+  settings: {slots: 100}
+
+service:
+  type: ClusterIP
+  port: 8080
+  annotations: {}
+
+ingress:
+  enabled: false
+  className: ""
+  host: ""
+  path: /
+  tlsSecret: "" # The certificate. Leave it empty only if the controller or a load balancer provides one.
+  annotations: {}
+
+# For the Prometheus Operator. Without it, scrape the addresses of the Service NAME-metrics.
+serviceMonitor:
+  enabled: false
+  interval: 15s
+  labels: {}

@@ -1,0 +1,180 @@
+"""Installs the Helm chart on a real cluster, in a namespace that enforces the restricted Pod Security level."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import select
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import asyncpg
+import httpx
+import pytest
+
+from tests.support.helm import Release
+from tests.support.mail_server import PASSWORD, USER, CertificateAuthority, MailServer, run_mail_server
+from tests.support.servers.kubernetes import Namespace
+from tests.support.servers.kubernetes_node import NODE_ADDRESS
+from tests.support.servers.pod_images import import_warrener_image
+from tests.support.servers.process import HOST, ServerError
+from tests.support.servers.s3 import Bucket
+from tests.support.terminal import Terminal
+from tests.support.waiting import wait_until_sync
+
+# Pods reach only the private servers on 127.0.0.1, and not those that the user may have given.
+pytestmark = [pytest.mark.usefixtures("postgresql", "rabbitmq"), pytest.mark.timeout(900)]
+
+_WORKFLOW = """
+workflow: chart
+tasks:
+  in-worker:
+    inputs: [SOURCE]
+    outputs: [first.txt]
+    env: {WORD: secret://word}
+    shell: echo "$(cat {{ inputs }}) ${#WORD}" > first.txt
+  in-pod:
+    target: kubernetes
+    inputs: [first.txt]
+    outputs: [second.txt]
+    shell: |
+      bash receive.sh > received.txt
+      echo $(cat first.txt received.txt) > second.txt
+  show:
+    inputs: [second.txt]
+    shell: cat second.txt
+"""
+
+
+@pytest.fixture
+def release(
+    postgresql_url: str,
+    amqp_url: str,
+    kubernetes_namespace: Namespace,
+    tmp_path: Path,
+) -> Iterator[Release]:
+    """Provide a release that is ready to be installed. Its volume is `tmp_path / "data"`."""
+    namespace = kubernetes_namespace
+    namespace.kubectl("label", "namespace", namespace.name, "pod-security.kubernetes.io/enforce=restricted")
+    repository, tag = import_warrener_image(namespace.cluster, with_services=True).split(":")
+    (tmp_path / "data").mkdir()
+    os.chown(tmp_path / "data", 10001, 10001)  # Kubernetes does not apply fsGroup to a hostPath volume.
+    small = {"resources": {"requests": {"cpu": "50m", "memory": "128Mi"}}}  # All tests share one node.
+    with ExitStack() as stack:
+        release = Release(namespace, stack)
+        release.values = {
+            "image": {"repository": repository, "tag": tag},
+            "database": release.create_secret("database", {"url": release.forward_url(postgresql_url)}),
+            "broker": release.create_secret("broker", {"url": release.forward_url(amqp_url)}),
+            "workflowSecrets": release.create_secret("workflows", {"word": "twelve chars"}),
+            "volume": {"existingClaim": namespace.create_claim(tmp_path / "data")},
+            "common": {**small, "settings": {"shards": 4}},
+            "scheduler": small,
+            "workers": {"default": {**small, "replicas": 1}},
+            "kubernetes": {"enabled": True, "config": small},
+        }
+        yield release
+        logs = namespace.kubectl("logs", "--selector=warrener/service", "--prefix", "--tail=30", "--ignore-errors")
+        print(namespace.kubectl("get", "pods"), logs)  # noqa: T201 - pytest shows this if the test has failed.
+
+
+async def set_schema_revision(database_url: str, expression: str) -> None:
+    connection = await asyncpg.connect(database_url)
+    await connection.execute(f"UPDATE alembic_version SET version_num = {expression}")
+    await connection.close()
+
+
+@contextmanager
+def run_workflow(release: Release, terminal: Terminal, source: str) -> Iterator[None]:
+    """Run the workflow and check its result. The job in the Pod keeps running until the context exits."""
+    (project := terminal.directory / "project").mkdir()
+    (project / "chart.yaml").write_text(_WORKFLOW.replace("SOURCE", source))
+    with socket.create_server((HOST, 0)) as server:
+        path = release.forward_url(f"tcp://{HOST}:{server.getsockname()[1]}").replace("://", "/").replace(":", "/")
+        (project / "receive.sh").write_text(f"cat < /dev/{path}")
+        run = terminal.submit("project/chart.yaml", "--dir=project").split()[0]
+        assert select.select([server], [], [], 180)[0], terminal.run("status", run).stdout
+        with server.accept()[0] as connection:
+            yield
+            connection.sendall(b"done")
+    terminal.check_output("status", run, "--watch")
+    assert "hello 12 done" in terminal.check_output("logs", f"{run}/show")
+
+
+async def test_install_run_upgrade_and_uninstall(release: Release, postgresql_url: str, tmp_path: Path) -> None:
+    authority = CertificateAuthority(tmp_path)
+    async with run_mail_server(tls=authority.make_server_context(NODE_ADDRESS), auth=True) as mail:
+        release.values["mail"] = release.create_secret("mail", {"password": PASSWORD, "ca": authority.file.read_text()})
+        server = release.forward_url(f"smtp://{USER}@{HOST}:{mail.port}")
+        release.values["gossip"] = {
+            "settings": {"mail_servers": [server], "mail_to": "admin@example.org", "mail_ca": "/etc/mail/ca"},
+            "volumes": [{"name": "mail", "secret": {"secretName": "mail"}}],
+            "volumeMounts": [{"name": "mail", "mountPath": "/etc/mail"}],
+        }
+        await asyncio.to_thread(check_lifecycle, release, postgresql_url, mail, tmp_path)
+
+
+def check_lifecycle(release: Release, database_url: str, mail: MailServer, directory: Path) -> None:
+    namespace = release.namespace
+    release.deploy()
+    terminal, keys = release.connect(directory), release.get_object("secret/warrener-keys")["data"]
+    (directory / "data/chart").mkdir()
+    (directory / "data/chart/input.txt").write_text("hello")
+
+    pods = release.list_pods()
+    assert [pod["status"]["containerStatuses"][0]["restartCount"] for pod in pods] == [0] * 7
+    [metrics] = namespace.list_objects("endpointslices", "--selector=kubernetes.io/service-name=warrener-metrics")
+    assert len(metrics["endpoints"]) == len(pods)
+    for endpoint in metrics["endpoints"]:
+        with namespace.cluster.forward_to_cluster(endpoint["addresses"][0], metrics["ports"][0]["port"]) as address:
+            assert "warrener_" in httpx.get(f"http://{address}/metrics", trust_env=False, timeout=60).text
+
+    # An upgrade stops before it replaces any Pod if the new version cannot use the database.
+    old_pods = {pod["metadata"]["uid"] for pod in pods}
+    release.values["common"]["podAnnotations"] = {"revision": "2"}
+    asyncio.run(set_schema_revision(database_url, "'x' || version_num"))
+    with pytest.raises(ServerError, match="which this version of Warrener does not know"):
+        release.deploy()
+    asyncio.run(set_schema_revision(database_url, "substr(version_num, 2)"))
+    assert {pod["metadata"]["uid"] for pod in release.list_pods()} == old_pods
+
+    with run_workflow(release, terminal, "/data/chart/input.txt"):
+        release.deploy()
+        assert old_pods.isdisjoint(pod["metadata"]["uid"] for pod in release.list_pods())
+
+    # Serf notices a frozen worker, and the gossip service sends an email.
+    def list_members() -> list[str]:
+        workers = json.loads(terminal.check_output("workers", "--json"))
+        return [item["member"] for item in workers if item["kind"] == "stage" and item.get("gossip") == "alive"]
+
+    [member] = wait_until_sync(list_members, timeout_s=120)
+    [status] = release.get_object("pod/warrener-worker-default-0")["status"]["containerStatuses"]
+    container = status["containerID"].removeprefix("containerd://")
+    namespace.cluster.ctr("tasks", "pause", container)
+    try:
+        wait_until_sync(
+            lambda: any(member in item.get_body(("plain",)).get_content() for item in mail.mails), timeout_s=120
+        )
+    finally:
+        namespace.cluster.ctr("tasks", "resume", container)
+
+    release.helm("uninstall", "warrener", "--wait", "--cascade=foreground")
+    assert namespace.list_objects("all,poddisruptionbudgets") == []
+    assert release.get_object("secret/warrener-keys")["data"] == keys
+
+
+def test_bucket_replaces_the_shared_volume(bucket: Bucket, release: Release, tmp_path: Path) -> None:
+    credentials = bucket.server.env | {"AWS_ENDPOINT_URL": release.forward_url(bucket.server.url)}
+    release.values["storage"] = {"url": f"{bucket.url}/warrener", **release.create_secret("s3", credentials)}
+    release.values["common"]["settings"]["stage_roots"] = [f"{bucket.url}/inputs"]
+    bucket.write("inputs/input.txt", b"hello")
+    with release.namespace.cluster.create_namespace() as jobs:
+        jobs.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s3"}, "stringData": credentials})
+        release.deploy(f"--set=scheduler.replicas=1,gateway.replicas=1,kubernetes.namespace={jobs.name}")
+        terminal = release.connect(tmp_path)
+        with run_workflow(release, terminal, f"{bucket.url}/inputs/input.txt"):
+            assert jobs.list_objects("jobs")
+    assert bucket.list_keys("warrener/")
