@@ -83,7 +83,7 @@ def _cache_layer(cluster: KubernetesCluster, key: object, build: Callable[[], by
 
 
 def _list_files(source: Path | str, destination: str) -> dict[str, Path]:
-    files = {}
+    files: dict[str, Path] = {}
     for directory, children, names in os.walk(source):
         children[:] = {*children} - _UNUSED_DIRS - {"__pycache__"}
         files |= {f"{destination}/{Path(directory, n).relative_to(source)}": Path(directory, n) for n in names}
