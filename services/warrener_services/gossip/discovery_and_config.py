@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from urllib.parse import unquote
 
 import structlog
 
@@ -15,7 +16,7 @@ from warrener.core.errors import (
     MembershipUnavailableError,
     StoreUnavailableError,
 )
-from warrener.core.redaction import strip_credentials
+from warrener.core.redaction import split_host_list, strip_credentials
 from warrener.db.base import InstallationInfo, Store
 from warrener.db.rows.configuration import get_setting_values
 from warrener.db.store import open_store
@@ -32,6 +33,8 @@ log = structlog.get_logger(__name__)
 MAX_REPLY_BYTES = 900
 """The maximum size of a reply. Serf's limit of 1024 bytes includes its own envelope."""
 
+_SHARED_URL_PARAMETERS = frozenset({"queues", "cafile", "sslmode", "sslrootcert", "sslcrl"})
+"""All services must declare the same queue type, and verify a server as strictly. Client certificates are their own."""
 _MAX_SEEDS = 5
 _REPUBLISH_EVERY_ROUNDS = 12
 _VERSIONS_PER_RESTORE = 10**9
@@ -78,7 +81,7 @@ def get_installation_addresses(settings: Settings, members: Sequence[str] = ()) 
     """
     return InstallationAddresses(
         broker=_get_public_url(settings.broker, "amqp"),
-        store=_get_public_url(settings.store, "postgresql"),
+        store=_get_public_url(settings.store, "postgres"),
         gateway=_get_public_url(settings.gateway, "http"),
         seeds=list(settings.seeds or members)[:_MAX_SEEDS],
     )
@@ -116,8 +119,9 @@ def _get_public_url(url: str, scheme: str) -> str:
     address = strip_credentials(url)
     if not address.startswith(scheme):
         return ""
-    # All services must declare the same queue type. Other parameters, such as certificate paths, belong to this host.
-    return f"{address}?queues=quorum" if "queues=quorum" in url.partition("?")[2].split("&") else address
+    query = split_host_list(url)[2].partition("?")[2]  # A database password may contain a question mark.
+    shared = [pair for pair in query.split("&") if unquote(pair.partition("=")[0]) in _SHARED_URL_PARAMETERS]
+    return f"{address}?{'&'.join(shared)}" if shared else address
 
 
 async def broadcast_config(

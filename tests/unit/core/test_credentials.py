@@ -70,6 +70,16 @@ def test_host_lists_are_parsed_and_survive_discovery(hosts, password):
     assert (joined.store, joined.broker) == (f"postgresql://a:b@{listed}/runs", f"amqp://c:d@{listed}/v?queues=quorum")
 
 
+@pytest.mark.parametrize("scheme", ["postgres", "postgresql"])
+@pytest.mark.parametrize("password", [*ACCEPTED, "a?sslmode=sesame&b"])
+def test_discovery_keeps_server_verification_but_no_credentials(scheme, password):
+    verification = "sslmode=verify-full&sslrootcert=/our%20ca&sslcrl=/crl"
+    store = f"{scheme}://doe:{password}@a,b/runs?sslkey=/mine&{verification}&password=sesame"
+    broker = "amqps://doe:sesame@a/v?cafile=/ca&keyfile=/mine"
+    addresses = get_installation_addresses(Settings.model_construct(store=store, broker=broker))
+    assert (addresses.store, addresses.broker) == (f"{scheme}://a,b/runs?{verification}", "amqps://a/v?cafile=/ca")
+
+
 def test_database_name_may_contain_at_sign():
     url = "postgresql://doe:sesame@db/runs@lab"
     assert parse_database_url(url)[0].database == "runs@lab"
