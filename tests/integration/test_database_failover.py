@@ -10,11 +10,13 @@ from pathlib import Path
 import pytest
 
 from tests.support.servers.postgresql import PostgreSQLPair, PostgreSQLServer
+from tests.support.servers.proxy import FaultyProxy
 from tests.support.waiting import retry_until_success, wait_until
 from warrener.core.errors import StoreUnavailableError
 from warrener.db.backup import back_up_store
 from warrener.db.changes import BrokerMessageChanges, ChangeSet
-from warrener.db.store import SqlStore, open_store
+from warrener.db.failover import PrimaryConnector
+from warrener.db.store import SqlStore, open_store, parse_database_url
 
 pytestmark = [pytest.mark.postgresql, pytest.mark.slow]
 
@@ -106,3 +108,23 @@ async def test_no_write_is_acknowledged_without_the_standby(pair: PostgreSQLPair
         await store.read(lambda tx: tx.shards.list_all())
         pair.standby.unpause()
         await store.apply(lambda _: (None, ChangeSet()))
+
+
+async def test_store_takes_another_route_to_the_same_primary(servers: PostgreSQLPair) -> None:
+    port = servers.primary.port
+    first, second = FaultyProxy(port), FaultyProxy(port)
+    url = servers.primary.url.replace(f":{port}/", f":{first.port},malformed..name,127.0.0.1:{second.port}/")
+    async with open_store(url) as store:
+        async with first:
+            await store.now()
+        async with second:
+            assert await retry_until_success(lambda: get_port(store), StoreUnavailableError) == port
+
+
+@pytest.mark.parametrize(
+    ("suffix", "message"), [("_absent", "does not exist"), ("?sslmode=verify-ca&sslrootcert=/absent", "file /absent")]
+)
+async def test_connector_translates_its_own_errors(servers: PostgreSQLPair, suffix: str, message: str) -> None:
+    """SQLAlchemy 2.0, which Snakemake needs, would let asyncpg's errors crash a service."""
+    with pytest.raises(ConnectionError, match=message):
+        await PrimaryConnector(parse_database_url(servers.primary.url + suffix)).connect()

@@ -4,13 +4,17 @@ The drivers' own support for several hosts is not enough. asyncpg spends its who
 Like libpq, it also takes the first server that claims to be a primary, and keeps waiting on the connections to a server
 that has been replaced. `PrimaryConnector` therefore polls the other servers. Each promotion starts a new timeline, so
 when it finds a primary on a later timeline, it aborts all connections to the old one and never returns to it.
+
+Several hosts may lead to the same server, as redundant proxies do. Another one takes over when a connection fails.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Sequence
 from contextlib import suppress
+from datetime import datetime
 from typing import Any
 from weakref import WeakSet
 
@@ -25,8 +29,12 @@ _CONNECT_TIMEOUT_S = 5.0
 _POLL_INTERVAL_S = 2.0
 _OTHER_SERVERS_TIMEOUT_S = 1.0
 """How long a search waits for the other servers after it has found a primary. One of them may be a newer primary."""
-_TIMELINE_QUERY = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8) WHERE NOT pg_is_in_recovery()"
-_SERVER_ERRORS = (OSError, asyncpg.PostgresError, asyncpg.InterfaceError)
+_PRIMARY_QUERY = (
+    "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8), pg_postmaster_start_time() WHERE NOT pg_is_in_recovery()"
+)
+_SERVER_ERRORS = (OSError, UnicodeError, asyncpg.PostgresError, asyncpg.InterfaceError)
+"""The errors of a server that cannot be used. A malformed host name causes a `UnicodeError`."""
+_FILE_PARAMETERS = ("sslrootcert", "sslcrl", "sslcert", "sslkey")
 
 log = structlog.get_logger(__name__)
 
@@ -55,6 +63,8 @@ class PrimaryConnector:
         self._servers = servers
         self._primary = servers[0] if len(servers) == 1 else None
         self._timeline = 0
+        self._primary_started_at: datetime | None = None  # Identifies the server, whichever host leads to it.
+        self._is_primary_reachable = True
         self._connections: WeakSet[PrimaryConnection] = WeakSet()
         self._polling: asyncio.Task[None] | None = None
 
@@ -67,10 +77,18 @@ class PrimaryConnector:
         return self._primary
 
     async def connect(self, **options: Any) -> PrimaryConnection:
-        """Connect to the primary with the options of `asyncpg.connect`, and raise its errors."""
+        """Connect to the primary with the options of `asyncpg.connect`, or raise `ConnectionError`."""
         server = await self.find_primary()
         if len(self._servers) > 1 and self._polling is None:
             self._polling = asyncio.create_task(self._poll(), name="search for a new primary database")
+        try:
+            return await self._connect_to_primary(server, options)
+        except _SERVER_ERRORS as error:  # SQLAlchemy 2.0 does not translate the errors of a new connection.
+            if server == self._primary:
+                self._is_primary_reachable = False
+            raise ConnectionError(str(error) or "no response") from error
+
+    async def _connect_to_primary(self, server: URL, options: dict[str, Any]) -> PrimaryConnection:
         connection = await _connect(server, **options)
         try:
             if len(self._servers) > 1:
@@ -129,11 +147,12 @@ class PrimaryConnector:
 
     async def _check_server(self, server: URL, connection: PrimaryConnection) -> None:
         """Switch to the server if it is the newest primary so far. Raise `ConnectionError` if it is not the primary."""
-        digits = await connection.fetchval(_TIMELINE_QUERY, timeout=_CONNECT_TIMEOUT_S)
-        if digits is None:
+        row = await connection.fetchrow(_PRIMARY_QUERY, timeout=_CONNECT_TIMEOUT_S)
+        if row is None:
             raise ConnectionError("the server is a standby that has not been promoted")
-        timeline = int(digits, 16)
-        if timeline > self._timeline:
+        timeline, started_at = int(row[0], 16), row[1]
+        is_other_route = server != self._primary and started_at == self._primary_started_at
+        if timeline > self._timeline or (is_other_route and not self._is_primary_reachable):
             if self._polling is not None:
                 log.warning("switching to a new primary database", server=format_address(server), timeline=timeline)
             self._primary, self._timeline = server, timeline
@@ -144,6 +163,7 @@ class PrimaryConnector:
                 f"the server is a former primary (on timeline {timeline}; the latest is {self._timeline}); "
                 "if you have recreated or upgraded the database cluster, restart this service"
             )
+        self._primary_started_at, self._is_primary_reachable = started_at, True
 
 
 def format_address(server: URL) -> str:
@@ -152,6 +172,9 @@ def format_address(server: URL) -> str:
 
 
 async def _connect(server: URL, **options: Any) -> PrimaryConnection:
+    for name in _FILE_PARAMETERS:  # The error of `ssl` would not name the file.
+        if name in server.query and not os.access(str(server.query[name]), os.R_OK):
+            raise ConnectionError(f"cannot read the file {server.query[name]}, which the URL gives as {name}")
     connection: PrimaryConnection = await asyncpg.connect(
         URL.create("postgresql", query=server.query).render_as_string(),  # Passes the TLS options.
         **server.translate_connect_args(username="user"),
