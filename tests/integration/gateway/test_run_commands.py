@@ -233,3 +233,12 @@ async def test_rejected_approval_cannot_have_answer(client: AsyncClient, store: 
     run = (await client.submit(WORKFLOW)).id
     with pytest.raises(ConflictError, match="not allowed when rejecting a task"):
         await client.approve(run, "plot", {"limit": 3}, rejected=True)
+
+
+async def test_revision_is_checked_against_the_target_of_its_run(client: AsyncClient, store: Store) -> None:
+    await client.apply_targets({"targets": {"local": {"max": {"cpus": 2}}, "big": {"max": {"cpus": 8}}}}, after=0)
+    run = (await client.submit({"workflow": "w", "tasks": {"a": {"shell": "true"}}}, target="big")).id
+    await set_run_state(store, run, "running")
+    await client.add(run, {"tasks": {"b": {"shell": "true", "resources": {"cpus": 8}}}})
+    with pytest.raises(InvalidWorkflowError, match="big"):
+        await client.add(run, {"tasks": {"c": {"shell": "true", "resources": {"cpus": 9}}}})

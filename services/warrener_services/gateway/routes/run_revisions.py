@@ -92,7 +92,6 @@ async def drive(run: RunIdParam, request: DriveRunRequest, gateway: GatewayDep) 
             {**json.loads(text), "tasks": request.tasks},
             json.loads(found.params),
             priority=found.priority,
-            target=found.target or LOCAL_TARGET,
         )
         detail["definition"] = batch.definition.definition
     return await submit_run_command(gateway, "drive", request, detail, lambda tx: find_run(tx, found.id))
@@ -185,18 +184,25 @@ async def _revise_run(
 
 
 async def _validate_for_run(
-    gateway: GatewayContext, run: RunRow, definition: Mapping[str, Json], params: Mapping[str, Json], **fields: Json
+    gateway: GatewayContext,
+    run: RunRow,
+    definition: Mapping[str, Json],
+    params: Mapping[str, Json],
+    *,
+    priority: int | None,
 ) -> ValidatedSubmission:
-    """Check a definition as if the run's owner had submitted it with these further fields of a submission."""
+    """Check a definition as if the run's owner had submitted it for the run's target."""
     submission = {
         "workflow": definition,
         "params": params,
+        "priority": priority,
         "key": "revision",
         "owner": run.owner,
+        "target": run.target or LOCAL_TARGET,
         "task_class": None if run.parent else run.task_class,
         "logical_time": None if run.logical_time is None else run.logical_time.isoformat(),
     }
-    validated = await validate_submission(gateway, run.project, dump_json(submission | fields).encode())
+    validated = await validate_submission(gateway, run.project, dump_json(submission).encode())
     await enforce_policies(gateway, validated)
     return validated
 
