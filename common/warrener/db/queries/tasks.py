@@ -211,6 +211,10 @@ class TaskQueries(BaseQueries):
         query, bound = _build_select_by_refs(self._dialect, _COLUMN_NAMES)
         return {row.ref: row for row in self._select(query, bound.bind(refs))}
 
+    def find_driver(self, run: RunId) -> TaskRow | None:
+        """Return a run's driver task, or None if it has none or is not expanded yet."""
+        return next((row for row in self.load([TaskRef(run, 0)]).values() if row.kind == TaskKind.DRIVER), None)
+
     def list_by_run(self, run: RunId, *, collapse_maps: bool = False) -> Sequence[TaskRow]:
         """Return a run's tasks, sorted by number. With `collapse_maps`, map items are included only if they failed."""
         return self._select(_SELECT_COLLAPSED if collapse_maps else _SELECT_BY_RUN, {"run": run})

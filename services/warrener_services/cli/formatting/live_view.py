@@ -278,8 +278,14 @@ def print_summary(
     if summary.has_succeeded:
         return 0
     print_line(f"To see all tasks: warrener status {run.id}")
-    print_line(retry_hint or f"To retry: warrener rerun {run.id} (add --with FILE if you have edited the workflow)")
+    print_line(retry_hint or _format_retry_hint(run))
     return EXIT_RUN_FAILED
+
+
+def _format_retry_hint(run: RunDetailView) -> str:
+    if run.tasks and run.tasks[0].kind == TaskKind.DRIVER:
+        return f"To retry, start {run.tasks[0].name} again."
+    return f"To retry: warrener rerun {run.id} (add --with FILE if you have edited the workflow)"
 
 
 def _print_remote_files(run: RunDetailView, directory: Path) -> None:

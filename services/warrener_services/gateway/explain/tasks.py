@@ -212,7 +212,8 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
         case TaskState.CANCELLING:
             return Explanation("Being cancelled", _explain_cancelling(task, now))
         case _:
-            return Explanation("Finished", _explain_finished(task, now) + context.describe_past_waits(task))
+            driver = explainer.tx.tasks.find_driver(run.id) if explainer and not is_brief else None
+            return Explanation("Finished", _explain_finished(task, now, driver) + context.describe_past_waits(task))
 
 
 def explain_run_state(
@@ -672,22 +673,23 @@ def _explain_cancelling(task: TaskRow, now: datetime) -> str:
 # Finished tasks
 
 
-def _explain_finished(task: TaskRow, now: datetime) -> str:
+def _explain_finished(task: TaskRow, now: datetime, driver: TaskRow | None) -> str:
+    how = f"by starting {driver.name} again" if driver else f"with `warrener rerun {task.run}`"
     at = f" at {format_time(task.finished_at, now)}" if task.finished_at else ""
     match task.state:
         case TaskState.SUCCEEDED:
             parts = f" ({format_one_line(task.message)})" if task.message else ""
             return f"It succeeded{at}{parts}; it is not waiting for anything."
         case TaskState.FAILED:
-            return f"It failed{at}{_format_reason(task)}; retry it with `warrener rerun {task.run}`."
+            return f"It failed{at}{_format_reason(task)}; retry it {how}."
         case TaskState.UPSTREAM_FAILED:
             cause = f", because {task.message}" if task.message else ""
-            return f"It was never started{cause}; retry the run with `warrener rerun {task.run}`."
+            return f"It was never started{cause}; retry the run {how}."
         case TaskState.EXPIRED:
             reason = task.message or "no worker could start it within its start timeout"
-            return f"It expired{at}, because {reason}; retry it with `warrener rerun {task.run}`."
+            return f"It expired{at}, because {reason}; retry it {how}."
         case TaskState.CANCELLED:
-            return f"It was cancelled{at}; retry it with `warrener rerun {task.run}`."
+            return f"It was cancelled{at}; retry it {how}."
         case _:
             return f"It was skipped{at}{_format_reason(task)}; it is not waiting for anything."
 

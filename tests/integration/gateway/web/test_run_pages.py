@@ -483,3 +483,15 @@ async def test_page_of_a_large_run_does_not_wait_for_its_first_timeline(
         assert "Critical path" in update["regions"]["run-view"]
         assert "Critical path" in get_text(await ui_server.fetch(path), "#run-view")
         assert read.call_count == 1
+
+
+async def test_task_of_a_driver_offers_neither_rerun_nor_skip(ui_server: UiServer):
+    client = ui_server.client
+    run = (await client.submit({"workflow": "w", "tasks": {"program": {"driver": {}, "lease": "10m"}}})).id
+    await wait_for_run(client, run, "running")
+    await client.drive(run, {"a": {"shell": "false"}})
+    await client.drive(run, result="failed")
+    await wait_for_run(client, run, "failed")
+    for name in ("program", "a"):
+        assert list_texts(await ui_server.fetch(build_task_path(run, name)), ".page-header .actions button") == []
+        assert "by starting program again" in (await client.explain_task(run, name)).explanation

@@ -13,6 +13,7 @@ from warrener.api.links import build_task_path
 from warrener.api.tasks import TaskDetailView
 from warrener.client.job_locations import format_job
 from warrener.core.errors import NotFoundError
+from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import STRICT_BASH
 from warrener.core.task_kinds import WORKERLESS_KINDS
@@ -89,6 +90,7 @@ async def show_task(
         run=detail,
         task=task,
         is_finished=task.state in FINAL_TASK_STATES,
+        has_driver=await gateway.read(lambda tx: tx.tasks.find_driver(RunId(run))) is not None,
         attempts=attempts,
         selected_attempt=selected_attempt,
         requested_attempt=attempt,
