@@ -16,10 +16,9 @@ from datetime import timedelta
 
 from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.field_types import sanitize_for_storage
-from warrener.core.ids import TaskRef
 from warrener.core.json_utils import dump_json, parse_json_object
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
+from warrener.core.task_kinds import WORKERLESS_KINDS
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
@@ -37,12 +36,14 @@ from warrener_services.scheduler.tick.tick import Tick
 
 _MAX_TIMER_DELAY = timedelta(seconds=10)
 """If a lease has been over for longer than this when its timer fires, the scheduler itself was down or suspended."""
+_GRACE_PERIOD = timedelta(seconds=10)
+"""The time for a late renewal. The scheduler may have come back from an outage just as the lease ended."""
 
 
 def find_driver(tick: Tick, run: RunRow) -> TaskRow | None:
     """Return a run's driver task, or None if it has none or is not expanded yet."""
-    rows = tick.tx.tasks.load([TaskRef(run.id, 0)]).values()
-    return next((tick.tasks.get_current(row) for row in rows if row.kind == TaskKind.DRIVER), None)
+    row = tick.tx.tasks.find_driver(run.id)
+    return None if row is None else tick.tasks.get_current(row)
 
 
 def handle_drive(tick: Tick, run: RunRow, command: RunCommand) -> bool:
@@ -67,6 +68,11 @@ def expire_driver(tick: Tick, driver: TaskRow) -> None:
     if tick.now - driver.due_at > _MAX_TIMER_DELAY:
         _renew_lease(tick, driver)  # The program had no chance to renew it.
         return
+    if driver.run not in (overdue := tick.state.runs.overdue_drivers):
+        overdue.add(driver.run)
+        tick.tasks.mark_dirty(driver)
+        driver.due_at = tick.now + _GRACE_PERIOD
+        return
     message = f"its program has not been heard from for {tick.config.get_lease(driver).total_seconds():g} s"
     tick.transition(driver, TaskTransition.FAIL, cause=FailureCause.LOST, message=message)
     _halt_other_tasks(tick, driver, f"{driver.name} stopped responding", include_running=False)
@@ -83,6 +89,7 @@ def _get_active_driver(tick: Tick, run: RunRow) -> TaskRow:
 
 
 def _renew_lease(tick: Tick, driver: TaskRow) -> None:
+    tick.state.runs.overdue_drivers.discard(driver.run)
     tick.tasks.mark_dirty(driver)
     driver.due_at = tick.now + tick.config.get_lease(driver)
 

@@ -156,6 +156,8 @@ class UnfinishedRuns:
     has_jobs_in_run_dir: dict[str, bool] = field(default_factory=dict)
     """The recent results of `may_work_in_run_dir`, by the digest of the definition."""
     temporary_graphs: dict[RunId, TemporaryFileGraph] = field(default_factory=dict)
+    overdue_drivers: set[RunId] = field(default_factory=set)
+    """The runs whose driver is in the grace period after its lease."""
     _stored_digests: set[str] = field(default_factory=set)
     _digests_cached_at: datetime | None = None
     _recheck_after: str | None = ""
@@ -182,6 +184,7 @@ class UnfinishedRuns:
         self.throttles.pop(run, None)
         self.affinity_anchors.pop(run, None)
         self.temporary_graphs.pop(run, None)
+        self.overdue_drivers.discard(run)
         self.cursors.clear(run)
 
     def mark_stored(self, digest: str, now: datetime) -> bool:

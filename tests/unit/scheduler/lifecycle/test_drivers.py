@@ -68,18 +68,23 @@ def test_expired_lease_lets_only_started_tasks_finish() -> None:
         run.settle(15)
         run.command("drive")
     run.command("drive", definition=batch("a", "b"))
-    for _ in range(5):
+    for _ in range(7):
         run.settle(5)
     assert run.finish() == ["a"]
     assert run.harness.get_states(run.run) == {"program": "failed", "a": "succeeded", "b": "cancelled"}
     assert run.state == "failed"
 
 
-def test_lease_starts_again_after_the_scheduler_was_suspended() -> None:
+@pytest.mark.parametrize("outage_s", [17, 21, 28, 35, 3_600])
+def test_program_can_renew_its_lease_after_an_outage_of_any_length(outage_s: int) -> None:
     run = RunDriver(DRIVER)
-    run.settle(3_600)
-    assert run.state == "running"
+    for _ in range(2):
+        run.settle(outage_s)
+        run.settle(5)
+        run.command("drive")
+        assert run.state == "running"
     run.settle(21)
+    run.settle(11)
     assert run.state == "failed"
 
 
