@@ -6,7 +6,7 @@ import re
 import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from textwrap import dedent
@@ -206,12 +206,36 @@ def test_restart_on_the_embedded_server_first_stops_the_old_job(tmp_path) -> Non
     with project.start() as snakemake:
         job = project.wait_for_job(snakemake)
     old_run = project.run_id
+    assert "Another command" not in project.output
     project.run("--unlock")
     assert job.is_running()
     project.run("--rerun-incomplete")
     assert f"Stopping run {old_run}" in project.output
+    assert "Another command started this Warrener server" in project.output
     assert not (tmp_path / "overlap").exists()
     assert (tmp_path / "out").read_text() == "complete\n"
+
+
+def test_ctrl_c_during_an_outage_cancels_once_the_server_is_back(tmp_path) -> None:
+    terminal = Terminal.create(tmp_path)
+    with ExitStack() as stack:
+        up = stack.enter_context(terminal.start("up"))
+        stack.callback(up.kill)
+        terminal_module.wait_until_ready(up)
+        gateway = f"unix:{(tmp_path / 'state/gateway.sock').resolve()}"
+        project = Project(tmp_path / "project", BLOCKING, WARRENER_GATEWAY=gateway, TOKEN="correct-horse")
+        snakemake = stack.enter_context(project.start("--envvars", "TOKEN"))
+        job = project.wait_for_job(snakemake)
+        (script,) = project.directory.glob(".snakemake/warrener/*/*.sh")
+        assert script.parent.stat().st_mode & 0o077 == 0
+        up.kill()
+        up.wait()
+        snakemake.send_signal(signal.SIGINT)
+        wait_until_sync(lambda: "server to end run" in project.output, timeout_s=TIMEOUT_S)
+        with terminal.run_up():
+            assert snakemake.wait(TIMEOUT_S) == 1
+            assert f"{project.run_id}: cancelled" in project.output
+            wait_until_sync(lambda: not job.is_running(), timeout_s=TIMEOUT_S)
 
 
 @pytest.mark.slurm

@@ -180,6 +180,11 @@ class LocalServerSession:
         return self.record is not None and self.record.mode != "up"
 
     @property
+    def has_started_server(self) -> bool:
+        """Whether this session started the server, which therefore has this process's environment."""
+        return self._process is not None
+
+    @property
     def live_gateway(self) -> str | None:
         """The address of the gateway if the server is ready and sufficient, and otherwise `None`. This never blocks."""
         connection, record = self._connection, self.record

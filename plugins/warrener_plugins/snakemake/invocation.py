@@ -41,6 +41,8 @@ _MAX_SLOTS = 10_000
 _MAX_RENEWAL_INTERVAL_S = 15.0
 _RETRY_DELAY_S = 3.0
 _LOG_TAIL_LINES = 30
+_CANNOT_START_EXIT_CODES = (126, 127)
+"""The job script or Python is inaccessible or missing. If a rule fails, its Snakemake process exits with 1."""
 
 
 class Invocation:
@@ -66,7 +68,8 @@ class Invocation:
         self._results: dict[str, str | None] = {}
         self._driver: TaskView | None = None
         self._cursor: str | None = None
-        self._retry_at_s, self._renewed_at_s = 0.0, time.monotonic()
+        self._retry_at_s = 0.0
+        self._renewed_at_s = time.time()  # The monotonic clock stops while a laptop sleeps, but the lease does not.
         self._warnings: set[str] = set()
 
     @cached_property
@@ -108,7 +111,8 @@ class Invocation:
         self._connection.keep_running(run.id)  # If Snakemake is killed, an embedded server must still end the run.
         with self._locks.exclusive():
             self._locks.hold(self._key)
-        (self._state_dir / self._key).mkdir()
+        # A job script lists the job's `params`, through which rules usually get the values of `envvars`.
+        (self._state_dir / self._key).mkdir(mode=0o700 if envvars else 0o777)
         if envvars:
             self.envvars_file = self._state_dir / self._key / "envvars.json"
             self.envvars_file.touch(mode=0o600, exist_ok=False)
@@ -116,6 +120,11 @@ class Invocation:
         self._logger.info(
             "\n".join([f"Started Warrener run {run.id}.", *describe_run_page(self._client, run.id, sys.stderr)])
         )
+        if self._connection.state_dir is not None and not self._connection.has_started_server:
+            self._logger.warning(
+                "Another command started this Warrener server, so jobs get that command's environment variables, "
+                "including PATH. To pass your own, name them with --envvars."
+            )
         self.run = run.id
 
     def get_script_path(self, task: str) -> Path:
@@ -151,12 +160,7 @@ class Invocation:
         if not run:
             return
         try:
-            with suppress(ConflictError):  # The run has already ended.
-                if result == "cancelled":
-                    self._client.cancel(run, reason="Snakemake was interrupted")
-                elif not self._report_result(run, result):
-                    self._client.cancel(run, reason="Snakemake has exited")
-            state = self._wait_for_end(run)
+            state = self._end_run(run, result)
         except WarrenerError as error:
             self._logger.warning(f"Cannot end Warrener run {run}, so its jobs may still be running: {error}")
             return
@@ -164,9 +168,27 @@ class Invocation:
         self._logger.info(f"Warrener run {run}: {state}. To see it in a browser: warrener ui {run}")
 
     def close(self) -> None:
-        """Release the lock file and the connection."""
+        """Delete the job scripts and secrets, and release the lock file and the connection."""
+        shutil.rmtree(self._state_dir / self._key, ignore_errors=True)
         self._locks.release()
         self._stack.close()
+
+    def _end_run(self, run: str, result: Literal["succeeded", "failed", "cancelled"]) -> str:
+        """End a run, and return its final state. An unavailable server is tried again for the length of the lease."""
+        deadline_s = time.monotonic() + self._lease_s
+        while True:
+            try:
+                with suppress(ConflictError):  # The run has already ended.
+                    if result == "cancelled":
+                        self._client.cancel(run, reason="Snakemake was interrupted")
+                    elif not self._report_result(run, result):
+                        self._client.cancel(run, reason="Snakemake has exited")
+                return self._wait_for_end(run)
+            except UnavailableError as error:
+                if time.monotonic() >= deadline_s:
+                    raise
+                self._warn_once(f"Waiting for the Warrener server to end run {run} (Ctrl-C gives up): {error}")
+                time.sleep(_RETRY_DELAY_S)
 
     def _report_result(self, run: str, result: Literal["succeeded", "failed"]) -> bool:
         """Report Snakemake's result, and return whether the driver task was there to take it."""
@@ -208,7 +230,7 @@ class Invocation:
         if driver is None and self._client.has_finished(self.run):
             raise WarrenerError(f"run {self.run} ended before it could start; see `warrener status {self.run}`")
         if driver is None or driver.state is TaskState.WAITING:
-            if time.monotonic() - self._renewed_at_s > _MAX_RENEWAL_INTERVAL_S:
+            if time.time() - self._renewed_at_s > _MAX_RENEWAL_INTERVAL_S:
                 self._warn_once(f"Run {self.run} has not started yet; see `warrener why {self.run}`.")
         elif driver.state in FINAL_TASK_STATES:
             for name in [*self._unsent]:
@@ -217,7 +239,7 @@ class Invocation:
         elif self._unsent:
             while self._unsent:
                 self._send([*self._unsent][:MAX_TASKS_PER_DRIVE])
-        elif time.monotonic() - self._renewed_at_s > min(self._lease_s / 4, _MAX_RENEWAL_INTERVAL_S):
+        elif abs(time.time() - self._renewed_at_s) > min(self._lease_s / 4, _MAX_RENEWAL_INTERVAL_S):
             self._send([])
             self._warn_of_stuck_tasks()
 
@@ -233,7 +255,7 @@ class Invocation:
                 for name in names:
                     self._end_task(name, f"Warrener rejected the job: {error}")
             return
-        self._renewed_at_s = time.monotonic()
+        self._renewed_at_s = time.time()
         if response.pending:  # The tasks may yet be rejected, so they are sent again unless they appear in the run.
             raise UnavailableError("its scheduler is busy or not running")
         for name in names:
@@ -251,8 +273,11 @@ class Invocation:
         if task.state is not TaskState.CANCELLED and task.attempt:
             log = self._client.get_logs(self.run, task.name, stream="stderr")
             lines += [f"        | {line[:500]}" for line in log.splitlines() if line][-_LOG_TAIL_LINES:]
-            if f"{self.get_script_path(task.name)}: No such file" in log:
-                lines.append(f"The target must see {self._directory} at the same path; use a shared file system.")
+            if task.exit_code in _CANNOT_START_EXIT_CODES:
+                lines.append(
+                    f"The target must see {self._directory} and {sys.prefix} at the same paths; "
+                    "use a shared file system."
+                )
             lines.append(f"Full log: warrener logs {self.run} {task.name}")
         return "\n".join(lines)
 
