@@ -23,6 +23,7 @@ _NOISY_LOGGERS = (
     "asyncssh",
     "sqlalchemy",
     "alembic",
+    "botocore",
 )
 
 

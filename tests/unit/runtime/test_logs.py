@@ -41,3 +41,12 @@ def test_traceback_has_no_local_variables_or_passwords(stream: type[io.StringIO]
     assert "is away" in written
     assert "sesamesesame" not in written
     assert "carrot" not in written
+
+
+@pytest.mark.usefixtures("_logging")
+def test_botocore_logs_only_warnings() -> None:
+    configure_logs(stream=(out := io.StringIO()))
+    logging.getLogger("botocore.credentials").info("Found credentials")
+    logging.getLogger("botocore.credentials").warning("Refreshing failed")
+    [line] = out.getvalue().splitlines()
+    assert "Refreshing failed" in line
