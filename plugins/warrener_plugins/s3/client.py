@@ -140,6 +140,7 @@ class _BucketConnection:
     """The clients for one bucket, with the AWS configuration at the time of creation. All methods block."""
 
     def __init__(self, bucket: str, access: S3Access | None, resume_delays_s: Sequence[float]) -> None:
+        from obstore.exceptions import GenericError
         from obstore.store import S3Store
 
         self._api: Any = None
@@ -157,10 +158,23 @@ class _BucketConnection:
         http: Any = {"allow_http": True, "connect_timeout": "10s", "timeout": "15m"}
         if access.ca_certificates:
             http["root_certificate"] = access.ca_certificates
+        try:
+            self.writer = S3Store(bucket, client_options=http, retry_config={"max_retries": 0}, **options)
+        except GenericError as error:  # No request has been sent, so a retry cannot help.
+            if access.ca_certificates or not find_spec("certifi"):
+                cause = "".join(line.strip(" ,}") for line in str(error).rpartition("source: ")[2].splitlines())
+                raise S3Error(
+                    f"cannot create an HTTP client for s3://{bucket}: {cause[:300]}; "
+                    "check AWS_CA_BUNDLE, SSL_CERT_FILE and the system's CA certificates"
+                ) from None
+            import certifi
+
+            # The system may have no certificate authorities, and obstore needs some even for plain HTTP.
+            http["root_certificate"] = certifi.contents()
+            self.writer = S3Store(bucket, client_options=http, retry_config={"max_retries": 0}, **options)
         self.reader = S3Store(
             bucket, client_options=http | {"read_timeout": "60s"}, retry_config={"max_retries": 0}, **options
         )
-        self.writer = S3Store(bucket, client_options=http, retry_config={"max_retries": 0}, **options)
         # Only obstore can repeat a single part of an upload.
         shortest, longest = (timedelta(seconds=choose(resume_delays_s)) for choose in (min, max))
         backoff = {"init_backoff": shortest, "max_backoff": longest, "base": 4}

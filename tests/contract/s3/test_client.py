@@ -67,6 +67,22 @@ async def test_resolved_access_replaces_the_aws_configuration(client, bucket, mo
         assert [found.size_bytes async for found in other.list_objects(bucket.url)] == [1]
 
 
+async def test_system_needs_no_ca_certificates(client, bucket, monkeypatch, tmp_path):
+    for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
+        monkeypatch.setenv(name, str(tmp_path / "missing"))
+    monkeypatch.delenv("AWS_CA_BUNDLE", raising=False)
+    await client.put(f"{bucket.url}/a", b"1")
+    assert (await client.get(f"{bucket.url}/a"))[0] == b"1"
+
+
+async def test_invalid_ca_certificate_is_a_permanent_error(client, bucket, monkeypatch, tmp_path):
+    (tmp_path / "ca.pem").write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
+    monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "ca.pem"))
+    with pytest.raises(S3Error, match=r"InvalidCertificate.*check AWS_CA_BUNDLE") as caught:
+        await client.stat(f"{bucket.url}/a")
+    assert not isinstance(caught.value, S3UnavailableError)
+
+
 async def test_conditional_put(client, bucket):
     url = f"{bucket.url}/a"
     first = await client.put(url, b"1", if_absent=True)

@@ -22,7 +22,6 @@ from importlib.metadata import Distribution, distribution
 from importlib.util import cache_from_source
 from pathlib import Path
 
-import certifi
 from packaging.requirements import Requirement
 
 from tests.support.servers.containers import build_layer
@@ -131,7 +130,6 @@ def _build_source_layer() -> bytes:
     files = _list_package_files(distribution("warrener"))
     for package in ("common/warrener", "services/warrener_services", "plugins/warrener_plugins"):
         files |= _list_files(_CHECKOUT / package, f"{_PACKAGES}/{Path(package).name}")
-    files["/etc/ssl/certs/ca-certificates.crt"] = Path(certifi.where())  # obstore needs them even for plain HTTP.
     return _pack({**files, "/opt/warrener/bin/warrener": _LAUNCHER})
 
 
