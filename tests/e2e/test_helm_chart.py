@@ -119,6 +119,7 @@ async def test_install_run_upgrade_and_uninstall(release: Release, postgresql_ur
 
 def check_lifecycle(release: Release, database_url: str, mail: MailServer, directory: Path) -> None:
     namespace = release.namespace
+    release.values["kubernetes"]["allowReleaseNamespace"] = True
     release.deploy()
     terminal, keys = release.connect(directory), release.get_object("secret/warrener-keys")["data"]
     (directory / "data/chart").mkdir()
@@ -177,4 +178,6 @@ def test_bucket_replaces_the_shared_volume(bucket: Bucket, release: Release, tmp
         terminal = release.connect(tmp_path)
         with run_workflow(release, terminal, f"{bucket.url}/inputs/input.txt"):
             assert jobs.list_objects("jobs")
+            # The next Pod must adopt the Job, because a second attempt would get no answer.
+            release.namespace.kubectl("delete", "pod/warrener-kubernetes-0")
     assert bucket.list_keys("warrener/")

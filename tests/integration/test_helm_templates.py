@@ -22,14 +22,17 @@ from warrener.messages.signing import read_gossip_key, read_keys, read_verifier
 
 pytestmark = pytest.mark.helm
 
-_REQUIRED = "image.repository=example.org/warrener,database.existingSecret=database,broker.existingSecret=broker"
+_REQUIRED = (
+    "image.repository=example.org/warrener,database.existingSecret=database,broker.existingSecret=broker,"
+    "keys.existingSecret=own-keys"
+)
 _OPTIONS = {
     "image": {"pullSecrets": ["registry"]},
     "storage": {"url": "s3://bucket/prefix", "existingSecret": "s3"},
     "mail": {"existingSecret": "mail"},
     "workflowSecrets": {"existingSecret": "workflows"},
     "common": {
-        "settings": {"backlog": 2_000_000, "labels": ["ssd", "rack=a"], "inherit_env": True},
+        "settings": {"backlog": 2_000_000, "labels": ["ssd", "rack=a"], "inherit_env": True, "site_root": "/scratch"},
         "env": [{"name": "TZ", "value": "UTC"}],
         "podLabels": {"team": "a"},
         "podAnnotations": {"note": "b"},
@@ -37,7 +40,7 @@ _OPTIONS = {
         "tolerations": [{"operator": "Exists"}],
     },
     "workers": {"longest-name-1": {"kinds": ["job:2-4"], "settings": {"inherit_env": False}}},
-    "kubernetes": {"enabled": True},
+    "kubernetes": {"enabled": True, "namespace": "jobs"},
     "ingress": {"enabled": True, "host": "example.org", "path": "/warrener/", "tlsSecret": "tls"},
 }
 
@@ -47,6 +50,10 @@ def render(values: dict[str, Any], *options: str, name: str = "warrener") -> dic
     command = [str(TOOLS / "helm"), "template", name, str(CHART), f"--set-json={json.dumps(values)}"]
     text = run_command([*command, f"--set={_REQUIRED}", *options], description="helm")
     return {f"{item['kind']}/{item['metadata']['name']}": item for item in yaml.safe_load_all(text) if item}
+
+
+def get_env(pod: dict[str, Any]) -> dict[str, str]:
+    return {item["name"]: item.get("value", "") for item in pod["containers"][0]["env"]}
 
 
 @pytest.fixture(scope="module")
@@ -65,18 +72,19 @@ def test_chart_has_warreners_version() -> None:
     assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version("warrener")
 
 
-def test_api_server_accepts_all_options_at_the_restricted_level(kubernetes_namespace: Namespace) -> None:
+@pytest.mark.parametrize("name", ["x" * 53, "1.x"])
+def test_api_server_accepts_all_options_at_the_restricted_level(kubernetes_namespace: Namespace, name: str) -> None:
     namespace = kubernetes_namespace
     namespace.kubectl("label", "namespace", namespace.name, "pod-security.kubernetes.io/warn=restricted")
-    rendered = render(_OPTIONS, f"--namespace={namespace.name}", name="x" * 53)
+    rendered = render(_OPTIONS, f"--namespace={namespace.name}", "--set=kubernetes.namespace=default", name=name)
     text = yaml.safe_dump_all(rendered.values())
-    namespace.kubectl("create", "--dry-run=server", "--warnings-as-errors", "-f-", stdin=text)
+    namespace.cluster.kubectl("create", "--dry-run=server", "--warnings-as-errors", "-f-", stdin=text)
     assert max(len(item["metadata"]["name"]) for item in rendered.values()) <= 52  # The limit for a StatefulSet.
 
 
 def test_every_pod_has_valid_settings(pods: dict[str, Any]) -> None:
     for component, pod in pods.items():
-        env = {item["name"]: item.get("value", "") for item in pod["containers"][0]["env"]}
+        env = get_env(pod)
         env = {name: re.sub(r"\$\(POD_\w+\)", "1", text) for name, text in env.items() if not name.endswith("_FILE")}
         with patch.dict(os.environ, env):
             settings = Settings.read()
@@ -92,6 +100,44 @@ def test_workers_get_neither_the_database_nor_signing_keys(pods: dict[str, Any])
     assert [name for name, pod in pods.items() if pod["automountServiceAccountToken"]] == ["kubernetes"]
 
 
+def test_worker_has_no_permissions_in_the_releases_namespace(objects: dict[str, Any]) -> None:
+    assert {item["metadata"]["namespace"] for item in objects.values() if "Role" in item["kind"]} == {"jobs"}
+
+
+@pytest.mark.parametrize(
+    ("values", "volume"),
+    [
+        ({"allowReleaseNamespace": True}, {"persistentVolumeClaim": {"claimName": "warrener-data"}}),
+        ({"namespace": "jobs", "config": {"volume": {"nfs": {"path": "/a"}}}}, {"nfs": {"path": "/a"}}),
+    ],
+)
+def test_jobs_get_one_volume_source(values: dict[str, Any], volume: dict[str, Any]) -> None:
+    worker = render({"kubernetes": {"enabled": True, **values}})["StatefulSet/warrener-kubernetes"]
+    config = json.loads(get_env(worker["spec"]["template"]["spec"])["WARRENER_TARGET_CONFIG"])
+    assert (config["volume"], config["volume_path"]) == (volume, "/data")
+
+
+def test_kubernetes_worker_keeps_its_name_and_site_directory_with_a_bucket(objects: dict[str, Any]) -> None:
+    pod = objects["StatefulSet/warrener-kubernetes"]["spec"]["template"]["spec"]
+    assert get_env(pod).items() >= {"WARRENER_WORKER": "$(POD_NAME)", "WARRENER_SITE_ROOT": "/data/site"}.items()
+    assert {"name": "data", "mountPath": "/data"} in pod["containers"][0]["volumeMounts"]
+    assert {"name": "data", "persistentVolumeClaim": {"claimName": "warrener-data"}} in pod["volumes"]
+    assert "PersistentVolumeClaim/warrener-data" in objects
+
+
+def test_scaling_restarts_no_pod(objects: dict[str, Any]) -> None:
+    components = ("scheduler", "gateway", "gossip", "workers.default")
+    for name, item in render(_OPTIONS, *(f"--set={component}.replicas=3" for component in components)).items():
+        if "template" in item.get("spec", ()):
+            assert item["spec"]["template"] == objects[name]["spec"]["template"]
+
+
+def test_similar_releases_share_no_object() -> None:
+    releases = ("a.b", "a-b", "1a-b", "x" * 52, "x" * 53)
+    names = [name for release in releases for name in render(_OPTIONS, name=release)]
+    assert len(names) == len(set(names))
+
+
 def test_role_is_the_one_with_which_the_target_is_tested(objects: dict[str, Any]) -> None:
     assert objects["Role/warrener-kubernetes"]["rules"] == list(WORKER_RULES)
 
@@ -103,8 +149,21 @@ def test_service_monitor_selects_the_metrics_service(objects: dict[str, Any]) ->
     assert monitor["metadata"]["labels"]["release"] == "prometheus"
 
 
-def test_generated_keys_are_valid(objects: dict[str, Any], tmp_path: Path) -> None:
-    entries = objects["Secret/warrener-keys"]["data"]
+def test_valid_keys_and_the_claim_survive_reinstalling(kubernetes_namespace: Namespace, tmp_path: Path) -> None:
+    namespace = kubernetes_namespace
+    namespace.kubectl("create", "secret", "generic", "database")
+
+    def install(*options: str) -> dict[str, str]:
+        """Install and uninstall a release without Pods, and return its keys."""
+        release = ("warrener", f"--namespace={namespace.name}", "--no-hooks")
+        values = "keys.existingSecret=,scheduler.replicas=0,gateway.replicas=0,gossip.replicas=0,workers.default=null"
+        namespace.cluster.helm("install", *release, CHART, f"--set={_REQUIRED},{values}", *options)
+        namespace.cluster.helm("uninstall", *release)
+        return dict(json.loads(namespace.kubectl("get", "secret/warrener-keys", "--output=json"))["data"])
+
+    entries = install()
+    worker = {"enabled": True, "allowReleaseNamespace": True, "nodeSelector": {"no": "node"}}
+    assert install("--set=storage.url=s3://bucket/prefix", f"--set-json=kubernetes={json.dumps(worker)}") == entries
     for name, value in entries.items():
         (tmp_path / name).touch(0o600)
         (tmp_path / name).write_bytes(base64.b64decode(value))
@@ -114,7 +173,7 @@ def test_generated_keys_are_valid(objects: dict[str, Any], tmp_path: Path) -> No
 
 
 def test_existing_keys_replace_the_generated_ones() -> None:
-    text = json.dumps(render({"keys": {"existingSecret": "own-keys"}}))
+    text = json.dumps(render({}))
     assert "own-keys" in text
     assert "warrener-keys" not in text
 
@@ -133,10 +192,13 @@ def test_documented_values_are_valid() -> None:
         ("image.repository=", "build services/Dockerfile"),
         ("database.existingSecret=", "Set database.existingSecret"),
         ("scheduler.replica=3", "'replica' not allowed"),
+        ("keys.existingSecret=", "set keys.existingSecret"),
+        ("kubernetes.enabled=true", "could read the signing keys"),
+        ("kubernetes.enabled=true,kubernetes.namespace=services", "could read the signing keys"),
         ("ingress.enabled=true", "Set ingress.host"),
         ("kubernetes.enabled=true,kubernetes.namespace=jobs", "Set storage.url"),
     ],
 )
 def test_invalid_values_are_explained(values: str, message: str) -> None:
     with pytest.raises(ServerError, match=message):
-        render({}, f"--set={values}")
+        render({}, "--namespace=services", f"--set={values}")

@@ -12,7 +12,7 @@ broker: {existingSecret: "", key: url}
 
 keys:
   # A Secret with the files of `warrener admin keys`, and the gateway's `token`. By default, the chart generates one and
-  # keeps it. Set this if you deploy with `helm template` or Argo CD, which would generate new keys each time.
+  # keeps it. This is required with `helm template` or Argo CD, which cannot look up the existing keys.
   existingSecret: ""
 
 workflowSecrets:
@@ -35,7 +35,7 @@ mail:
   key: password
 
 # Values for all Pods. `scheduler`, `gateway`, `gossip`, `migration`, `kubernetes` and each pool in `workers` accept the
-# same keys. Their maps are merged into these, and their lists replace these.
+# same keys. Their maps are merged into these, and their lists replace these. That includes their defaults below.
 common:
   settings: {} # Any of Warrener's settings, such as {log: debug}. They are not stored as secrets.
   env: []
@@ -92,7 +92,9 @@ workers:
 # A worker for `--target kubernetes`, which runs each job in a Pod of its own.
 kubernetes:
   enabled: false
-  namespace: "" # An existing namespace for the jobs. The default is the release's. Another one needs `storage.url`.
+  namespace: "" # Required: an existing namespace for the jobs alone. They need `storage.url` or `config.volume`.
+  # Run jobs in the release's namespace instead. The worker can then read the signing keys and the database's URL.
+  allowReleaseNamespace: false
   config: {} # The setting target_config. The chart provides runner_image, image_pull_secrets, and volume or storage_secret.
   settings: {slots: 100}
 

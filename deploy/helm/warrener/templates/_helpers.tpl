@@ -1,7 +1,11 @@
-{{/* The prefix of all names. It leaves room for a pool's name within the 52 characters of a StatefulSet's name. */}}
+{{/*
+The prefix of all names. It leaves room for a pool's name within the 52 characters of a StatefulSet's name. Unlike a
+release's name, a Service's name can neither contain a dot nor start with a digit.
+*/}}
 {{- define "warrener.name" -}}
 {{- $name := contains "warrener" .Release.Name | ternary .Release.Name (printf "%s-warrener" .Release.Name) -}}
-{{- gt (len $name) 30 | ternary (printf "%s-%s" (trunc 23 $name) (sha256sum $name | trunc 6)) $name -}}
+{{- $short := regexReplaceAll "^[^a-z]+" $name "" | replace "." "-" | trunc 23 -}}
+{{- regexMatch "^[a-z][a-z0-9-]{0,29}$" $name | ternary $name (printf "%s-%s" $short (sha256sum $name | trunc 6)) -}}
 {{- end }}
 
 {{- define "warrener.selector" -}}
@@ -80,13 +84,11 @@ spec:
 {{- define "warrener.worker" -}}
 {{- $all := .root.Values -}}
 {{- $name := include "warrener.name" .root -}}
-{{- $seeds := list -}}
-{{- range until (int $all.gossip.replicas) }}{{ $seeds = append $seeds (printf "%s-gossip-%d.%s-serf" $name . $name) }}{{ end -}}
 {{- /* A container sees the load of the whole node, which says nothing about the share that Kubernetes reserves for it. */ -}}
 {{- $settings := dict
   "worker" "$(POD_NAME)"
   "gateway" (printf "http://%s-gateway:%d" $name (int $all.service.port))
-  "seeds" $seeds
+  "seeds" (printf "%s-gossip" $name)
   "load_throttle" false
 -}}
 {{- $uses := concat .uses (list "broker" "serf" "storage" "workflowSecrets") -}}

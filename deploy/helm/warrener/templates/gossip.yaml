@@ -8,17 +8,23 @@
   "keys" (list "gossip.key" "dispatch.key" "dispatch.pub")
   "uses" (list "broker" "database" "mail" "serf" "workflowSecrets")
 ) }}
+{{- /* The workers' seed is a Service too. With a list of Pods, scaling this service would restart every worker. */}}
+{{- range $service := list "serf" "gossip" }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "warrener.metadata" (list . "serf") | nindent 2 }}
+  {{- include "warrener.metadata" (list $ $service) | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
-    {{- include "warrener.selector" . | nindent 4 }}
+    {{- include "warrener.selector" $ | nindent 4 }}
     warrener/serf: "true"
+    {{- if eq $service "gossip" }}
+    app.kubernetes.io/component: gossip
+    {{- end }}
   ports:
     - {name: serf-tcp, port: 7946, protocol: TCP}
     - {name: serf-udp, port: 7946, protocol: UDP}
+{{- end }}

@@ -13,6 +13,10 @@ data:
   {{- with lookup "v1" "Secret" .Release.Namespace (include "warrener.keysSecret" .) }}
   {{- toYaml .data | nindent 2 }}
   {{- else }}
+  {{- /* Without a cluster, `lookup` finds nothing, and each rendering would replace the keys. This Secret must exist. */}}
+  {{- if not (lookup "v1" "Secret" .Release.Namespace .Values.database.existingSecret) }}
+    {{- fail (printf "Cannot find the Secret %s in the namespace %s. Create it first. If you render the chart without a cluster, as `helm template` and Argo CD do, set keys.existingSecret, because each rendering would generate different keys (see docs/operating/helm.md)." .Values.database.existingSecret .Release.Namespace) }}
+  {{- end }}
   {{- range list "token" "submit.key" "claims.key" "gossip.key" }}
   {{ . }}: {{ randBytes 32 | b64dec | printf "%x" | b64enc | quote }}
   {{- end }}
