@@ -158,6 +158,7 @@ class BuilderTask:
     for_each: Mapping[str, Any] | Iterable[Any] | TemplateReference | str | None = None
     delay: timedelta | float | str | None = None
     approve: Mapping[str, Any] | bool | None = None
+    driver: Mapping[str, Any] | None = None
     generates_tasks: bool | None = None
     repeat: Mapping[str, Any] | None = None
     cleanup: Mapping[str, Any] | None = None
