@@ -66,3 +66,31 @@ async def test_collection_never_deletes_a_blob_that_a_writer_has_found(bucket: B
         found = await blobs.get_size(DIGEST)
         await collecting
         assert found == await blobs.get_size(DIGEST) == (4 if moment == "announcement" else None)
+
+
+async def test_other_files_in_the_bucket_are_ignored(bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("warrener_plugins.s3.blobs._SWEEP_EXPIRY_S", -1)
+    keys = ["blobs/cells.tif", f"blobs/old/{DIGEST}", "sweeps/model.pt"]
+    for key in keys:
+        bucket.write(key, b"\xff")
+    async with S3Client() as client:
+        assert await BlobStore(client, bucket.url).collect() == 0
+        assert bucket.list_keys() == keys
+        await BlobStore(client, bucket.url).add_references("run-1", [DIGEST])
+
+
+async def test_download_survives_another_upload_of_the_blob(bucket: Bucket, tmp_path: Path) -> None:
+    api, names = bucket.server.api, {"Bucket": bucket.name, "Key": f"blobs/{DIGEST}"}
+    names["UploadId"] = api.create_multipart_upload(**names)["UploadId"]  # This gives the same content another ETag.
+    part = {"PartNumber": 1, "ETag": api.upload_part(**names, PartNumber=1, Body=b"data")["ETag"]}
+    api.complete_multipart_upload(**names, MultipartUpload={"Parts": [part]})
+
+    class RacingClient(S3Client):
+        async def head(self, url: str) -> S3Object:
+            found = await super().head(url)
+            await self.put(url, b"data")
+            return found
+
+    async with RacingClient() as client:
+        await BlobStore(client, bucket.url).download(DIGEST, tmp_path / "out")
+    assert (tmp_path / "out").read_bytes() == b"data"

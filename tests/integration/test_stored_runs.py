@@ -14,11 +14,14 @@ from typing import Any
 import pytest
 
 from tests.support.job_executor_harness import JobExecutorHarness
-from tests.support.servers.s3 import Bucket
+from tests.support.servers.s3 import SECRET_KEY, Bucket
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, WorkerName
+from warrener.fs.cleanup_policy import SiteCleanupPolicy
+from warrener.maintenance.storage_cleanup import StorageCleaner
+from warrener.messages.control import RunCompletionStatus
 from warrener.storage.base import StorageUnavailableError
 from warrener.storage.run_log import RunLog
 from warrener.storage.run_state import LogRecord, StoredFile
@@ -229,3 +232,73 @@ async def test_concurrent_writers_lose_no_record(bucket: Bucket) -> None:
         for log in (*logs, RunLog(storage, RUN)):
             await log.refresh()
             assert len(log.state.select(["*"]).files) == 120
+
+
+async def test_rerun_repairs_damaged_content(create_worker: WorkerFactory, bucket: Bucket) -> None:
+    a, b = create_worker("a"), create_worker("b")
+    await a.run(1, "echo x > table", outputs=["table"])
+    bucket.write(bucket.list_keys("blobs/")[0], b"y\n")
+    with pytest.raises(TaskFailedError, match="cannot get the run's file table"):
+        await b.run(2, "true", inputs=["table"])
+    await a.run(1, "echo x > table", outputs=["table"], attempt=2)
+    assert await b.run(2, "cat table", inputs=["table"], attempt=2) == ["x"]
+
+
+async def test_only_a_job_that_has_run_waits_for_valid_credentials(
+    create_worker: WorkerFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    a = create_worker("a")
+    await a.start_and_abandon(f"until [ -e {a.directory}/go ]; do sleep 0.05; done; echo x > f", outputs=["f"])
+    (a.directory / "go").touch()
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "revoked")
+    with pytest.raises(TaskFailedError, match="refused access"):
+        await create_worker("b").run(2, "true")
+    executor = create_worker("a").executor
+    (recovered,) = await executor.recover()
+    running = asyncio.create_task(executor.execute(recovered))
+    await wait_until(lambda: running.done() or "refused access" in str(recovered.progress), timeout_s=60)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET_KEY)
+    await running
+    assert await create_worker("b").run(3, "cat f") == ["x"]
+
+
+async def test_no_log_starts_on_a_server_that_ignores_conditions(bucket: Bucket) -> None:
+    class UnconditionalStorage(S3Storage):
+        is_cut = True
+
+        async def create(self, run: RunId, key: str, content: bytes) -> bool:
+            bucket.write(f"runs/{run}/{key}", content)
+            if self.is_cut:
+                raise StorageUnavailableError("the connection was cut")
+            return True
+
+    async with UnconditionalStorage(bucket.url) as storage:
+        for message in ("was cut", "ignores conditional writes", "ignores conditional writes"):
+            with pytest.raises(TaskFailedError, match=message):
+                await RunLog(storage, RUN).refresh(create=True)
+            storage.is_cut = False
+
+
+@pytest.mark.parametrize(("known", "removable"), [("a", "ab"), ("c", "c")])
+def test_laptop_and_fleet_do_not_clean_up_each_others_runs(
+    bucket: Bucket, monkeypatch: pytest.MonkeyPatch, known: str, removable: str
+) -> None:
+    monkeypatch.setattr("warrener.maintenance.site_cleanup._UNKNOWN_RUN_RETENTION_S", 0)
+    # The fleet's database no longer has run b. Run c is on a laptop, and has the outputs of its Pods here.
+    for key in (f"runs/{'a' * 16}/generation", f"runs/{'b' * 16}/generation", f"refs/{'c' * 16}-1/{'0' * 64}"):
+        bucket.write(key, b"")
+    status = RunCompletionStatus(run=RunId(known * 16), finished_ago_s=1.0, retriable=False)
+    with asyncio.Runner() as runner:
+        storage = S3Storage(bucket.url)
+        found = StorageCleaner(storage, lambda _: {status.run: status}, runner.run).scan(SiteCleanupPolicy())
+        runner.run(storage.close())
+    assert {candidate.name[0] for candidate in found} == {*removable}
+
+
+async def test_new_worker_process_discards_the_copies_kept_for_reuse(create_worker: WorkerFactory) -> None:
+    old, new = create_worker("a"), create_worker("a")
+    await old.run(1, "echo x > f")
+    await new.executor.recover()
+    await new.run(2, "true", inputs=["f"])
+    assert not any(new.site.checkouts_dir.iterdir())
+    assert await old.run(3, "cat f") == ["x"]  # The owner of the copy may still be alive.

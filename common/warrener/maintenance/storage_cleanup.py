@@ -53,9 +53,13 @@ class StorageCleaner:
         runs = self._wait(self._storage.list_runs())
         statuses = fetch_run_statuses(self._get_statuses, runs)
         self._known_runs, self.has_only_unknown_runs = {*statuses}, bool(runs) and not statuses
+        # Laptops may use the same storage for their Pods. Neither side's database knows the other's runs.
+        keeps_runs_here = any(usage.has_objects for run, usage in runs.items() if run in statuses)
         candidates = []
-        for run, usage in runs.items() if statuses else ():
+        for run, usage in runs.items():
             if (status := statuses.get(run)) is None:
+                if not (keeps_runs_here and usage.has_objects):
+                    continue
                 idle_s = apply_unknown_run_delay(usage.idle_s)
             else:
                 idle_s = None if status.finished_ago_s is None else min(status.finished_ago_s, usage.idle_s)

@@ -24,14 +24,28 @@ class StorageUnavailableError(TaskFailedError):
         super().__init__(FailureCause.STAGE, message)
 
 
-async def retry_while_unavailable(request: Callable[[], Awaitable[T]], report_wait: Callable[[str], None]) -> T:
-    """Repeat a request until the storage answers it. `report_wait` receives the reason, and finally an empty string."""
+class StorageAccessError(TaskFailedError):
+    """The storage server refuses the credentials, which may have expired."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(FailureCause.STAGE, message)
+
+
+async def retry_while_unavailable(
+    request: Callable[[], Awaitable[T]], report_wait: Callable[[str], None], *, wait_for_access: bool = False
+) -> T:
+    """Repeat a request until the storage answers it and, with `wait_for_access`, accepts the credentials.
+
+    `report_wait` receives the reason, and finally an empty string.
+    """
     backoff, has_waited = Backoff(initial_s=1.0, max_s=_MAX_RETRY_DELAY_S), False
     try:
         while True:
             try:
                 return await request()
-            except StorageUnavailableError as error:
+            except (StorageUnavailableError, StorageAccessError) as error:
+                if isinstance(error, StorageAccessError) and not wait_for_access:
+                    raise
                 has_waited = True
                 report_wait(f"waiting for the run's storage: {error}")
                 await backoff.wait()
@@ -41,17 +55,22 @@ async def retry_while_unavailable(request: Callable[[], Awaitable[T]], report_wa
 
 
 class RunUsage(NamedTuple):
-    """The size of the blobs that a run refers to, and the time since anything was stored for it."""
+    """The size of the blobs that a run refers to, and the time since anything was stored for it.
+
+    `has_objects` is false for a run that only refers to blobs, because its directory is on a disk.
+    """
 
     size_bytes: int
     idle_s: float
+    has_objects: bool
 
 
 class Storage(AsyncCloseable, ABC):
     """Stores small immutable objects for each run, and blobs that are named by their SHA-256 digest.
 
     A read must see every write that has finished. All methods can be repeated, and may be called concurrently. They
-    raise `StorageUnavailableError` if waiting may help, and otherwise `TaskFailedError`.
+    raise `StorageUnavailableError` if waiting may help, `StorageAccessError` if the credentials are refused, and
+    otherwise `TaskFailedError`.
 
     Args:
         url: The value of the `storage` setting.

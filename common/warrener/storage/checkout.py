@@ -97,12 +97,16 @@ class Checkout:
         self._signatures: dict[str, str] = {}
         """The status that each path had when it was last known to equal its entry in `files`."""
         self._generation = ""
+        self._is_saved = False
         self._viewer = (dispatch.n if dispatch.recreates is None else dispatch.recreates, dispatch.iteration)
 
     async def retry(self, request: Callable[[], Awaitable[T]]) -> T:
-        """Repeat a request for as long as the storage is unavailable."""
+        """Repeat a request for as long as the storage is unavailable.
+
+        Once a job may have run, this also waits for valid credentials, because failing would discard its work.
+        """
         with _translate_os_errors():
-            return await retry_while_unavailable(request, self._report_wait)
+            return await retry_while_unavailable(request, self._report_wait, wait_for_access=self._is_saved)
 
     # Before the attempt's work
 
@@ -225,6 +229,7 @@ class Checkout:
                 write_atomically(dir_fd, "baseline", content.encode())
 
         await _run_on_disk(write)
+        self._is_saved = True
 
     async def resume(self) -> None:
         """Continue with the directory that an earlier worker process has saved, instead of calling `start`."""
@@ -235,6 +240,7 @@ class Checkout:
         except (OSError, ValueError, TypeError, AttributeError) as error:
             message = f"the worker has lost its copy of the run's files while the job ran ({error})"
             raise TaskFailedError(FailureCause.LOST, message) from error
+        self._is_saved = True
 
     # After the attempt's work
 

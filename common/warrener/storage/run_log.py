@@ -1,5 +1,6 @@
 """The log of a run's files in storage.
 
+    check             an empty object that tests the server's conditional writes
     generation        a random name for the current log
     <generation>/<i>  segment number i, with one or more records
 
@@ -75,14 +76,14 @@ class RunLog:
             raise build_superseded_error() if refusal == SUPERSEDED else TaskFailedError(FailureCause.ERROR, refusal)
 
     async def _create(self) -> None:
-        create = partial(self._storage.create, self._run, _GENERATION_KEY, secrets.token_hex(8).encode())
-        if await create() and await create():
-            await self._storage.delete_run(self._run)  # Or the next attempt would skip this check.
+        create = partial(self._storage.create, self._run)
+        if await create("check", b"") and await create("check", b""):
             raise TaskFailedError(
                 FailureCause.REJECTED,
                 f"the server of {self._storage.url} ignores conditional writes, so workers would overwrite each "
                 "other's results; upgrade it, or unset WARRENER_STORAGE and use a shared file system",
             )
+        await create(_GENERATION_KEY, secrets.token_hex(8).encode())
 
     async def _try_write(self) -> None:
         current = (record for generation, record in self._pending.values() if generation == self.generation)

@@ -31,6 +31,7 @@ _DEFAULT_CACHE_BYTES = 10 * 10**9
 _MAX_REMEMBERED_RUNS = 500
 _REUSE_PERIOD_S = 60.0
 """How long the copy of a whole run directory waits for the run's next job."""
+_FINISHED_MARKER = "finished"
 
 
 class StoredRuns(AsyncCloseable):
@@ -84,9 +85,20 @@ class StoredRuns(AsyncCloseable):
         if checkout is None or not (checkout.has_succeeded and checkout.is_whole and checkout.files):
             await run_in_thread(self._remove_files, ref)
             return
+        with suppress(OSError):
+            await run_in_thread((checkout.directory / _FINISHED_MARKER).mkdir)
         self._reusable[ref.run][checkout] = is_done = asyncio.Event()
         self._removals.add(task := asyncio.create_task(self._remove_later(ref, checkout, is_done)))
         task.add_done_callback(self._removals.discard)
+
+    def remove_finished(self) -> None:
+        """Discard the checkouts that are kept only for reuse, which a killed worker leaves behind. This blocks.
+
+        They are moved to the trash, which the end of the next attempt empties.
+        """
+        for marker in self._site.checkouts_dir.glob(f"[!.]*/{_FINISHED_MARKER}"):
+            with suppress(OSError):
+                move_to_trash(self._site.checkouts_dir, marker.parent.name)
 
     async def _remove_later(self, ref: AttemptRef, checkout: Checkout, is_done: asyncio.Event) -> None:
         with suppress(TimeoutError):

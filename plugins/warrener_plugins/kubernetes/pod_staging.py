@@ -190,8 +190,6 @@ async def _download_inputs(config: StagingConfig) -> InputManifest:
                 async with _choose_lock(file, large_lock):
                     await blobs.download(file.sha256, path)
             except (S3ChecksumError, S3NotFoundError) as error:
-                if isinstance(error, S3ChecksumError):  # The worker uploads it again for the next attempt.
-                    await client.delete([blobs.get_url(file.sha256)])
                 raise OSError(f"{file.name.partition('/')[2]} was deleted or damaged in the bucket: {error}") from None
             set_mode(root, file)
 

@@ -13,6 +13,7 @@ for the collection and finds the blob missing. An announcement expires, because 
 from __future__ import annotations
 
 import asyncio
+import re
 import secrets
 import time
 from collections.abc import Iterable
@@ -20,13 +21,16 @@ from contextlib import suppress
 from pathlib import Path
 
 from warrener.core.concurrency import map_concurrently
-from warrener_plugins.s3.client import S3Client, S3NotFoundError
+from warrener_plugins.s3.client import S3ChecksumError, S3Client, S3ConflictError, S3NotFoundError, S3Object
 
 _MAX_SWEEP_S = 300
 """A collection deletes nothing later than this after its announcement."""
 _SWEEP_EXPIRY_S = 3 * _MAX_SWEEP_S
 _POLL_INTERVAL_S = 0.5
 _DELETE_BATCH_SIZE = 500
+_MAX_REPLACEMENTS = 10
+_OWN_KEY_PATTERN = re.compile(r"/(?:(?:blobs|refs/[^/]+)/[0-9a-f]{64}|sweeps/[0-9a-f]{16})")
+"""Other objects are never read or deleted, because a user may have directories with the same names."""
 
 
 class BlobStore:
@@ -45,7 +49,7 @@ class BlobStore:
         if not urls:
             return
         await map_concurrently(lambda url: self._client.put(url, b""), urls.values())
-        for sweep in await self._client.list_own_objects(f"{self._url}/sweeps"):
+        for sweep in filter(self._is_own, await self._client.list_own_objects(f"{self._url}/sweeps")):
             with suppress(S3NotFoundError):
                 if urls.keys().isdisjoint((await self._client.get(sweep.url))[0].decode().split()):
                     continue
@@ -69,12 +73,32 @@ class BlobStore:
         await self._client.upload_file(file, self.get_url(sha256), sha256=sha256)
 
     async def download(self, sha256: str, path: Path) -> None:
-        """Write a verified blob to a path in an existing directory. Raises `S3NotFoundError` if there is none."""
-        await self._client.download_file(self.get_url(sha256), path, sha256=sha256)
+        """Write a verified blob to a path in an existing directory.
+
+        Raises:
+            S3NotFoundError: If there is none.
+            S3ChecksumError: If it is damaged. It is then deleted, because no writer would replace it.
+        """
+        url, was_damaged, replacements = self.get_url(sha256), False, 0
+        while True:
+            try:
+                await self._client.download_file(url, path, sha256=sha256)
+            except S3ConflictError:  # With encryption, each upload of the same content has another ETag.
+                if (replacements := replacements + 1) > _MAX_REPLACEMENTS:
+                    raise
+            except S3ChecksumError:
+                if was_damaged:  # A single mismatch may have arisen in transit.
+                    await self._client.delete([url])
+                    raise
+                was_damaged = True
+            else:
+                return
 
     async def collect(self) -> int:
         """Delete the blobs without references, and return their number. Any process may do this at any time."""
-        if sweeps := [sweep async for sweep in self._client.list_objects(f"{self._url}/sweeps/")]:
+        if sweeps := [
+            sweep async for sweep in self._client.list_objects(f"{self._url}/sweeps/") if self._is_own(sweep)
+        ]:
             now_s = await self._get_server_time_s()
             await self._client.delete(sweep.url for sweep in sweeps if now_s - sweep.mtime_s > _SWEEP_EXPIRY_S)
         if not (candidates := await self._list_names("blobs") - await self._list_names("refs")):
@@ -94,7 +118,10 @@ class BlobStore:
 
     async def _list_names(self, directory: str) -> set[str]:
         found = self._client.list_objects(f"{self._url}/{directory}/")
-        return {entry.url.rpartition("/")[2] async for entry in found} - {""}
+        return {entry.url.rpartition("/")[2] async for entry in found if self._is_own(entry)}
+
+    def _is_own(self, entry: S3Object) -> bool:
+        return _OWN_KEY_PATTERN.fullmatch(entry.url, len(self._url)) is not None
 
     async def _get_server_time_s(self) -> int:
         await self._client.put(url := f"{self._url}/clock", b"")

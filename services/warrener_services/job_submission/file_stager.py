@@ -417,7 +417,9 @@ class JobFileStager:
             await self.stored_runs.remove_checkout(ref)
 
     async def recover(self, active: Collection[AttemptRef]) -> None:
-        """Clean up the files that earlier worker processes staged from other sites, except for `active` attempts."""
+        """Clean up the files that earlier worker processes staged from elsewhere, except for `active` attempts."""
+        if self.stored_runs is not None:
+            await run_in_thread(self.stored_runs.remove_finished)
         if self._cross_site is not None:
             await self._cross_site.recover(active)
 
