@@ -24,7 +24,7 @@ from warrener.maintenance.storage_cleanup import StorageCleaner
 from warrener.messages.control import RunCompletionStatus
 from warrener.storage.base import StorageUnavailableError
 from warrener.storage.run_log import RunLog
-from warrener.storage.run_state import LogRecord, StoredFile
+from warrener.storage.run_state import LogRecord, RunState, StoredFile
 from warrener.storage.runs import StoredRuns
 from warrener.worker.executor import AssignedAttempt
 from warrener_plugins.s3.storage import S3Storage
@@ -302,3 +302,21 @@ async def test_new_worker_process_discards_the_copies_kept_for_reuse(create_work
     await new.run(2, "true", inputs=["f"])
     assert not any(new.site.checkouts_dir.iterdir())
     assert await old.run(3, "cat f") == ["x"]  # The owner of the copy may still be alive.
+
+
+async def test_output_does_not_replace_a_link_on_its_path(create_worker: WorkerFactory, tmp_path: Path) -> None:
+    for worker in (Worker(tmp_path), create_worker("a")):
+        await worker.run(1, "mkdir real; echo old > real/f; ln -s real d")
+        with pytest.raises(TaskFailedError):
+            await worker.run(2, "touch d/new", outputs=["d/new"])
+        assert await worker.run(3, "cat d/f") == ["old"]
+
+
+@pytest.mark.parametrize(("old", "new"), [("d/f", "d"), ("d", "d/f")])
+@pytest.mark.parametrize("n", [1, 2])
+def test_staged_file_hides_no_file_of_another_task(old: str, new: str, n: int) -> None:
+    state = RunState()
+    state.apply(LogRecord("commit", 1, 1, outputs={old: StoredFile("file")}))
+    state.apply(record := LogRecord("commit", n, 2, outputs={new: StoredFile("file")}))
+    assert bool(state.refusals[record.id]) == (n == 2)
+    assert state.get_file(old if n == 2 else new) == StoredFile("file")

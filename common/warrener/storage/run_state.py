@@ -252,6 +252,25 @@ class RunState:
                     f"{name} was changed both by this job and by another task at the same time; "
                     "order the tasks that write it with `needs`, or let them write different files"
                 )
+        return self._find_obstacle(record)
+
+    def _find_obstacle(self, record: LogRecord) -> str:
+        """Return why a file system would refuse the outputs. Only `names` may replace files of another kind."""
+        viewer, outputs, names = (record.n, record.iteration), record.outputs or {}, {*record.names}
+
+        def exists(path: str) -> bool:
+            version = self.get_version(path, viewer)
+            return bool(version and version.file and not version.is_deleted) and path not in record.changes
+
+        for name in (name for name in outputs if names.isdisjoint(iter_parents(name))):
+            directories = [*iter_parents(name)]
+            if name not in names and outputs[name].kind == "directory":
+                directories.append(name)
+            elif name not in names and not self._is_leaf(name, viewer) and any(map(exists, self._walk(name, viewer))):
+                return f"cannot write {name}: the run has a directory with that name; choose another path"
+            for path in directories:
+                if self._is_leaf(path, viewer) and exists(path):
+                    return f"cannot write {name}: {path} is a file or a symlink in the run; choose another path"
         return ""
 
     def _hides_other_changes(self, record: LogRecord, name: str, new: StoredFile) -> bool:
