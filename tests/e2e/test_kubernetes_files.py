@@ -111,8 +111,7 @@ def test_large_files_stay_in_the_bucket_until_their_runs_are_removed(
     assert f"w/blobs/{hashlib.sha256(data).hexdigest()}" in bucket.list_keys()
 
     project.warrener("admin", "clean", "--older-than", "0s", "--yes")
-    project.terminal.environment["WARRENER_PROFILE"] = "cloud"
-    project.warrener("admin", "targets", "clean", "kubernetes", "--yes")
+    project.warrener("admin", "targets", "clean", "kubernetes", "--yes", "--profile", "cloud")
     assert {*bucket.list_keys()} <= {"w/clock"}
 
 

@@ -31,9 +31,11 @@ from warrener_services.cli.local_settings import read_settings
 from warrener_services.cli.options import (
     JsonOption,
     PreviewChangesOption,
+    ProfileOption,
     PublicReasonOption,
     open_client,
     parse_duration_option,
+    select_profile,
 )
 
 if TYPE_CHECKING:
@@ -174,6 +176,7 @@ def trust(
     fingerprint: Annotated[
         str, typer.Option(metavar="SHA256:…", help="Pin the key without asking if it has this fingerprint.")
     ] = "",
+    profile: ProfileOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Show an SSH host's key, and pin it for this worker once you confirm it.
@@ -182,13 +185,14 @@ def trust(
     """
     from warrener_services.cli.host_keys import verify_and_pin_host_key
 
-    verify_and_pin_host_key(_load_target_settings(None), name, fingerprint, as_json=as_json)
+    verify_and_pin_host_key(_load_target_settings(None, profile), name, fingerprint, as_json=as_json)
 
 
 @targets.command("login")
 def login(
     name: Annotated[str, typer.Argument(metavar="NAME", help="The worker's target, a site, or USER@HOST:PORT.")] = "",
     *,
+    profile: ProfileOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Log in to an SSH host with a password or second factor, and keep the connection open for workers.
@@ -197,7 +201,7 @@ def login(
     """
     from warrener_services.cli.host_keys import log_in
 
-    log_in(_load_target_settings(None), name, as_json=as_json)
+    log_in(_load_target_settings(None, profile), name, as_json=as_json)
 
 
 @targets.command("check")
@@ -206,6 +210,7 @@ def check(
     *,
     job: Annotated[bool, typer.Option("--job", help="Also run a short test job.")] = False,
     wait: Annotated[str, typer.Option(metavar="DURATION", help="How long the test job may stay queued.")] = "10m",
+    profile: ProfileOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Test a target with its worker's settings.
@@ -221,7 +226,7 @@ def check(
     within_s = parse_duration_option("--wait", wait).total_seconds()
     for number in (signal.SIGHUP, signal.SIGTERM):  # Treat these like Ctrl-C, which cancels the test job.
         signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
-    settings = apply_worker_name(_load_target_settings(name), is_own="://" in (name or ""))
+    settings = apply_worker_name(_load_target_settings(name, profile), is_own="://" in (name or ""))
     found = check_target(settings, job_timeout_s=within_s if job else None)
     raise typer.Exit(1 if report_findings(found, as_json=as_json) else 0)
 
@@ -234,6 +239,7 @@ def clean(
     keep_free: KeepFreeOption = None,
     max_size: MaxSizeOption = None,
     dry_run: DryRunOption = False,
+    profile: ProfileOption = None,
     as_json: JsonOption = False,
     yes: YesOption = False,
 ) -> None:
@@ -242,10 +248,12 @@ def clean(
     Example: warrener admin targets clean --older-than 30d --dry-run
     """
     retention = parse_retention(older_than, keep_free, max_size)
-    clean_site(_load_target_settings(name), retention, place="target", dry_run=dry_run, as_json=as_json, yes=yes)
+    clean_site(
+        _load_target_settings(name, profile), retention, place="target", dry_run=dry_run, as_json=as_json, yes=yes
+    )
 
 
-def _load_target_settings(name: str | None) -> Settings:
+def _load_target_settings(name: str | None, profile: str | None) -> Settings:
     """Return this host's settings, with the target `name` if that is a URL, `slurm` or `kubernetes`.
 
     Raises:
@@ -258,6 +266,7 @@ def _load_target_settings(name: str | None) -> Settings:
     from warrener.runtime.logs import configure_logs
 
     configure_logs("error")
+    select_profile(profile)
     settings = read_settings(Settings)
     if "://" in (name or "") or (name in ("slurm", "kubernetes") and not settings.target_name):
         return apply_target_flags(settings, name, None)
