@@ -143,3 +143,10 @@ def test_slurm_without_arrays_or_accounting_is_reported() -> None:
     found = text(evaluate_slurm_config({"MaxArraySize": "0", "MinJobAge": "2"}, 10, "it keeps no accounts"))
     assert "fault Slurm limits: job arrays are disabled" in found
     assert "warning accounting: it keeps no accounts, and Slurm forgets finished jobs quickly" in found
+
+
+@pytest.mark.parametrize("is_configured", [False, True])
+async def test_only_a_configured_gateway_is_reported_as_unreachable(tmp_path: Path, *, is_configured: bool) -> None:
+    settings = Settings(state=tmp_path, gateway=f"unix:{tmp_path}/none") if is_configured else Settings(state=tmp_path)
+    found = text([finding async for finding in checks.check_target(settings)])
+    assert ("cannot reach the gateway" if is_configured else "no server is running here") in found

@@ -55,7 +55,8 @@ class KubernetesTargetProvider(TargetProvider):
         if not self.config.runner_image:
             raise InvalidSettingsError(
                 "the target kubernetes needs Warrener's image in a registry that the cluster can reach; set "
-                'target_config.runner_image = "IMAGE" in warrener.toml (see docs/how-to/kubernetes.md)'
+                'target_config.runner_image = "IMAGE" in warrener.toml, or use --profile if a profile sets it '
+                "(see docs/how-to/kubernetes.md)"
             )
         self._context = "@".join(filter(None, (address.user, address.host))) or self.config.context
         orphan_after_s = None if settings.orphan_after == "never" else settings.orphan_after.total_seconds()

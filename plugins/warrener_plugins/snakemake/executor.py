@@ -167,5 +167,5 @@ class Executor(RemoteExecutor):
         try:
             return function(*args)
         except WarrenerError as error:
-            message = str(error).replace("--target", "--warrener-target")
+            message = str(error).replace("--target", "--warrener-target").replace("--profile", "--warrener-profile")
             raise WorkflowError(f"Warrener: {message.replace('--batch-options', '--warrener-batch-options')}") from None

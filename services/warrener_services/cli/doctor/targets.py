@@ -16,6 +16,7 @@ from random import SystemRandom
 from typing import Final
 
 from warrener.client.async_client import AsyncClient
+from warrener.client.responses import GatewayNotRunningError
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding, fault, ok, skipped, warning
 from warrener.core.durations import format_duration
@@ -221,7 +222,9 @@ async def _check_against_targets_file(
     try:
         targets_config = await _fetch_targets_config(settings)
     except WarrenerError as error:
-        yield skipped("targets file", f"its options and applications were not checked: {error}")
+        has_no_server = isinstance(error, GatewayNotRunningError) and not settings.gateway
+        reason = "no server is running here, and no gateway is configured" if has_no_server else error
+        yield skipped("targets file", f"its options and applications were not checked: {reason}")
     if (target := targets_config.get_target(name)) is None:
         yield fault(
             "targets file", f"it has no target {name}, so no job can use that target", "add it, and apply the file"
