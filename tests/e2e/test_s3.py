@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.doc_examples import DOCS, list_examples
 from tests.support.terminal import Terminal
 
 PIPELINE = """
@@ -131,3 +132,12 @@ def test_interrupted_run_is_not_resumed_with_results_of_old_objects(terminal, bu
         process.communicate(timeout=60)
     bucket.write("a", b"new\n")
     assert "got new" in run(terminal, "slow.yaml")
+
+
+def test_example_of_the_how_to_guide(terminal, bucket):
+    [example] = list_examples(DOCS / "how-to/use-s3.md")
+    (terminal.directory / "reads.py").write_text(example.text.replace("s3://lab", bucket.url))
+    for count, sample in enumerate("abc", 1):
+        bucket.write(f"reads/{sample}.fq", b"@r\nACGT\n+\nIIII\n" * count)
+    run(terminal, "reads.py")
+    assert bucket.read("results/reads.tsv") == b"a\t1\nb\t2\nc\t3\n"
