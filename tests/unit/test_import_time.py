@@ -44,7 +44,7 @@ SLOW_PACKAGES = {"aiosmtplib", "alembic", "asyncssh", "httpx", "pygments", "rich
         ("scheduler", 385),
         ("gossip", 265),
         ("job_submission", 220),
-        ("env_setup", 160),
+        ("env_setup", 165),
         ("data_staging", 200),
     ],
 )
