@@ -141,3 +141,19 @@ def test_example_of_the_how_to_guide(terminal, bucket):
         bucket.write(f"reads/{sample}.fq", b"@r\nACGT\n+\nIIII\n" * count)
     run(terminal, "reads.py")
     assert bucket.read("results/reads.tsv") == b"a\t1\nb\t2\nc\t3\n"
+
+
+def test_active_run_is_continued_only_with_the_same_objects(terminal, bucket):
+    bucket.write("in/a", b"old\n")
+    (terminal.directory / "active.yaml").write_text(f"""
+        workflow: active
+        tasks:
+          get: {{stage: [{{from: {bucket.url}/in/, to: in/}}]}}
+          show: {{inputs: [in/a], shell: "echo got $(cat in/a); grep -q new in/a || sleep 200"}}
+    """)
+    for text in ("got old", "Resuming run"):
+        with terminal.start_until(text, "run", "active.yaml") as (process, _):
+            process.kill()
+            process.communicate(timeout=60)
+    bucket.write("in/a", b"new\n")
+    assert "got new" in run(terminal, "active.yaml")

@@ -3,7 +3,8 @@
 The server holds what is needed to find a run again. A run has one tag for the workflow's directory, and one for its
 *work*: the definition, which includes the digest of the code, and the parameters. Its idempotency key adds a digest of
 the source files' metadata and the ID of the previous run of the same work. Identical commands therefore compute the
-same key, even on different hosts, and the server creates one run for them.
+same key, even on different hosts, and the server creates one run for them. A digest of the inputs in buckets is a
+third tag, and not part of the key, because a failure to list them must not look like a change.
 
 The server cannot know whether a command is still alive, so that one fact is local. While a command follows a run, it
 holds a shared lock on an empty file that is named after the run's key. The kernel releases the lock however the command
@@ -44,7 +45,7 @@ from warrener.core.shell_and_paths import is_url
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.fs.safe_io import close_on_fork
 from warrener.messages.base import MAX_PARALLEL
-from warrener.workflows.sources import has_url_inputs, list_source_files
+from warrener.workflows.sources import list_source_files, list_source_urls
 
 _UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STATES]
 _SourceFiles = dict[str, tuple[int, int, int] | None]
@@ -153,6 +154,14 @@ def _stat_sources(workflow: LoadedWorkflow) -> _SourceFiles:
     return found
 
 
+def _build_objects_tag(urls: Sequence[str]) -> str:
+    """Return the tag for the current versions of some objects, or an empty string if they cannot be listed."""
+    from warrener.client.object_versions import list_object_versions
+
+    versions = list_object_versions(urls)
+    return "" if versions is None else f"objects:{_digest(versions)}"
+
+
 @dataclass(frozen=True)
 class StartedRun:
     """The run that does a command's work. `is_new` is false if an earlier run is being continued."""
@@ -200,6 +209,8 @@ class RunStarter:
         is_own_state = state_dir.name == STATE_DIR_NAME and workflow.directory.resolve().is_relative_to(project)
         self._locks = FollowerLocks(state_dir / "followers", self._place, is_own_state=is_own_state)
         self._nonce = secrets.token_hex(8)
+        self._objects_tag: str | None = None
+        """See `_build_objects_tag`. It is `None` if the workflow reads no objects."""
         self._run: RunView | Run | None = None
         """The command's run. It is set as soon as it is known, because `start` may be interrupted."""
 
@@ -220,6 +231,8 @@ class RunStarter:
             detach: Whether the run is to continue without this command.
         """
         sources = _stat_sources(self._workflow)
+        if urls := list_source_urls(self._workflow.definition, self._workflow.params):
+            self._objects_tag = _build_objects_tag(urls)
         prefix = f"{self._place}-{self._work}-{_digest(sources)}-"
         with self._locks.exclusive():
             self._locks.release()
@@ -298,8 +311,9 @@ class RunStarter:
         """Return why continuing a run could give other results than a new run, or an empty string if it cannot."""
         if not run.key.startswith(key_prefix):
             return f"{_describe_change(sources, run)} since it started"
-        if run.is_finished and has_url_inputs(self._workflow.definition, self._workflow.params):
-            return "its inputs in a bucket may have changed"
+        is_certain = self._can_compare_objects(run)
+        if self._objects_tag not in (None, *run.tags) and (is_certain or run.is_finished):
+            return f"its inputs in a bucket {'have' if is_certain else 'may have'} changed"
         # Forgetting the flag must not cancel jobs that may have been in a cluster's queue for days.
         is_new_target = self._options.get("target") not in (None, run.target or LOCAL_TARGET)
         if is_new_target and (self._is_target_chosen or run.state in (RunState.CANCELLING, RunState.CANCELLED)):
@@ -311,6 +325,9 @@ class RunStarter:
             if run.is_finished and not is_url(published.directory) and not all(map(os.path.exists, published.paths)):
                 return "some of the results that it had published are gone"
         return ""
+
+    def _can_compare_objects(self, run: RunDetailView) -> bool:
+        return bool(self._objects_tag) and any(tag.startswith("objects:") for tag in run.tags)
 
     def _continue(self, run: RunDetailView, jobs: int | None, *, detach: bool) -> StartedRun:
         run = self._run = self._client.get_status(run.id, max_tasks=0)
@@ -324,6 +341,11 @@ class RunStarter:
             self._follower.notify(f"Resuming run {run.id} of {run.workflow}{self._describe_target(run.target)}.")
         else:
             self._follower.notify(f"Run {run.id} of {run.workflow} is already doing the same work.")
+        if self._objects_tag is not None and not self._can_compare_objects(run):
+            self._follower.notify(
+                "warning: this host cannot check whether the run's inputs in a bucket have changed; "
+                f"if they have, run `warrener cancel {run.id}` and repeat the command"
+            )
         if (takes_over or jobs is not None) and run.max_parallel != (jobs or MAX_PARALLEL):
             self._client.throttle(run.id, jobs or MAX_PARALLEL)
         if run.is_finished and run.state == RunState.CANCELLED:
@@ -341,6 +363,7 @@ class RunStarter:
         if not detach:
             self._locks.hold(key)  # This comes first, because the command may be killed during the submission.
         tags = [*self._options.get("tags", ()), f"dir:{self._place}", f"work:{self._work}"]
+        tags += [self._objects_tag] if self._objects_tag else []
         # Every run gets a limit, because a run without one cannot be given one when it is resumed.
         options = {**self._options, "key": key, "tags": tags, "max_parallel": jobs or MAX_PARALLEL, "force": force}
         run = self._run = submit_workflow(self._client, self._workflow, **options)

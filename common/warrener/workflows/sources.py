@@ -17,7 +17,7 @@ from urllib.parse import unquote
 
 from pydantic import ValidationError
 
-from warrener.core.errors import InvalidWorkflowError, TaskFailedError
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.core.task_kinds import TaskKind
@@ -82,9 +82,19 @@ def list_source_files(definition: WorkflowDefinition, params: Mapping[str, Json]
     return sorted(found)
 
 
-def has_url_inputs(definition: WorkflowDefinition, params: Mapping[str, Json]) -> bool:
-    """Return whether a run is known to have a job with a URL among its inputs, or a map over a URL."""
-    return any(run.has_url_inputs() for run in _iter_runs(definition, params))
+def list_source_urls(definition: WorkflowDefinition, params: Mapping[str, Json]) -> list[str]:
+    """Return the sorted URLs in object stores that a run would read, with `*` for the parts that are not known yet."""
+    if "://" not in json.dumps([definition.definition, dict(params)], default=str):
+        return []
+    return sorted({url for run in _iter_runs(definition, params) for url in run.iter_read_urls() if _is_object(url)})
+
+
+def _is_object(url: str) -> bool:
+    from warrener.transfers.base import TRANSFERS, ObjectStoreTransfer
+
+    with suppress(InvalidRequestError):
+        return issubclass(TRANSFERS.load(url.partition(":")[0]), ObjectStoreTransfer)
+    return False
 
 
 def find_missing_inputs(
@@ -342,11 +352,18 @@ class _KnownRun:
             message = _describe_missing(name, directory, suggest=location not in matched)
             yield ValidationProblem((*self._prefix, *location), message)
 
-    def has_url_inputs(self) -> bool:
-        """Return whether an input or a glob is a URL, even if the rest of it is not known yet."""
-        texts = (text for task in self.templates if task.kind is TaskKind.JOB for text in task.spec.get("inputs", ()))
-        patterns = (to_stars(pattern) for text in texts for pattern in self._parser.render(text, {}))
-        return any(map(is_url, patterns)) or any(is_url(name) for _, _, name in self._iter_inputs())
+    def iter_read_urls(self) -> Iterator[str]:
+        """Yield the URLs among inputs, globs and the sources of stage tasks, with `*` for each unknown value."""
+        for task in self.templates:
+            if (glob := self._get_glob(task.n)) is not None and is_url(glob.pattern):
+                yield to_star_pattern(glob.pattern)
+            texts = task.spec.get("inputs", ()) if task.kind is TaskKind.JOB else ()
+            if task.kind is TaskKind.STAGE:
+                texts = [str(item.get("from")) for item in task.spec.get("items", ()) if isinstance(item, dict)]
+            for text in texts:
+                for item in self.list_items(task.n) if TEMPLATE_OPEN in text else [{}]:
+                    self._parser.eval_budget = TemplateCostBudget()
+                    yield from filter(is_url, map(to_stars, self._parser.render(text, item)))
 
     def _find_unusable_names(self) -> Iterator[ValidationProblem]:
         """Yield a problem for each glob of a map that matches a file whose name cannot be an item."""
