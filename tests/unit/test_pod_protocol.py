@@ -40,10 +40,11 @@ def test_log_keeps_the_first_and_last_bytes_with_their_offsets(chunks: list[tupl
     assert logged == written[:half] + written[half:][-half:]
 
 
-def test_termination_message_of_a_killed_runner_is_ignored() -> None:
+def test_termination_message_of_a_killed_or_subverted_runner_is_ignored() -> None:
     message = '{"exit_code":0,"duration_s":1,"stop_reason":null,"error":null,"progress":"","output_bytes":[0,0]}'
     assert parse_report(0, message) is not None
     assert parse_report(137, message) is None
+    assert parse_report(0, message.replace("[0,0]", f"[0,{2**64}]")) is None
 
 
 def list_mounts(root: Path, *paths: Path) -> dict[str, bool]:

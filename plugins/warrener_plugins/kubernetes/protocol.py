@@ -251,6 +251,8 @@ def parse_report(exit_code: int, message: str) -> PodReport | None:
     try:
         report = json.loads(message)
         stdout_bytes, stderr_bytes = map(int, report["output_bytes"])
+        if not all(0 <= size < 2**63 for size in (stdout_bytes, stderr_bytes)):  # An image can subvert the runner.
+            return None
         result = report["result"].encode("latin-1") if "result" in report else None
         crc, error = report.get("result_crc"), report.get("result_error")
         return PodReport(ended, str(report["progress"]), (stdout_bytes, stderr_bytes), result, crc, error)
