@@ -194,3 +194,14 @@ async def test_pods_use_their_workload_identity_by_default(rig: Rig, monkeypatch
 def test_malformed_reports_are_refused(report: object) -> None:
     assert not parse_output_manifest(json.dumps({"files": {"files": [INPUT]}}).encode()).error
     assert "malformed" in parse_output_manifest(json.dumps(report).encode()).error
+
+
+async def test_adopted_job_reports_its_run_directory_without_another_start(rig: Rig) -> None:
+    run_dir = rig.job_dir.with_name("run")
+    await rig.target.start(REF, Job(["true"], run_dir, deletions_file="deletions"), metadata="")
+    await asyncio.to_thread(stage_in, rig.staging)
+    (run_dir / "new").mkdir(parents=True)
+    await asyncio.to_thread(stage_out, rig.staging, succeeded=True)
+    await rig.restart_worker()
+    await rig.target.list_jobs()
+    assert "new" in await rig.target.list_run_files(run_dir, is_complete=True)

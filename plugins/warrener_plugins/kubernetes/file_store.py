@@ -198,7 +198,10 @@ class StagingTarget:
         await self.jobs.kill(job, reason)
 
     async def list_jobs(self) -> Sequence[JobHandle]:
-        return await self.jobs.list_jobs()
+        jobs = await self.jobs.list_jobs()
+        for job in jobs:  # The worker does not call `start` for an adopted job that it has been asked to stop.
+            self._attempts[job.ref.file_name].inputs = None
+        return jobs
 
     async def clean_up(self, job: JobHandle) -> None:
         await self.jobs.clean_up(job)
