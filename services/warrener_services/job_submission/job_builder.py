@@ -45,7 +45,7 @@ def apply_default_image(spec: JobSpec, image: str) -> JobSpec:
 def _wrap_command(spec: JobSpec, argv: Sequence[str]) -> Sequence[str]:
     """Return one of a job's commands with the shell setup that it needs."""
     argv = add_shell_fallback(argv)
-    if spec.is_in_container:
+    if spec.is_in_container and not spec.is_in_default_image:  # That image takes the place of a host.
         return argv
     return _add_host_setup(spec, activate_environment(spec.environment, argv, spec.env.get("PYTHONPATH", "")))
 

@@ -729,6 +729,11 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
         return self.environment is not None and self.environment.manager == "container"
 
     @property
+    def is_in_default_image(self) -> bool:
+        """Whether that container has its target's image, which no env task has resolved."""
+        return self.is_in_container and self.environment is not None and not self.environment.digest
+
+    @property
     def declares_files(self) -> bool:
         """Whether the job declares inputs or outputs."""
         return bool(self.inputs or self.outputs)
