@@ -16,7 +16,7 @@ import pytest
 
 from tests.support.kubernetes import build_config
 from tests.support.servers.containers import build_layer
-from tests.support.servers.kubernetes import Namespace
+from tests.support.servers.kubernetes import BUSYBOX_IMAGE, Namespace
 from tests.support.servers.s3 import SECRET_KEY, Bucket
 from tests.support.terminal import Terminal
 from warrener.fs.remote_links import read_remote_link
@@ -113,6 +113,18 @@ def test_large_files_stay_in_the_bucket_until_their_runs_are_removed(
     project.warrener("admin", "clean", "--older-than", "0s", "--yes")
     project.warrener("admin", "targets", "clean", "kubernetes", "--yes", "--profile", "cloud")
     assert {*bucket.list_keys()} <= {"w/clock"}
+
+
+def test_cached_outputs_depend_on_the_default_image(project: Project) -> None:
+    tasks = {"a": {"shell": "command -v python3 >out || true", "outputs": ["out"]}}
+    dry_run = ("run", "flow.yaml", "--profile", "cloud", "--dry-run")
+    project.run(tasks=tasks, publish=["out"])
+    assert (project / "results/out").read_text()
+    assert "1 cached" in project.warrener(*dry_run)
+    project.config["image"] = BUSYBOX_IMAGE
+    assert "the target's image changed" in project.warrener(*dry_run)
+    project.run(tasks=tasks, publish=["out"])
+    assert not (project / "results/out").read_text()
 
 
 def test_jobs_without_declared_files_share_the_run_directory(project: Project) -> None:

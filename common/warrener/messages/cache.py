@@ -76,6 +76,8 @@ class CacheProbeRequest(MessageBody):
     """A `GlobListingSpec`."""
     temporary: list[LongString] = Field(default=[], max_length=1_000)
     """The outputs of `holders` that may be missing."""
+    checks_image: bool = False
+    """Whether `holders` must have run in the default image of the queue's target, as the task has no environment."""
     is_fast: bool = False
     code_address: CodePackageDownloadLink | None = None
 

@@ -61,6 +61,7 @@ class LogRecord:
         temporary: The outputs that are deleted or recreated, including the contents of directories.
         producer: The number and the last attempt of the task that has them.
         stale: See `Dispatch.stale_outputs`.
+        default_image: For a cached result, the target's image if the job has run in it.
     """
 
     kind: Literal["start", "code", "commit", "delete", "recreate"]
@@ -76,6 +77,7 @@ class LogRecord:
     producer: tuple[int, int] = (0, 0)
     stale: Sequence[tuple[int, int, int]] = ()
     code: str = ""
+    default_image: str = ""
 
     @property
     def id(self) -> str:

@@ -504,7 +504,9 @@ class _RunPredictor:
         prediction = await dry_run.gateway.read(lambda tx: self._read_entry(tx, name, key, cache))
         if prediction.entry is not None and has_output_files(task.kind, body):
             temporary, holder = body.get("temporary", []), prediction.entry.holder
-            response = await dry_run.probes.probe(task.scheduling_key.task_queue, [holder], temporary=temporary)
+            response = await dry_run.probes.probe(
+                task.scheduling_key.task_queue, [holder], temporary=temporary, checks_image=not body.get("environment")
+            )
             prediction.missing = temporary if response.lacks_temporary else ()
             prediction = _Prediction(name, "run", response.problem) if response.problem else prediction
         if prediction.action == "run":

@@ -8,6 +8,9 @@ A hit takes temporary outputs along if they still exist, and otherwise gets plac
 An output that is kept on a remote target is restored there, as a new remote link. It is a miss if the
 file is gone, or if the job would run elsewhere and that target cannot be reached.
 
+Only workers know their target's default image, so it is not in the cache key. It is recorded with the outputs instead,
+and a worker with another image does not restore them.
+
 A job that runs at a different site than its run's directory cannot see these files, so it is never cached.
 """
 
@@ -15,7 +18,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path, PurePosixPath
@@ -76,9 +79,15 @@ _MAX_PROBLEM_LENGTH = 500
 class ResultCacheFileHandler:
     """Hashes the inputs of cached jobs, records their outputs, and restores the outputs that another run has."""
 
-    def __init__(self, site: SiteLayout, stager: JobFileStager, inherited_env: Mapping[str, str]) -> None:
-        self._site, self._stager = site, stager
+    def __init__(
+        self, site: SiteLayout, stager: JobFileStager, inherited_env: Mapping[str, str], default_image: str = ""
+    ) -> None:
+        self._site, self._stager, self._default_image = site, stager, default_image
         self._files = CachedFileStore(site, stager.access, inherited_env)
+
+    def get_default_image(self, dispatch: Dispatch) -> str:
+        """Return the target's image if a job runs in it, and otherwise an empty string."""
+        return "" if dispatch.body.get("environment") else self._default_image
 
     async def run(self, dispatch: Dispatch, report_wait: WaitReporter = lambda _: None) -> Json:
         """Run a cache attempt.
@@ -93,9 +102,10 @@ class ResultCacheFileHandler:
         if dispatch.run_site is not None:
             raise TaskFailedError(FailureCause.ERROR, "it runs at another site than its run directory")
         dispatch = dispatch.model_copy(update={"body": request.job})
+        image = self.get_default_image(dispatch)
         if (runs := self._stager.stored_runs) is not None:
             if request.restore is not None:
-                return await _restore_stored(runs, dispatch, request.restore.ref, report_wait)
+                return await _restore_stored(runs, dispatch, request.restore.ref, image, report_wait)
             files = StoredJobFiles(runs, self._stager, self._site)
             await files.check_out_inputs(dispatch, _parse_job(dispatch.body), report_wait)
             return await self._hash_inputs(dispatch)
@@ -104,6 +114,7 @@ class ResultCacheFileHandler:
         if request.restore is None:
             return await self._hash_inputs(dispatch)
         record = await run_in_thread(self._files.load_record, request.restore.ref)
+        record.check_image(image)
         return await self._restore_available(dispatch, request.restore.ref, record)
 
     async def _restore_available(self, dispatch: Dispatch, holder: AttemptRef, record: OutputRecord) -> bool:
@@ -142,8 +153,8 @@ class ResultCacheFileHandler:
             )
             files = self._files.hash_outputs(run_dir, names)
             values = self._files.hash_outputs(run_dir, list_value_paths(run_dir, references))
-            may_link = _get_options(dispatch).may_link
-            self._files.save_record(dispatch.ref, OutputRecord(names, files, may_link, references, values))
+            may_link, image = _get_options(dispatch).may_link, self.get_default_image(dispatch)
+            self._files.save_record(dispatch.ref, OutputRecord(names, files, may_link, references, values, image))
 
         try:
             await run_in_thread(record)
@@ -247,7 +258,10 @@ class ResultCacheFileHandler:
 
 
 class CacheProber:
-    """Answers the questions of dry runs about files, with the same code as cache attempts."""
+    """Answers the questions of dry runs about files, with the same code as cache attempts.
+
+    `get_default_image` returns the `TargetProvider.default_image` for a task queue.
+    """
 
     def __init__(
         self,
@@ -258,8 +272,9 @@ class CacheProber:
         url_inputs: UrlInputFetcher,
         *,
         stored_runs: StoredRuns | None = None,
+        get_default_image: Callable[[str], str] = lambda _: "",
     ) -> None:
-        self._stored_runs = stored_runs
+        self._stored_runs, self._get_default_image = stored_runs, get_default_image
         self._url_inputs = url_inputs
         self._site, self._access, self._code_fetcher = site, access, code_fetcher
         self._files = CachedFileStore(site, access, inherited_env, is_read_only=True)
@@ -282,6 +297,8 @@ class CacheProber:
                 return _allow_for_other_host(response, request, [glob.pattern])
             is_complete = True
             for holder, record in zip(request.holders, records, strict=True):
+                if request.checks_image:
+                    record.check_image(self._get_default_image(request.task_queue))
                 directory = self._site.get_run_dir(holder.run, request.project)
                 kept, temporary = record.split_temporary(request.temporary)
                 if (runs := self._stored_runs) is not None:
@@ -355,11 +372,15 @@ class CacheProber:
         return CacheProbeResponse(items=[*items.values()][: MAX_DRY_RUN_TASKS + 1])
 
 
-async def _restore_stored(runs: StoredRuns, dispatch: Dispatch, holder: AttemptRef, report_wait: WaitReporter) -> bool:
+async def _restore_stored(
+    runs: StoredRuns, dispatch: Dispatch, holder: AttemptRef, default_image: str, report_wait: WaitReporter
+) -> bool:
     """Restore outputs that are in storage, and return whether that includes the temporary ones. No file is copied."""
     checkout = await runs.start_checkout(dispatch, report_wait)
     record = await checkout.retry(partial(runs.load_cached, holder))
-    _, temporary = OutputRecord.from_stored(record).split_temporary(dispatch.body.get("temporary", ()))
+    outputs = OutputRecord.from_stored(record)
+    outputs.check_image(default_image)
+    _, temporary = outputs.split_temporary(dispatch.body.get("temporary", ()))
     await checkout.retry(partial(runs.save_cached, dispatch.ref, record))
     return await checkout.commit_cached(record, temporary)
 

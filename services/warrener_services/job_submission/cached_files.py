@@ -53,6 +53,7 @@ class OutputRecord(NamedTuple):
         may_link: Whether other runs may share the files through hard links.
         references: The references to stored values in the output of a function job.
         value_files: The files of these values, with their digests.
+        default_image: The target's image, if the job has run in it.
     """
 
     names: Sequence[str]
@@ -60,13 +61,19 @@ class OutputRecord(NamedTuple):
     may_link: bool
     references: Sequence[Json] = ()
     value_files: Sequence[JobFile] = ()
+    default_image: str = ""
 
     @classmethod
     def from_stored(cls, record: LogRecord) -> OutputRecord:
         """Return the outputs of an attempt whose run is in storage."""
-        return cls(
-            record.names, [file.to_job_file(name) for name, file in (record.outputs or {}).items()], may_link=False
-        )
+        files = [file.to_job_file(name) for name, file in (record.outputs or {}).items()]
+        return cls(record.names, files, may_link=False, default_image=record.default_image)
+
+    def check_image(self, default_image: str) -> None:
+        """Raise `TaskFailedError` with the reason for a cache miss if the job would now run in another image."""
+        if default_image != self.default_image:
+            change = f"from {self.default_image or 'none'} to {default_image or 'none'}"
+            raise TaskFailedError(FailureCause.ERROR, f"the target's image changed {change}")
 
     @property
     def all_files(self) -> list[JobFile]:

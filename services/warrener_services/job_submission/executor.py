@@ -153,7 +153,8 @@ class JobExecutor:
         self._site, self._remote_site = site, remote_site
         self._base_env = get_base_env(inherit_all=inherit_env) if remote_site is None else {}
         self._job_env = {} if isinstance(target, EnvironmentProvidingTarget) else self._base_env
-        self._worker, self._cache_attempts = worker, ResultCacheFileHandler(site, self._stager, self._base_env)
+        self._worker = worker
+        self._cache_attempts = ResultCacheFileHandler(site, self._stager, self._base_env, default_image)
         self._cache_prober = CacheProber(
             site,
             self._stager.access,
@@ -161,6 +162,7 @@ class JobExecutor:
             self._base_env,
             self._stager.url_inputs,
             stored_runs=self._stager.stored_runs,
+            get_default_image=lambda _: default_image,
         )
         stored_runs, self._environments = self._stager.stored_runs, environments
         self._stored = None if stored_runs is None else StoredJobFiles(stored_runs, self._stager, site)
@@ -213,7 +215,7 @@ class JobExecutor:
                 await stored.commit_failure(assignment, error)
             raise
         if assignment.dispatch.recreates is None:
-            await stored.commit(assignment, output)
+            await stored.commit(assignment, output, self._cache_attempts.get_default_image(assignment.dispatch))
         return output
 
     async def _check_out(self, assignment: AssignedAttempt, stored: StoredJobFiles) -> None:
@@ -431,6 +433,7 @@ class JobExecutor:
         is_cacheable = (
             dispatch.cache is not None
             and is_reproducible
+            and self._can_record_image(assignment, spec)
             and await _shield_from_stop(assignment, self._cache_attempts.are_inputs_unchanged(dispatch))
         )
         values = await self._functions.collect_values(assignment.dispatch, output) if spec.function else ()
@@ -441,6 +444,17 @@ class JobExecutor:
             is_cacheable = await _shield_from_stop(assignment, self._cache_attempts.record_outputs(dispatch, output))
         assignment.is_uncacheable = dispatch.cache is not None and not is_cacheable
         return output
+
+    def _can_record_image(self, assignment: AssignedAttempt, spec: JobSpec) -> bool:
+        """Return whether a cached result would be used only with the default image in which it was computed, if any."""
+        if not self._cache_attempts.get_default_image(assignment.dispatch):
+            return True
+        if spec.outputs or spec.function:
+            return not assignment.is_uncacheable
+        # A hit without files never reaches a worker.
+        assignment.warning = "not cached, because the target's image may change; set `container`, or declare outputs"
+        assignment.log("stderr", f"warning: {assignment.warning}\n")
+        return False
 
     async def _publish_outputs(self, assignment: AssignedAttempt, outputs: Sequence[str]) -> None:
         dispatch, last_progress = assignment.dispatch, assignment.progress
@@ -677,6 +691,7 @@ class JobExecutor:
                 "worker": self._worker,
                 "instance_id": assignment.instance_id,
                 "token": assignment.token,
+                "default_image": self._default_image,
                 "dispatch": assignment.dispatch.model_dump(mode="json", exclude_defaults=True),
             }
         )
@@ -693,6 +708,7 @@ class JobExecutor:
             token=metadata["token"],
             instance_id=InstanceId(metadata["instance_id"]),
             lease_until_s=handle.lease_until_s,
+            is_uncacheable=metadata.get("default_image", "") != self._default_image,
             log=discard_log,  # The worker replaces this with its own log function.
         )
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from urllib.parse import urlsplit
 
@@ -33,7 +33,7 @@ def open_cross_site_stager(provider: TargetProvider) -> AbstractAsyncContextMana
     return TARGET_PROVIDERS.load(urlsplit(url).scheme).create_cross_site_stager(provider.settings, provider.worker)
 
 
-def create_cache_prober(settings: Settings) -> CacheProber:
+def create_cache_prober(settings: Settings, get_default_image: Callable[[str], str]) -> CacheProber:
     """Return the object that examines a site's files for dry runs, for a process that runs no job worker."""
     site = get_site(settings)
     return CacheProber(
@@ -42,6 +42,7 @@ def create_cache_prober(settings: Settings) -> CacheProber:
         CodePackageFetcher(site.packages_dir, settings.gateway_url),
         get_base_env(inherit_all=settings.inherit_env),
         UrlInputFetcher(site, settings),
+        get_default_image=get_default_image,
     )
 
 

@@ -87,7 +87,7 @@ class StoredJobFiles:
         extract = partial(self._stager.code_fetcher.install, spec.code, dispatch.code_address, report)
         return [*await checkout.install_code(spec.code, extract)]
 
-    async def commit(self, assignment: AssignedAttempt, output: Json) -> None:
+    async def commit(self, assignment: AssignedAttempt, output: Json, default_image: str = "") -> None:
         """Store the files of a job that has succeeded, and what a cache hit needs."""
         dispatch, checkout = assignment.dispatch, self._runs.checkouts[assignment.ref]
         names = await run_in_thread(AttemptWorkDirectory(self._site.work_dir, dispatch.ref).list_committed)
@@ -97,6 +97,7 @@ class StoredJobFiles:
                 references = [*iter_references(output)] if "function" in dispatch.body else []
                 try:
                     cached = await run_in_thread(_add_values, record, checkout, references)
+                    cached = replace(cached, default_image=default_image)
                     await checkout.retry(partial(self._runs.save_cached, dispatch.ref, cached))
                 except (OSError, TaskFailedError):
                     assignment.is_uncacheable = True

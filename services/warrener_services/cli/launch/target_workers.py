@@ -31,7 +31,7 @@ from warrener.core.concurrency import raise_if_cancelled
 from warrener.core.doctor_findings import DoctorCheckStatus
 from warrener.core.errors import InvalidSettingsError, StoreUnavailableError, UnavailableError, describe_error
 from warrener.core.ids import RunId
-from warrener.core.task_queues import get_queue_targets
+from warrener.core.task_queues import get_queue_target, get_queue_targets
 from warrener.db.base import Store, Transaction
 from warrener.fs.remote_files import has_stores, list_stores
 from warrener.fs.safe_io import open_directory, write_atomically
@@ -117,6 +117,8 @@ class TargetWorkers:
         self.names = {path.stem for path in self._directory.glob("*.json")}
         self._running: dict[str, _RunningTarget] = {}
         self._wanted: set[str] = set()
+        self._unregistered: dict[str, Mapping[str, Any]] = {}
+        """The settings of the targets that dry runs have asked for."""
         self._changed, self._lock = asyncio.Event(), asyncio.Lock()
         for path in self._directory.glob("*.busy"):
             if time.time() - path.stat().st_mtime < _BUSY_EXPIRY_S:
@@ -142,7 +144,21 @@ class TargetWorkers:
 
     def get_name(self, values: Mapping[str, Any]) -> str:
         """Return the name of a target without contacting it. `values` come from `Settings.dump_target_settings`."""
-        return get_target_name(self._build_settings(values))
+        name = get_target_name(self._build_settings(values))
+        self._unregistered[name] = values
+        return name
+
+    def get_default_image(self, task_queue: str) -> str:
+        """Return the `TargetProvider.default_image` for a job queue, without contacting its target."""
+        from warrener.worker.targets import create_provider
+
+        name = get_queue_target(task_queue) or ""
+        own = self._settings.dump_target_settings() if name == self._settings.default_target else None
+        values = self._unregistered.get(name) or own or self._read(name) or {}
+        if values.get("target_config"):  # Other targets have no setting for an image.
+            with suppress(InvalidSettingsError, PluginError):
+                return create_provider(self._build_settings(values)).default_image
+        return ""
 
     async def add(self, values: Mapping[str, Any], min_slots: int = 1) -> str:
         """Check that a target can run jobs, start its workers, and return its name.

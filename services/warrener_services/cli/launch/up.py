@@ -360,7 +360,7 @@ async def _run_services(
             await started["scheduler"].wait()
         options: dict[str, object] = {}
         if name == "gateway":
-            options |= {"probe_cache": _create_cache_probe_handler(settings), "local_server": control}
+            options |= {"probe_cache": _create_cache_probe_handler(settings, targets), "local_server": control}
         if mode == "up" and name == "gossip":  # The address of an embedded server is gone before an email is read.
             await started["gateway"].wait()
             options["ui_url"] = find_ui_url(settings)
@@ -427,14 +427,14 @@ async def _announce_undelivered(store: Store, control: ControlServer, since: dat
             )
 
 
-def _create_cache_probe_handler(settings: Settings) -> CacheProbeHandler:
+def _create_cache_probe_handler(settings: Settings, targets: TargetWorkers) -> CacheProbeHandler:
     """Let the gateway read files for dry runs itself. Starting a worker for that could resume interrupted runs."""
 
     @cache
     def create_handler() -> CacheProbeHandler:
         from warrener_services.job_submission.factory import create_cache_prober
 
-        return create_cache_prober(settings).probe
+        return create_cache_prober(settings, targets.get_default_image).probe
 
     return lambda request: create_handler()(request)  # noqa: PLW0108 - most servers never need these imports
 
