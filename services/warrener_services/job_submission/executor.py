@@ -99,6 +99,7 @@ _MAX_CONCURRENT_BUILDS = 100
 _ERROR_FILE_LINES = 15
 _PARTIAL_OUTPUT_TIMEOUT_S = 120.0
 _ERROR_FILE_TIMEOUT_S = 30.0
+_STOPPED_LISTING_TIMEOUT_S = 10.0
 _SLOW_START_S = 5.0
 _NO_JOB = Job((), Path())
 _NO_SECRETS = SecretRedactor(())
@@ -299,6 +300,7 @@ class JobExecutor:
             # A job that is reported as failed must not keep running.
             progress.set_end(await _await_uninterrupted(self._kill_and_wait(handle, "revoked")))
             raise
+        await self._wait_for_files(assignment, ended)
         reading = partial(_resolve_output, assignment, job, ended, reader, log_follower.stderr_tail, redactor=redactor)
         errors = log_follower.stderr_tail.replace(f"{job.directory}/", "")
         try:
@@ -309,6 +311,17 @@ class JobExecutor:
                 with contextlib.suppress(TaskFailedError):  # A cleanup task or a retry elsewhere may read them.
                     await self._pull_run_files(assignment)
             raise
+
+    async def _wait_for_files(self, assignment: AssignedAttempt, ended: JobFinished | JobLost) -> None:
+        """Wait until an ephemeral target can list an ended job's files. Unlike the later steps, this can be stopped."""
+        if self._ephemeral is None or isinstance(ended, JobLost):
+            return
+        limit = asyncio.timeout(None if assignment.stop_reason is None else _STOPPED_LISTING_TIMEOUT_S)
+        with contextlib.suppress(TaskFailedError, OSError):  # The steps that need the files report this.
+            async with limit:
+                await self._ephemeral.list_written_files(assignment.ref)
+        if limit.expired():
+            _raise_if_stopped(assignment)
 
     def _report_initial_status(self, assignment: AssignedAttempt) -> None:
         """Report a new remote or batch job as queued. Raise `TaskFailedError` for a recovered job that was lost."""
