@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.kubernetes import evict_pod
+from tests.support.kubernetes import build_config, evict_pod
 from tests.support.servers.kubernetes import Namespace
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
@@ -39,3 +39,16 @@ def test_why_quotes_the_cluster_and_cancel_leaves_nothing(
         wait_for("previous job was lost: its Pod was evicted", "why", run)
         terminal.check_output("cancel", run)
         wait_until_sync(lambda: not namespace.list_objects("jobs,pods,secrets"), timeout_s=120)
+
+
+def test_submitted_run_uses_the_configured_target_and_its_init_lines(
+    kubernetes_namespace: Namespace, runner_image: str, tmp_path: Path
+) -> None:
+    config = build_config(kubernetes_namespace.kubeconfig, runner_image, tmp_path)
+    terminal = Terminal.create(tmp_path, WARRENER_TARGET="kubernetes", WARRENER_TARGET_CONFIG=config)
+    (tmp_path / "targets.yaml").write_text("targets: {local: {init: [export SITE=lab]}}")
+    (tmp_path / "w.yaml").write_text("workflow: w\ntasks: {a: {shell: echo $SITE $HOSTNAME}}")
+    with terminal.run_up():
+        terminal.check_output("admin", "targets", "apply", "targets.yaml")
+        run = terminal.submit("w.yaml")
+        wait_until_sync(lambda: "lab wr-" in terminal.run("logs", run, "a").stdout, timeout_s=120)

@@ -46,6 +46,8 @@ class ControlServer:
         self._target_requests: asyncio.Queue[tuple[ControlConnection, dict[str, Any]]] = asyncio.Queue()
         self.targets: frozenset[str] = frozenset()
         self.default_target: str | None = None
+        self.configured_target = ""
+        """The setting `target` as the user wrote it. Clients compare it with theirs, which is not resolved either."""
         self.list_starting_targets: Callable[[], Collection[str]] = tuple
         claim.listener.setblocking(False)
 

@@ -209,6 +209,7 @@ def _run(
     *,
     min_slots: int = 1,
 ) -> int:
+    control.configured_target = settings.target
     if not settings.target_address.is_local:
         with suppress(InvalidSettingsError):  # The check of the target reports this, if a command needs the target.
             settings = resolve_target_settings(settings)
@@ -481,7 +482,7 @@ async def _announce_when_ready(
         async with asyncio.timeout(_WORKER_START_TIMEOUT_S):
             for name in started.keys() & set(_WORKERS):
                 await started[name].wait()
-    shared = {"slots": slots, "target": settings.target}
+    shared = {"slots": slots, "target": control.configured_target}
     has_interrupted_runs = "scheduler" not in started and await _has_unfinished(store, None)
     control.announce_ready(gateway=settings.listen_url, settings=shared, has_interrupted_runs=has_interrupted_runs)
 
