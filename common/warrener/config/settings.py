@@ -764,7 +764,10 @@ class Settings(
 
     def dump_target_settings(self) -> dict[str, Any]:
         """Return the JSON values of the settings that describe the target, as far as the user has set them."""
-        return self.model_dump(mode="json", include=set(filter(_is_target_setting, self.model_fields_set)))
+        names = set(filter(_is_target_setting, self.model_fields_set))
+        if self.target_config:  # Such a target may keep its jobs' files there.
+            names.add("storage")
+        return self.model_dump(mode="json", include=names)
 
     def replace_target_settings(self, values: Mapping[str, Any]) -> Self:
         """Return these settings with another target's, as `dump_target_settings` returns them.

@@ -80,6 +80,16 @@ def test_run_keeps_its_context_when_the_user_switches(tmp_path: Path, monkeypatc
     assert resolve_target_settings(first) == first
 
 
+def test_run_keeps_its_storage_under_a_server_without_its_profile(tmp_path: Path) -> None:
+    first, second = (
+        Settings.read(state=tmp_path, target="kubernetes", target_config='{"runner_image": "w"}', storage=storage)
+        for storage in ("s3://first", "s3://second")
+    )
+    assert get_target_name(first) != get_target_name(second)
+    for server in (Settings.read(state=tmp_path), second):
+        assert server.replace_target_settings(first.dump_target_settings()).storage == "s3://first"
+
+
 @pytest.mark.parametrize(
     ("status", "expected"),
     [

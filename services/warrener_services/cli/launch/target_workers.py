@@ -67,7 +67,8 @@ def get_target_name(settings: Settings) -> str:
     label = re.sub("[^a-z0-9]+", "-", (address.host or address.type).lower())[:24].strip("-") or "target"
     if label == settings.target and not (settings.batch_options or settings.target_config):
         return label
-    identity = [address, settings.batch_options + settings.target_config, _get_project_id(settings)]
+    config = settings.target_config and settings.target_config + settings.storage
+    identity = [address, settings.batch_options + config, _get_project_id(settings)]
     return f"{label}-{hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:8]}"
 
 
