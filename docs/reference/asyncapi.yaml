@@ -1475,6 +1475,10 @@ components:
           maxItems: 1000
           title: Temporary
           type: array
+        checks_image:
+          default: false
+          title: Checks Image
+          type: boolean
         is_fast:
           default: false
           title: Is Fast
