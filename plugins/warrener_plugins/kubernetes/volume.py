@@ -3,8 +3,8 @@
 The Pod gets the same mounts as a local container, at the paths that they have for the worker. It never gets the whole
 volume, which may also hold other runs and Warrener's own keys.
 
-The kubelet follows links within the volume when the container starts, which may be long after any check here. Other jobs
-can create links in the run directory, so a Pod that needs a path in that directory gets all of it.
+The kubelet follows links within the volume when the container starts, which may be long after any check here. Other
+jobs can create links in the run directory, so a Pod that needs a path in that directory gets all of it.
 """
 
 from __future__ import annotations
