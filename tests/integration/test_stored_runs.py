@@ -279,20 +279,24 @@ async def test_no_log_starts_on_a_server_that_ignores_conditions(bucket: Bucket)
             storage.is_cut = False
 
 
-@pytest.mark.parametrize(("known", "removable"), [("a", "ab"), ("c", "c")])
-def test_laptop_and_fleet_do_not_clean_up_each_others_runs(
-    bucket: Bucket, monkeypatch: pytest.MonkeyPatch, known: str, removable: str
+def test_installations_clean_up_only_runs_that_they_have_known(
+    bucket: Bucket, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
+    def scan(installation: str, known: str) -> str:
+        runs = [RunId(letter * 16) for letter in known]
+        statuses = {run: RunCompletionStatus(run=run, finished_ago_s=1.0, retriable=False) for run in runs}
+        with asyncio.Runner() as runner:
+            storage, record = S3Storage(bucket.url), tmp_path / installation / "site/record"
+            found = StorageCleaner(storage, lambda _: statuses, runner.run, record).scan(SiteCleanupPolicy())
+            runner.run(storage.close())
+        return "".join(sorted(candidate.name[0] for candidate in found))
+
     monkeypatch.setattr("warrener.maintenance.site_cleanup._UNKNOWN_RUN_RETENTION_S", 0)
-    # The fleet's database no longer has run b. Run c is on a laptop, and has the outputs of its Pods here.
-    for key in (f"runs/{'a' * 16}/generation", f"runs/{'b' * 16}/generation", f"refs/{'c' * 16}-1/{'0' * 64}"):
+    for key in (*(f"runs/{letter * 16}/generation" for letter in "abc"), f"refs/{'d' * 16}-1/{'0' * 64}"):
         bucket.write(key, b"")
-    status = RunCompletionStatus(run=RunId(known * 16), finished_ago_s=1.0, retriable=False)
-    with asyncio.Runner() as runner:
-        storage = S3Storage(bucket.url)
-        found = StorageCleaner(storage, lambda _: {status.run: status}, runner.run).scan(SiteCleanupPolicy())
-        runner.run(storage.close())
-    assert {candidate.name[0] for candidate in found} == {*removable}
+    assert [scan("fleet", known) for known in ("ab", "", "a", "a")] == ["ab", "", "ab", "ab"]
+    assert scan("other fleet", "c") == "c"
+    assert scan("laptop", "d") == "d"
 
 
 async def test_new_worker_process_discards_the_copies_kept_for_reuse(create_worker: WorkerFactory) -> None:

@@ -19,7 +19,7 @@
 <root>/removed/<run>                  marks a retryable run whose directory was removed by site cleanup
 <root>/cross-site/<worker>/           a worker's attempts that also have a directory at another site
 <root>/remote/<store>/                the records of the files that are kept on a remote target
-<root>/remote-runs/<target>           the runs on a remote target that cleanup has recognized as this site's
+<root>/remote-runs/<target>           the runs on a target or in storage that cleanup has recognized as its own
 <root>/checkouts/<run>-<n>-<attempt>/  an attempt's copy of the files of a run that is kept in `storage`
 <root>/blobs/                         the cache of the contents of those files
 <root>/site-id                        a unique ID of this directory, independent of the site's name

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import hashlib
 import sys
 from collections.abc import AsyncIterator, Coroutine, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 from typing import Any, TypeVar, cast
 
+from warrener.config.settings import Settings
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import RunId
 from warrener.fs.cleanup_policy import (
@@ -18,27 +21,39 @@ from warrener.fs.cleanup_policy import (
     SelectedRemoval,
     SiteCleanupPolicy,
 )
+from warrener.fs.job_files import open_parent
+from warrener.fs.safe_io import read_regular_file, write_atomically
+from warrener.fs.site_layout import SiteLayout
 from warrener.maintenance.site_cleanup import apply_unknown_run_delay, fetch_run_statuses
 from warrener.storage.base import Storage, create_storage
 
 T = TypeVar("T")
+_MAX_RECORD_BYTES = 128 * 1024 * 1024
 
 
 @asynccontextmanager
 async def open_storage_cleaner(
-    url: str, get_statuses: RunStatusLookup, wait: CoroutineRunner, *, collect: bool = True
+    settings: Settings, get_statuses: RunStatusLookup, wait: CoroutineRunner, *, collect: bool = True
 ) -> AsyncIterator[Cleaner]:
-    """Yield the cleaner of a storage URL. With `collect`, the unreferenced blobs are deleted afterwards."""
-    async with create_storage(url) as storage:
-        yield StorageCleaner(storage, get_statuses, wait)
+    """Yield the cleaner of the `storage`. With `collect`, the unreferenced blobs are deleted afterwards."""
+    # An administrator may clean up for several installations from one directory.
+    name = hashlib.sha256(f"{settings.storage} {settings.gateway_url}".encode()).hexdigest()[:16]
+    record = SiteLayout(settings.site, settings.site_dir).remote_runs_dir / name
+    async with create_storage(settings.storage) as storage:
+        yield StorageCleaner(storage, get_statuses, wait, record)
         if collect:
             await storage.collect()
 
 
 class StorageCleaner:
-    """The `Cleaner` for storage. Storage is never full, so only the limits on age and total size apply."""
+    """The `Cleaner` for storage. Storage is never full, so only the limits on age and total size apply.
 
-    def __init__(self, storage: Storage, get_statuses: RunStatusLookup, wait: CoroutineRunner) -> None:
+    Installations may share the storage, so a run that is missing from the database may be another's. It is kept unless
+    an earlier scan has recognized it. The file `record` lists those runs.
+    """
+
+    def __init__(self, storage: Storage, get_statuses: RunStatusLookup, wait: CoroutineRunner, record: Path) -> None:
+        self._record = record
         self._storage, self._get_statuses, self._run_coroutine = storage, get_statuses, wait
         self._known_runs: set[RunId] = set()
         self.has_only_unknown_runs = False
@@ -53,12 +68,17 @@ class StorageCleaner:
         runs = self._wait(self._storage.list_runs())
         statuses = fetch_run_statuses(self._get_statuses, runs)
         self._known_runs, self.has_only_unknown_runs = {*statuses}, bool(runs) and not statuses
-        # Laptops may use the same storage for their Pods. Neither side's database knows the other's runs.
-        keeps_runs_here = any(usage.has_objects for run, usage in runs.items() if run in statuses)
+        if not statuses:
+            return []
+        own_runs = set[str](statuses)
+        with suppress(OSError, ValueError):
+            own_runs.update(read_regular_file(self._record, _MAX_RECORD_BYTES).decode().split())
+        with suppress(OSError), open_parent(self._record.parent, self._record.name, create=True) as dir_fd:
+            write_atomically(dir_fd, self._record.name, "\n".join(own_runs.intersection(runs)).encode())
         candidates = []
         for run, usage in runs.items():
             if (status := statuses.get(run)) is None:
-                if not (keeps_runs_here and usage.has_objects):
+                if not (run in own_runs and usage.has_objects):
                     continue
                 idle_s = apply_unknown_run_delay(usage.idle_s)
             else:

@@ -26,7 +26,7 @@ async def run(
     """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
     async with TransferRegistry(settings) as transfers, open_stored_runs(settings) as stored_runs:
         transfers.load("file")  # This reports mistakes in WARRENER_STAGE_ROOTS at startup.
-        open_cleaner = partial(open_storage_cleaner, settings.run_storage) if stored_runs else None
+        open_cleaner = partial(open_storage_cleaner, settings) if stored_runs else None
         executor = StageExecutor(transfers, stored_runs)
         await run_worker(settings, broker, executor, slot_group=slot_group, open_cleaner=open_cleaner)
 

@@ -171,7 +171,7 @@ def _open_cleaner(
                 if remote is None:
                     yield wait(
                         stack.enter_async_context(
-                            open_storage_cleaner(settings.storage, get_statuses, wait, collect=not dry_run)
+                            open_storage_cleaner(settings, get_statuses, wait, collect=not dry_run)
                         )
                     )
                     return
