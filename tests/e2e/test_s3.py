@@ -157,3 +157,13 @@ def test_active_run_is_continued_only_with_the_same_objects(terminal, bucket):
             process.communicate(timeout=60)
     bucket.write("in/a", b"new\n")
     assert "got new" in run(terminal, "active.yaml")
+
+
+def test_publishing_waits_while_the_bucket_is_full(terminal, bucket):
+    args = prepare_pipeline(terminal, bucket)
+    bucket.set_quota(1)
+    with terminal.start_until("the bucket is full", "run", *args) as (process, _):
+        bucket.set_quota(10**9)
+        process.communicate(timeout=120)
+    assert process.returncode == 0
+    assert bucket.read("results/out/b.txt") == b"br"

@@ -17,12 +17,11 @@ from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.servers.s3 import SECRET_KEY, Bucket
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
-from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.errors import FailureCause, StorageUnavailableError, TaskFailedError
 from warrener.core.ids import RunId, WorkerName
 from warrener.fs.cleanup_policy import SiteCleanupPolicy
 from warrener.maintenance.storage_cleanup import StorageCleaner
 from warrener.messages.control import RunCompletionStatus
-from warrener.storage.base import StorageUnavailableError
 from warrener.storage.run_log import RunLog
 from warrener.storage.run_state import LogRecord, RunState, StoredFile
 from warrener.storage.runs import StoredRuns

@@ -240,3 +240,10 @@ def flatten_exceptions(error: BaseException) -> list[BaseException]:
     if not isinstance(error, BaseExceptionGroup):
         return [error]
     return [cause for inner in error.exceptions for cause in flatten_exceptions(inner)]
+
+
+class StorageUnavailableError(TaskFailedError):
+    """An object store is unreachable, overloaded or full. The request may or may not have taken effect."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(FailureCause.STAGE, message)

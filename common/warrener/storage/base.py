@@ -9,19 +9,12 @@ from typing import NamedTuple, TypeVar
 
 from warrener.core.backoff import Backoff
 from warrener.core.closeable import AsyncCloseable
-from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.errors import FailureCause, StorageUnavailableError, TaskFailedError
 from warrener.core.ids import RunId
 from warrener.plugins import PluginGroup
 
 T = TypeVar("T")
 _MAX_RETRY_DELAY_S = 15.0
-
-
-class StorageUnavailableError(TaskFailedError):
-    """The storage server is unreachable or overloaded. The request may or may not have taken effect."""
-
-    def __init__(self, message: str) -> None:
-        super().__init__(FailureCause.STAGE, message)
 
 
 class StorageAccessError(TaskFailedError):
@@ -47,7 +40,7 @@ async def retry_while_unavailable(
                 if isinstance(error, StorageAccessError) and not wait_for_access:
                     raise
                 has_waited = True
-                report_wait(f"waiting for the run's storage: {error}")
+                report_wait(f"waiting for storage: {error}")
                 await backoff.wait()
     finally:
         if has_waited:

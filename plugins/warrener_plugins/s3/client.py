@@ -22,13 +22,20 @@ from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaita
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
+from http import HTTPStatus
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 from urllib.parse import unquote
 
 from warrener.core.closeable import AsyncCloseable
-from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError, explain_connection_error
+from warrener.core.errors import (
+    FailureCause,
+    InvalidSettingsError,
+    StorageUnavailableError,
+    TaskFailedError,
+    explain_connection_error,
+)
 from warrener.fs.threads import run_in_thread
 
 if TYPE_CHECKING:
@@ -57,11 +64,11 @@ class S3Error(TaskFailedError):
     """An S3 request failed. Repeating it does not help, unless this is an `S3UnavailableError`."""
 
     def __init__(self, message: str) -> None:
-        super().__init__(FailureCause.STAGE, message)
+        TaskFailedError.__init__(self, FailureCause.STAGE, message)
 
 
-class S3UnavailableError(S3Error):
-    """The server is unreachable or overloaded, even after several tries. Retry later."""
+class S3UnavailableError(S3Error, StorageUnavailableError):
+    """The server is unreachable, overloaded or full, even after several tries. Retry later."""
 
 
 class S3AccessError(S3Error):
@@ -635,6 +642,8 @@ def _translate_error(error: Exception, action: str, connection: _BucketConnectio
     elif is_cut and connection and connection.access.uses_workload_identity and "/latest/api/token" in str(error):
         # obstore asks the instance metadata service only if it has found no other identity.
         kind, reason = S3AccessError, f"there are no keys and no workload identity; {_CREDENTIALS_ADVICE}"
+    elif status == HTTPStatus.INSUFFICIENT_STORAGE or code.endswith("QuotaExceeded"):
+        kind, reason = S3UnavailableError, f"the bucket is full ({message}); free some space, or raise its quota"
     elif is_cut or status in (408, 429, 500, 502, 503, 504) or code in _TRANSIENT_CODES:
         kind = S3UnavailableError
         reason = f"{server} is unavailable ({explain_connection_error(message)}); check it and AWS_ENDPOINT_URL"

@@ -11,9 +11,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from warrener.core.ids import RunId
-from warrener.storage.base import RunUsage, Storage, StorageAccessError, StorageUnavailableError
+from warrener.storage.base import RunUsage, Storage, StorageAccessError
 from warrener_plugins.s3.blobs import BlobStore
-from warrener_plugins.s3.client import S3AccessError, S3Client, S3ConflictError, S3NotFoundError, S3UnavailableError
+from warrener_plugins.s3.client import S3AccessError, S3Client, S3ConflictError, S3NotFoundError
 
 _RUN_PATTERN = re.compile(r"/(?:runs|refs)/([0-9a-hjkmnp-tv-z]{16})[-/]")
 
@@ -22,8 +22,6 @@ _RUN_PATTERN = re.compile(r"/(?:runs|refs)/([0-9a-hjkmnp-tv-z]{16})[-/]")
 def _translate_errors() -> Iterator[None]:
     try:
         yield
-    except S3UnavailableError as error:
-        raise StorageUnavailableError(str(error)) from error
     except S3AccessError as error:
         raise StorageAccessError(str(error)) from error
 

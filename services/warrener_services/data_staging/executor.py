@@ -35,6 +35,7 @@ from warrener.messages.cache import TEMPORARY_FIELD, TemporaryOutputsRequest
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.scheduling.attempt_progress import AttemptProgressSample, update_progress
 from warrener.ssh.connections import LoginRequiredError
+from warrener.storage.base import retry_while_unavailable
 from warrener.transfers.base import (
     DirectoryCapableTransfer,
     Transfer,
@@ -81,8 +82,9 @@ class StagingProgressTracker:
 
     def expect(self, size_bytes: int) -> None:
         """Add the size of one file or directory to the total that the task will transfer."""
-        self._unsized_items -= 1
-        self._total_bytes += size_bytes
+        if self._unsized_items > 0:  # An item is announced again after an outage.
+            self._unsized_items -= 1
+            self._total_bytes += size_bytes
 
     def observe_single_file(self, source: TransferSourceFile) -> TransferSourceFile:
         """Add a file's size to the expected total, and wrap the file so that the bytes read from it are counted."""
@@ -196,7 +198,10 @@ class StageExecutor:
             listing = assignment.parse_spec(ReadItemFileSpec)
             assert listing.glob is not None
             if found := await (
-                list_url_glob_items(listing.glob, self._transfers.get_object_store(listing.glob.pattern))
+                retry_while_unavailable(
+                    partial(list_url_glob_items, listing.glob, self._transfers.get_object_store(listing.glob.pattern)),
+                    partial(_report_wait, assignment),
+                )
                 if is_url(listing.glob.pattern)
                 else list_remote_glob_items(listing.glob, site, partial(_report_wait, assignment))
             ):
@@ -211,7 +216,9 @@ class StageExecutor:
         if spec.publish is not None:
             await download_remote_files(site, directory, spec.publish.files, partial(_report_wait, assignment))
             return await (
-                self._publish_objects(spec.publish, run, assignment)
+                retry_while_unavailable(
+                    partial(self._publish_objects, spec.publish, run, assignment), partial(_report_wait, assignment)
+                )
                 if is_url(spec.publish.to)
                 else self._publish(spec, directory, assignment)
             )
@@ -285,12 +292,14 @@ class StageExecutor:
         semaphore = asyncio.Semaphore(MAX_CONCURRENT_ITEMS)
         progress = StagingProgressTracker(assignment, len(copies))
 
+        async def try_copy(copy: _StageItemTransfer) -> Sequence[TransferredFile]:
+            if copy.item.is_directory:
+                return await _copy_directory(copy, run, progress)
+            return [await self._copy_file(copy, run, assignment.site, progress)]
+
         async def copy_item(copy: _StageItemTransfer) -> Sequence[TransferredFile]:
             async with semaphore:
-                if copy.item.is_directory:
-                    files = await _copy_directory(copy, run, progress)
-                else:
-                    files = [await self._copy_file(copy, run, assignment.site, progress)]
+                files = await retry_while_unavailable(partial(try_copy, copy), partial(_report_wait, assignment))
             assignment.log("stdout", copy.describe(files))
             return files
 

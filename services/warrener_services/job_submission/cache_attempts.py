@@ -49,6 +49,7 @@ from warrener.messages.cache import (
 from warrener.messages.dispatches import CachedJobOptions, CodePackageDownloadLink, Dispatch
 from warrener.sdk.encoding import VALUES_DIR, iter_references
 from warrener.sdk.storage import ValueStore
+from warrener.storage.base import retry_while_unavailable
 from warrener.transfers.local_access import LocalAccess
 from warrener.worker.temporary_outputs import TemporaryOutputs
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
@@ -108,11 +109,11 @@ class ResultCacheFileHandler:
                 return await _restore_stored(runs, dispatch, request.restore.ref, image, report_wait)
             files = StoredJobFiles(runs, self._stager, self._site)
             await files.check_out_inputs(dispatch, _parse_job(dispatch.body), report_wait)
-            return await self._hash_inputs(dispatch)
+            return await retry_while_unavailable(partial(self._hash_inputs, dispatch), report_wait)
         # The digests must describe the inputs that the job will see, so earlier outputs are rolled back first.
         await run_in_thread(self._get_work_dir(dispatch).prepare, self._get_run_dir(dispatch), dispatch.iteration)
         if request.restore is None:
-            return await self._hash_inputs(dispatch)
+            return await retry_while_unavailable(partial(self._hash_inputs, dispatch), report_wait)
         record = await run_in_thread(self._files.load_record, request.restore.ref)
         record.check_image(image)
         return await self._restore_available(dispatch, request.restore.ref, record)

@@ -33,6 +33,7 @@ from warrener.fs.job_files import MAX_JOB_FILES, JobFile, WaitReporter, filter_b
 from warrener.fs.safe_io import open_regular_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
+from warrener.storage.base import retry_while_unavailable
 from warrener.transfers.base import DirectoryManifestEntry, ObjectStoreTransfer, TransferSourceFile
 from warrener.transfers.confined_paths import confine_to_run_dir
 from warrener.transfers.receiver import receive_file
@@ -85,12 +86,20 @@ class UrlInputFetcher(AsyncCloseable):
     async def add_to(
         self, inputs: list[JobInput], spec: JobSpec, directory: Path, report_wait: WaitReporter
     ) -> list[JobInput]:
-        """Download a job's objects into a directory of its attempt, and return all of its inputs, sorted by name."""
-        if not (files := await self._list(spec)):
+        """Download a job's objects into a directory of its attempt, and return all of its inputs, sorted by name.
+
+        This waits while the object store is unavailable.
+        """
+
+        async def fetch(url: str) -> JobInput:
+            request = partial(self._download, directory, url)
+            return await retry_while_unavailable(request, lambda reason: report_wait(reason or activity))
+
+        if not (files := await retry_while_unavailable(partial(self._list, spec), report_wait)):
             return inputs
-        report_wait(f"downloading inputs: {format_size(sum(file.size_bytes for file in files))}")
+        report_wait(activity := f"downloading inputs: {format_size(sum(file.size_bytes for file in files))}")
         urls = [file.path for file in files]
-        downloads = await map_concurrently(partial(self._download, directory), urls, _CONCURRENT_FILES)
+        downloads = await map_concurrently(fetch, urls, _CONCURRENT_FILES)
         report_wait("")
         parents = {str(path) for download in downloads for path in PurePosixPath(download.file.name).parents[:-1]}
         entries = [JobFile(name, "directory", 0o755) for name in parents]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import posixpath
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -103,3 +104,19 @@ async def test_jobs_share_a_download_until_it_or_its_object_changes(site, bucket
         assert (await fetch("3")).read_bytes() == old
         bucket.write("a", new)
         assert (await fetch("4")).read_bytes() == new
+
+
+async def test_inputs_wait_for_the_server(site, bucket, monkeypatch):
+    def report_wait(reason):
+        reasons.append(reason)
+        monkeypatch.setenv("AWS_ENDPOINT_URL", bucket.server.url)
+
+    reasons, spec = [], JobSpec(argv=["true"], inputs=[f"{bucket.url}/a"])
+    bucket.write("a", b"a")
+    site.work_dir.mkdir()
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
+    monkeypatch.setattr("warrener_plugins.s3.transfer.S3Client", partial(S3Client, retry_delays_s=()))
+    async with UrlInputFetcher(site, SiteSettings(stage_roots=bucket.url)) as fetcher:
+        assert await fetcher.add_to([], spec, site.work_dir / "1", report_wait)
+    assert "is unavailable" in reasons[0]
+    assert not reasons[-1]

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import secrets
+import urllib.request
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from functools import cached_property
@@ -126,6 +128,18 @@ class Bucket:
     def list_keys(self, prefix: str = "") -> list[str]:
         pages = self.server.api.get_paginator("list_objects_v2").paginate(Bucket=self.name, Prefix=prefix)
         return [entry["Key"] for page in pages for entry in page.get("Contents", ())]
+
+    def set_quota(self, size_bytes: int) -> None:
+        """Limit the size of a bucket on MinIO."""
+        from botocore.auth import S3SigV4Auth
+        from botocore.awsrequest import AWSRequest
+        from botocore.credentials import Credentials
+
+        url = f"{self.server.url}/minio/admin/v3/set-bucket-quota?bucket={self.name}"
+        body = json.dumps({"quota": size_bytes, "size": size_bytes, "quotatype": "hard"}).encode()
+        request = AWSRequest("PUT", url, {"Content-Type": "application/json"}, body)
+        S3SigV4Auth(Credentials(ACCESS_KEY, SECRET_KEY), "s3", "us-east-1").add_auth(request)
+        urllib.request.urlopen(urllib.request.Request(url, body, dict(request.headers), method="PUT")).close()
 
     def count_open_uploads(self, key: str) -> int:
         """Return the number of multipart uploads to a key that were neither completed nor aborted."""
