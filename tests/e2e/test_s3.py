@@ -25,9 +25,9 @@ tasks:
     shell: cat {{ inputs.reads }} {{ params.reference }} > {{ outputs }}
   list:
     inputs: ["{{ params.root }}/reads/*.txt", "{{ params.root }}/ref/"]
-    outputs: [names]
-    shell: find {{ inputs }} -type f > names
-publish: {to: "{{ params.root }}/results/", files: [out, names]}
+    outputs: [names, "s*"]
+    shell: find {{ inputs }} -type f > names; touch s3/own
+publish: {to: "{{ params.root }}/results/", files: [out, names, "s*"]}
 """
 STAGING = """
 workflow: staging
@@ -87,6 +87,7 @@ def test_only_jobs_whose_objects_have_changed_run_again(terminal, bucket):
     assert bucket.read("results/out/a 1%41.txt") == b"ar"
     names = [f"s3/{bucket.name}/{key}" for key in ("reads/a 1%41.txt", "reads/b.txt", "ref/r")]
     assert bucket.read("results/names").decode().splitlines() == names
+    assert bucket.list_keys("results/s") == ["results/s3/own"]
 
     bucket.write("ref/r", b"r")
     bucket.write("reads/b.txt", b"B")
@@ -98,6 +99,7 @@ def test_only_jobs_whose_objects_have_changed_run_again(terminal, bucket):
 def test_job_on_an_ssh_host_gets_its_objects(bucket, sshd, tmp_path):
     terminal = Terminal.create(tmp_path, WARRENER_SSH=str(sshd.client), WARRENER_TARGET_PYTHON=sys.executable)
     run(terminal, *prepare_pipeline(terminal, bucket), "--target", f"ssh://127.0.0.1:{sshd.port}{tmp_path}/remote")
+    assert bucket.list_keys("results/s") == ["results/s3/own"]
     assert bucket.read("results/out/b.txt") == b"br"
 
 

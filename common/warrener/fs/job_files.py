@@ -109,7 +109,10 @@ def validate_remote_files(files: Sequence[JobFile], names: Sequence[str]) -> Seq
 
 
 def expand_glob(directory: Path, name: str) -> Sequence[str]:
-    """Return the paths below a directory that match a name. `*` matches any characters except `/`."""
+    """Return the paths below a directory that match a name. `*` matches any characters except `/`.
+
+    A `*` in the first component does not lead to the objects that a job has received from buckets.
+    """
     paths = [PurePosixPath()]
     for part in PurePosixPath(name).parts:
         paths = list(
@@ -122,7 +125,24 @@ def expand_glob(directory: Path, name: str) -> Sequence[str]:
             raise _build_file_error(
                 f"{name} matches more than {MAX_JOB_FILES:,} paths", "put the files into directories"
             )
+    if "*" in name.removeprefix("./").partition("/")[0]:
+        paths = _exclude_url_inputs(directory, paths)
     return [str(prefix) for prefix in paths]
+
+
+def _exclude_url_inputs(directory: Path, paths: list[PurePosixPath]) -> list[PurePosixPath]:
+    """Leave out each `SCHEME/BUCKET` that has the symlink `SCHEME:/BUCKET`, but keep the other files in `SCHEME`."""
+    for alias in _match_path_part(directory, PurePosixPath(), "*:"):
+        scheme, hidden = PurePosixPath(alias[:-1]), list[PurePosixPath]()
+        with contextlib.suppress(OSError):
+            for bucket in _match_path_part(directory, PurePosixPath(alias), "*"):
+                if (directory / alias / bucket).readlink() == Path("..", scheme, bucket):
+                    hidden += [scheme / bucket, PurePosixPath(alias)]
+        if hidden and scheme in paths:
+            children = [scheme / child for part in ("*", ".*") for child in _match_path_part(directory, scheme, part)]
+            paths = sorted({*paths, *children} - {scheme})
+        paths = [path for path in paths if not any(map(path.is_relative_to, hidden))]
+    return paths
 
 
 def filter_by_names(files: Iterable[JobFile], names: Iterable[str]) -> list[JobFile]:

@@ -1,7 +1,7 @@
 """Gives jobs the objects that their `inputs` name by URL.
 
-`s3://bucket/key` becomes `s3/bucket/key` in the job's directory. The symlink `s3:` next to it makes the URL itself a
-valid relative path, so that no command has to be rewritten.
+`s3://bucket/key` becomes `s3/bucket/key` in the job's directory. The symlink `s3:/bucket` makes the URL itself a
+valid relative path, so that no command has to be rewritten. It also tells `expand_glob` to skip these files.
 
 The cache key has the versions that the object store reports, so a cache hit downloads nothing. Otherwise the worker
 downloads the objects into the attempt's directory, from where they are staged like any source file. Large ones also get
@@ -103,7 +103,9 @@ class UrlInputFetcher(AsyncCloseable):
         report_wait("")
         parents = {str(path) for download in downloads for path in PurePosixPath(download.file.name).parents[:-1]}
         entries = [JobFile(name, "directory", 0o755) for name in parents]
-        entries += [JobFile(f"{scheme}:", "link", link=scheme) for scheme in parents if "/" not in scheme]
+        for scheme, bucket in (name.split("/") for name in parents if name.count("/") == 1):
+            entries.append(JobFile(f"{scheme}:", "directory", 0o755))
+            entries.append(JobFile(f"{scheme}:/{bucket}", "link", link=f"../{scheme}/{bucket}"))
         found = {i.file.name: i for i in (*inputs, *downloads, *(JobInput(file, directory, "url") for file in entries))}
         return [found[name] for name in sorted(found)]
 
