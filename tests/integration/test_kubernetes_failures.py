@@ -247,6 +247,16 @@ async def test_rejected_token_postpones_jobs_until_it_is_renewed(site: Site, sou
     await wait_until(lambda: target.start(REF, make_job(), metadata=""), lambda found: isinstance(found, JobHandle))
 
 
+async def test_checks_name_an_unusable_storage_secret(site: Site) -> None:
+    keys = ["--from-literal=AWS_ACCESS_KEY_ID=a", "--from-literal=AWS_SECRET_ACCESS_KEY=b"]
+    site.namespace.kubectl("create", "secret", "generic", "half", keys[0])
+    site.namespace.kubectl("create", "secret", "generic", "whole", *keys)
+    for name, text in {"typo": "no Secret typo", "half": "no AWS_SECRET_ACCESS_KEY", "whole": "has S3 keys"}.items():
+        findings = await site.make_provider(volume=site.directory, storage_secret=name).check()
+        [finding] = [finding for finding in findings if text in finding.message]
+        assert (finding.status is DoctorCheckStatus.FAULT) == (name != "whole")
+
+
 async def test_checks_name_a_forbidden_namespace_and_a_missing_permission(site: Site) -> None:
     async def get_fault(**settings: str) -> str:
         findings = await site.make_provider(settings, volume=site.directory).check()

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
+from urllib.parse import quote
 
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, warning
 from warrener.core.errors import TaskFailedError
@@ -52,6 +53,8 @@ async def check_cluster(
         if not _is_inside(site_dir, target.volume_path):
             message = f"the runs are in {site_dir}, but Pods see only {target.volume_path}"
             findings.append(fault("volume", message, "set site_root to a directory on the volume"))
+    if config.storage_secret:
+        findings.append(await _check_storage_secret(api, config.storage_secret))
     return [*findings, await _try_manifest(api, "Job", manifest)]
 
 
@@ -69,6 +72,20 @@ async def check_options(
         except TaskFailedError as error:
             findings.append(fault(subject, str(error), "correct the targets file"))
     return findings
+
+
+async def _check_storage_secret(api: KubernetesApi, name: str) -> DoctorFinding:
+    subject, keys = "storage_secret", ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
+    remedy = f"set `storage_secret` in `target_config` to a Secret with {' and '.join(keys)}"
+    try:
+        secret = await api.request_if_exists("GET", f"secrets/{quote(name, safe='')}")
+    except KubernetesError as error:
+        return warning(subject, f"cannot check the Secret {name}: {error}", remedy)
+    if secret is None:
+        return fault(subject, f"the namespace {api.namespace} has no Secret {name}", remedy)
+    if missing := [key for key in keys if not (secret.get("data") or {}).get(key)]:
+        return fault(subject, f"the Secret {name} has no {' or '.join(missing)}", remedy)
+    return ok(subject, f"the Secret {name} has S3 keys")
 
 
 def _is_inside(path: Path, root: Path) -> bool:
