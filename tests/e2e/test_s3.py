@@ -169,3 +169,15 @@ def test_publishing_waits_while_the_bucket_is_full(terminal, bucket):
         process.communicate(timeout=120)
     assert process.returncode == 0
     assert bucket.read("results/out/b.txt") == b"br"
+
+
+def test_missing_publish_bucket_is_reported_before_the_run(terminal):
+    (terminal.directory / "typo.yaml").write_text("""
+        workflow: typo
+        params: {to: {type: string, default: "s3://typo"}}
+        tasks: {make: {outputs: [a], shell: touch a}}
+        publish: {to: "{{ params.to }}/results", files: [a]}
+    """)
+    done = terminal.run("run", "typo.yaml")
+    assert done.returncode != 0
+    assert "cannot publish to s3://typo/results: the server" in done.stderr

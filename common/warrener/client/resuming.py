@@ -45,7 +45,7 @@ from warrener.core.shell_and_paths import is_url
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.fs.safe_io import close_on_fork
 from warrener.messages.base import MAX_PARALLEL
-from warrener.workflows.sources import list_source_files, list_source_urls
+from warrener.workflows.sources import find_publish_url, list_source_files, list_source_urls
 
 _UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STATES]
 _SourceFiles = dict[str, tuple[int, int, int] | None]
@@ -230,6 +230,10 @@ class RunStarter:
             force: Whether to submit a new run that does not use the cache, in any case.
             detach: Whether the run is to continue without this command.
         """
+        if destination := find_publish_url(self._workflow.definition, self._workflow.params):
+            from warrener.client.object_versions import check_publish_bucket
+
+            check_publish_bucket(destination)
         sources = _stat_sources(self._workflow)
         if urls := list_source_urls(self._workflow.definition, self._workflow.params):
             self._objects_tag = _build_objects_tag(urls)

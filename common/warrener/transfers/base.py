@@ -287,6 +287,10 @@ class ObjectStoreTransfer(DirectoryCapableTransfer):
     async def list_files(self, pattern: str) -> Sequence[DirectoryManifestEntry]:
         """Return the files at and below a URL, which may contain `*`. Their paths are their URLs. There may be none."""
 
+    @abstractmethod
+    async def explain_missing_bucket(self, directory: str) -> str:
+        """Return a message with advice if the bucket of a directory does not exist, or else an empty string."""
+
     async def get_free_bytes(self, directory: str) -> int | None:  # noqa: ARG002 - a bucket has no size
         return None
 

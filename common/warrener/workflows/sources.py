@@ -89,6 +89,16 @@ def list_source_urls(definition: WorkflowDefinition, params: Mapping[str, Json])
     return sorted({url for run in _iter_runs(definition, params) for url in run.iter_read_urls() if _is_object(url)})
 
 
+def find_publish_url(definition: WorkflowDefinition, params: Mapping[str, Json]) -> str | None:
+    """Return the URL to which a run would publish, if any, with `*` for the parts that are not known yet."""
+    publish = definition.definition.get("publish")
+    if not publish or "://" not in json.dumps(
+        [publish, dict(params), definition.definition.get("params")], default=str
+    ):
+        return None
+    return next(next(_iter_runs(definition, params)).iter_publish_urls(), None)
+
+
 def _is_object(url: str) -> bool:
     from warrener.transfers.base import TRANSFERS, ObjectStoreTransfer
 
@@ -364,6 +374,12 @@ class _KnownRun:
                 for item in self.list_items(task.n) if TEMPLATE_OPEN in text else [{}]:
                     self._parser.eval_budget = TemplateCostBudget()
                     yield from filter(is_url, map(to_stars, self._parser.render(text, item)))
+
+    def iter_publish_urls(self) -> Iterator[str]:
+        """Yield the destination of `publish` if it is a URL, with `*` for each unknown value."""
+        for task in self.templates:
+            if task.kind is TaskKind.STAGE and (publish := task.spec.get("publish")):
+                yield from filter(is_url, map(to_stars, self._parser.render(publish.get("to", ""), {})))
 
     def _find_unusable_names(self) -> Iterator[ValidationProblem]:
         """Yield a problem for each glob of a map that matches a file whose name cannot be an item."""

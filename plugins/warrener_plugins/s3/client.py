@@ -75,6 +75,10 @@ class S3AccessError(S3Error):
     """The credentials are missing, wrong or expired, or they do not permit the request."""
 
 
+class S3MissingBucketError(S3Error):
+    """The bucket does not exist."""
+
+
 class S3NotFoundError(S3Error):
     """The bucket exists, but the object does not."""
 
@@ -562,7 +566,7 @@ class S3Client(AsyncCloseable):
             except Exception as error:  # noqa: BLE001 - both libraries also raise built-in exceptions
                 failure = _translate_error(error, f"cannot {verb} {url}", connection)
             # The original error is not chained, because the server's response can quote a session token.
-            is_permanent = type(failure) in (S3AccessError, S3Error)
+            is_permanent = type(failure) in (S3AccessError, S3MissingBucketError, S3Error)
             if is_permanent and connection is not None and self._connections.get(bucket) is connection:
                 self._connections.pop(bucket).close()
             if isinstance(failure, S3AccessError) and may_reload and can_repeat():
@@ -650,6 +654,7 @@ def _translate_error(error: Exception, action: str, connection: _BucketConnectio
     elif connection is None or "BotoCoreError" in classes:
         kind, reason = S3AccessError, f"the AWS configuration is unusable ({message}); {_CREDENTIALS_ADVICE}"
     elif code == "NoSuchBucket":
+        kind = S3MissingBucketError
         reason = f"{server} has no such bucket ({message}); create it, or check its name and AWS_ENDPOINT_URL"
     elif isinstance(error, obstore.AlreadyExistsError | obstore.PreconditionError) or code == "InvalidRange":
         kind, reason = S3ConflictError, f"the object has been written in the meantime ({message}); try again"

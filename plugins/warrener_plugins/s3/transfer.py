@@ -35,6 +35,7 @@ from warrener_plugins.s3.client import (
     S3AccessError,
     S3Client,
     S3Error,
+    S3MissingBucketError,
     S3Object,
     S3UnavailableError,
     compute_digest,
@@ -111,6 +112,13 @@ class S3Transfer(ObjectStoreTransfer):
         self._check_access(directory)
         return await self._has_objects(directory)
 
+    async def explain_missing_bucket(self, directory: str) -> str:
+        try:
+            await self.has_directory(directory)
+        except S3MissingBucketError as error:
+            return str(error).removeprefix(f"cannot list {directory}: ")
+        return ""
+
     async def compute_checksums(self, directory: str, paths: Sequence[str]) -> Sequence[str | None]:
         may_read = True
 
@@ -119,7 +127,7 @@ class S3Transfer(ObjectStoreTransfer):
             self._check_access(directory + path)
             try:
                 found = await self._client.stat(directory + path) if may_read else None
-            except S3AccessError:  # The credentials may permit only writing.
+            except (S3AccessError, S3MissingBucketError):  # Writing may be permitted, or else reports the problem.
                 found, may_read = None, False
             return found.sha256 if found else None
 
