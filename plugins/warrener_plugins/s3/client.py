@@ -661,13 +661,16 @@ def _translate_error(error: Exception, action: str, connection: _BucketConnectio
     elif isinstance(error, FileNotFoundError) and code != "NoSuchUpload":
         kind, reason = S3NotFoundError, f"there is no such file ({message})"
     elif status in (401, 403) or code in _TOKEN_CODES:
-        if not connection.access.access_key_id:
-            advice = f"no credentials were found, so {_CREDENTIALS_ADVICE}"
-        elif code == "AccessDenied":
-            advice = f"{_CREDENTIALS_ADVICE} and their permissions"
-        else:
-            advice = f"{_CREDENTIALS_ADVICE}, and renew them if they have expired"
+        advice = _get_access_advice(connection.access, code)
         kind, reason = S3AccessError, f"{server} refused access ({message}); {advice}"
     else:
         reason = f"{server} rejected the request ({message})"
     return kind(f"{action}: {reason}")
+
+
+def _get_access_advice(access: S3Access, code: str) -> str:
+    if not access.access_key_id:
+        return f"no credentials were found, so {_CREDENTIALS_ADVICE}"
+    if code == "AccessDenied":
+        return f"{_CREDENTIALS_ADVICE} and their permissions"
+    return f"{_CREDENTIALS_ADVICE}, and renew them if they have expired"
