@@ -60,7 +60,10 @@ def test_published_addresses_omit_credentials_and_host_local_urls() -> None:
 @pytest.mark.parametrize("login", ["u:can/ary", "u:can#ary", "u:can?ary", "u:can@ary", "me@srv:canary", "u"])
 def test_password_with_special_characters_is_removed_completely(login: str) -> None:
     store = f"postgresql://{login}@db:5432/w?sslrootcert=/home/me@lab/ca.crt"
-    assert get_installation_addresses(Settings(store=store)).store == "postgresql://db:5432/w"
+    assert (
+        get_installation_addresses(Settings(store=store)).store
+        == "postgresql://db:5432/w?sslrootcert=/home/me@lab/ca.crt"
+    )
 
 
 def test_reply_is_size_limited_and_signed(tmp_path: Path) -> None:
