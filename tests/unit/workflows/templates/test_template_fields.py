@@ -129,6 +129,7 @@ def test_sample_workflow_covers_every_text_field() -> None:
         for name, field in model.model_fields.items()
     }
     without_text = {
+        "driver",
         "priority",
         "slots",
         "max_parallel",
