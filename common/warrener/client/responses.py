@@ -14,6 +14,7 @@ from warrener.client.transport import ConnectError, HttpResponse
 from warrener.core.errors import (
     ConflictError,
     FailureCause,
+    ForbiddenError,
     GatewayUnavailableError,
     InvalidRequestError,
     InvalidWorkflowError,
@@ -142,6 +143,8 @@ def parse_response(response: HttpResponse, address: GatewayAddress) -> Json:
     problems = _parse_problems(response, address)
     text = "\n".join(problems)
     match response.status:
+        case 403:
+            raise ForbiddenError(text)
         case 404:
             raise NotFoundError(text)
         case 409:

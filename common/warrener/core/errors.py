@@ -7,6 +7,7 @@
     │   ├── ForgedMessageError          a message has an invalid signature or token; it becomes a dead letter
     │   ├── InvalidSettingsError        a setting is invalid; names the environment variable
     │   ├── StoreRejectedError          the database rejected a value or a duplicate key
+    │   ├── ForbiddenError              the caller's role does not allow the request
     │   ├── NotFoundError               the run, task, worker or dead letter does not exist
     │   └── ConflictError               the object's current state does not allow the request
     ├── UnavailableError                a component is down; retry later, no accepted work is lost
@@ -80,6 +81,10 @@ class InvalidSettingsError(InvalidRequestError):
 
 class StoreRejectedError(InvalidRequestError):
     """The database rejected a value, such as a duplicate key or a number out of range, and rolled back."""
+
+
+class ForbiddenError(InvalidRequestError):
+    """The caller is authenticated, but is not allowed to make this request."""
 
 
 class NotFoundError(InvalidRequestError):

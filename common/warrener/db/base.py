@@ -45,6 +45,7 @@ from warrener.db.queries.sessions import SessionQueries
 from warrener.db.queries.shards import SchedulerHeartbeatQueries, ShardLeaseQueries
 from warrener.db.queries.suspensions import SuspensionQueries
 from warrener.db.queries.tasks import TaskDurationQueries, TaskQueries
+from warrener.db.queries.users import ApiTokenQueries, ProjectQueries, UserQueries
 from warrener.db.queries.workers import WorkerQueries
 from warrener.db.tables import scheduling, targets
 
@@ -78,6 +79,9 @@ class Transaction:
         self.overdue = OverdueWorkQueries(connection)
         self.monitoring = MonitoringQueries(connection)
         self.suspensions = SuspensionQueries(connection)
+        self.users = UserQueries(connection)
+        self.tokens = ApiTokenQueries(connection)
+        self.projects = ProjectQueries(connection)
         self.sessions = SessionQueries(connection)
         self.limits = LimitQueries(connection)
         self.schedules = ScheduleQueries(connection)

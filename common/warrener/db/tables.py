@@ -61,6 +61,7 @@ from warrener.db.rows.sessions import LoginCodeRow, SessionRow
 from warrener.db.rows.shards import SchedulerHeartbeatRow, ShardLeaseRow
 from warrener.db.rows.suspensions import SuspensionRow
 from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, ResourceSuggestionRow, TaskDurationRow
+from warrener.db.rows.users import ApiTokenRow, ProjectMemberRow, ProjectRow, UserRow
 from warrener.db.rows.workers import WorkerCrashRow, WorkerRow
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.circuits import Circuit
@@ -490,6 +491,22 @@ resource_suggestions = _build_table(
 )
 
 suspensions = _build_table("suspensions", SuspensionRow, ["scope", "name"])
+
+users = _build_table("users", UserRow, ["name"], Index("users_oidc", "oidc_issuer", "oidc_subject", unique=True))
+
+api_tokens = _build_table(
+    "api_tokens",
+    ApiTokenRow,
+    ["id"],
+    Index("api_tokens_digest", "digest", unique=True),
+    Index("api_tokens_user", "user"),
+)
+
+projects = _build_table("projects", ProjectRow, ["name"])
+
+project_members = _build_table(
+    "project_members", ProjectMemberRow, ["project", "kind", "name"], Index("project_members_name", "kind", "name")
+)
 
 login_codes = _build_table("login_codes", LoginCodeRow, ["digest"], Index("login_codes_expires_at", "expires_at"))
 

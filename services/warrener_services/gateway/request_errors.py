@@ -12,6 +12,7 @@ from pydantic import BaseModel, ValidationError
 from warrener.api.links import API_PREFIX
 from warrener.core.errors import (
     ConflictError,
+    ForbiddenError,
     ForgedMessageError,
     InvalidRequestError,
     InvalidWorkflowError,
@@ -30,7 +31,12 @@ OPENAPI_PATH = f"{API_PREFIX}/openapi.json"
 NO_SUCH_ENDPOINT = f"there is no endpoint at this path; GET {OPENAPI_PATH} lists the endpoints"
 INTERNAL_ERROR = "internal gateway error; see the gateway's log for details"
 _RETRY_AFTER_S = "2"
-_ERROR_STATUS: Mapping[type[Exception], int] = {ForgedMessageError: 401, NotFoundError: 404, ConflictError: 409}
+_ERROR_STATUS: Mapping[type[Exception], int] = {
+    ForgedMessageError: 401,
+    ForbiddenError: 403,
+    NotFoundError: 404,
+    ConflictError: 409,
+}
 
 
 class MalformedRequestError(InvalidRequestError):

@@ -23,7 +23,7 @@ from warrener.runtime.metrics import scrape_metrics
 from warrener_services.gateway import live_pages
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.metrics import REQUESTS
-from warrener_services.gateway.middleware.auth import TOKEN_HOLDER, ApiCaller
+from warrener_services.gateway.middleware.auth import BUILT_IN_ADMIN, ApiCaller
 from warrener_services.gateway.routes.dependencies import get_caller
 from warrener_services.gateway.web.app import get_web_app
 from warrener_services.gateway.web.static_files import get_static_version
@@ -75,7 +75,7 @@ async def test_callers_do_not_share_renders(
     raw: httpx.AsyncClient, custom: CustomPage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def get_test_caller(request: Request) -> ApiCaller:
-        return replace(TOKEN_HOLDER, project=request.headers["x-project"])
+        return replace(BUILT_IN_ADMIN, selected_project=request.headers["x-project"])
 
     async def load(request: Request, _gateway: GatewayContext) -> dict[str, Any]:
         return {"name": (await get_test_caller(request)).project}

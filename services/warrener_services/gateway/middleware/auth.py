@@ -7,17 +7,19 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
-from enum import StrEnum
+from dataclasses import dataclass, field
 from typing import Any
 
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import DEFAULT_PROJECT
+from warrener.core.users import BUILT_IN_USER, OWNER_SEPARATOR, Role
 
 MIN_TOKEN_LENGTH = 32
 TOKEN_HINT = "generate one with: openssl rand -hex 32"  # noqa: S105
 TOKEN_SCOPE_KEY = "warrener.token"  # noqa: S105 - the name of an entry
 """The entry of a request's ASGI scope that holds the result of `TokenAuthenticator.authenticate`."""
+CALLER_SCOPE_KEY = "warrener.caller"
+"""The entry that holds the request's `ApiCaller`, or `None` if the request is anonymous."""
 CONNECTION_SCOPE_KEY = "warrener.connection"
 """The entry that holds the request's `ClientConnection`. Only a request from within this process has none."""
 
@@ -65,19 +67,56 @@ def get_header(scope: Mapping[str, Any], name: bytes) -> str:
     return b",".join(value for key, value in scope["headers"] if key == name).decode("latin-1")
 
 
-class CallerRole(StrEnum):
-    """A set of permissions that a caller can have."""
-
-    ADMIN = "admin"  # May do everything, on behalf of any owner.
-
-
 @dataclass(frozen=True, slots=True)
 class ApiCaller:
-    """The identity of an authenticated client."""
+    """The identity and the permissions of an authenticated client. It can be the key of a cache.
 
-    project: str
-    roles: frozenset[CallerRole]
+    Attributes:
+        user: The name of the user.
+        is_admin: Whether the caller may do everything, in every project.
+        is_service_account: Whether the caller may submit runs on behalf of its own users.
+        can_impersonate: Whether the owners that a service account names are the users of this installation.
+        roles: The role in each project of which the caller is a member. An administrator needs none.
+        limited_to: The only project in which the caller's token works.
+        selected_project: The project that the client has asked for. The caller may have no role in it.
+        token_id: The ID of the API token that the client has presented, or with which its session was started.
+    """
+
+    user: str
+    is_admin: bool = False
+    is_service_account: bool = False
+    can_impersonate: bool = False
+    roles: Mapping[str, Role] = field(default_factory=dict, hash=False)
+    limited_to: str | None = None
+    selected_project: str | None = None
+    token_id: str | None = None
+
+    @property
+    def is_built_in(self) -> bool:
+        """Whether the caller is the built-in administrator, who has no row in the database."""
+        return self.user == BUILT_IN_USER
+
+    @property
+    def project(self) -> str:
+        """The project of a request that names none. The caller may have no role in it."""
+        only_project = next(iter(self.roles)) if len(self.roles) == 1 else None
+        return self.selected_project or self.limited_to or only_project or DEFAULT_PROJECT
+
+    def get_role(self, project: str) -> Role | None:
+        """Return the caller's role in a project, or `None` if the caller must not see the project."""
+        return Role.ADMIN if self.is_admin else self.roles.get(project)
+
+    def has_role(self, project: str, role: Role) -> bool:
+        """Return whether the caller has at least this role in a project."""
+        held = self.get_role(project)
+        return held is not None and held.includes(role)
+
+    def owns(self, owner: str) -> bool:
+        """Return whether the runs of an owner count as the caller's own."""
+        if self.is_service_account and (self.can_impersonate or owner.startswith(self.user + OWNER_SEPARATOR)):
+            return True
+        return owner == self.user
 
 
-TOKEN_HOLDER = ApiCaller(DEFAULT_PROJECT, frozenset({CallerRole.ADMIN}))
-"""Any client that has the gateway's token or a session. This version has no other kind of caller."""
+BUILT_IN_ADMIN = ApiCaller(BUILT_IN_USER, is_admin=True)
+"""A client of the Unix socket, the holder of the gateway's own token, or a browser that one of them has logged in."""

@@ -23,6 +23,8 @@ from warrener.api.links import API_PREFIX
 from warrener.core.errors import OverloadedError, UnavailableError
 from warrener.workflows.spec.triggers import MAX_EVENT_BYTES
 from warrener_services.gateway.middleware.auth import (
+    BUILT_IN_ADMIN,
+    CALLER_SCOPE_KEY,
     CONNECTION_SCOPE_KEY,
     TOKEN_SCOPE_KEY,
     TokenAuthenticator,
@@ -143,6 +145,7 @@ class RequestGuardMiddleware:
         send_response = _add_security_headers(send, is_ui=is_ui_request(scope))
         try:
             is_authenticated = await self._authenticate(scope)
+            scope[CALLER_SCOPE_KEY] = BUILT_IN_ADMIN if is_authenticated else None
             with ExitStack() as stack:
                 body = await self._admit(scope, receive, stack, is_authenticated=is_authenticated)
                 await self._app(scope, replay_body(body, receive), self._end_stream_with_session(scope, send_response))

@@ -10,7 +10,7 @@ from fastapi import APIRouter, Depends, Path, Request
 from warrener.api.links import API_PREFIX
 from warrener.messages.base import ProjectText
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import TOKEN_HOLDER, ApiCaller
+from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY, ApiCaller
 
 GATEWAY_SCOPE_KEY = "warrener.gateway"
 """The entry of a request's ASGI scope that holds the gateway which has received it."""
@@ -24,8 +24,8 @@ async def _get_gateway(request: Request) -> GatewayContext:
 
 async def get_caller(request: Request) -> ApiCaller:
     """Return the caller of a request that the middleware has authenticated."""
-    del request
-    return TOKEN_HOLDER
+    caller: ApiCaller = request.scope[CALLER_SCOPE_KEY]
+    return caller
 
 
 def create_router(prefix: str = "", tags: Sequence[str] = ()) -> APIRouter:

@@ -21,7 +21,6 @@ from warrener.core.json_utils import dump_json
 from warrener.db.base import Transaction
 from warrener.db.rows.alerts import CONFIRMATION_GROUP_PREFIX, EmailAddressRow, NotificationRow
 from warrener.messages.base import NameText
-from warrener_services.gateway.middleware.auth import CallerRole
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, create_router
 
 router = create_router(prefix="/email-addresses", tags=["alerts"])
@@ -51,7 +50,7 @@ async def set_email_address(
 
     The previous address remains in use until the new one is confirmed. Any previous code becomes invalid.
     """
-    if (owner := request.owner) is None or CallerRole.ADMIN not in caller.roles:
+    if (owner := request.owner) is None or not caller.is_admin:
         raise InvalidRequestError(_ADMIN_ONLY_MESSAGE)
     try:
         pending_address = validate_email_address(request.address)
@@ -94,7 +93,7 @@ async def confirm_email_address(request: ConfirmEmailAddressRequest, gateway: Ga
 @router.delete("/{owner}", summary="Delete an owner's email addresses")
 async def remove_email_address(owner: NameText, caller: CallerDep, gateway: GatewayDep) -> EmailAddressView:
     """Delete an owner's confirmed and pending email addresses. Notifications that are already queued are still sent."""
-    if CallerRole.ADMIN not in caller.roles:
+    if not caller.is_admin:
         raise InvalidRequestError(_ADMIN_ONLY_MESSAGE)
 
     def write(tx: Transaction) -> None:

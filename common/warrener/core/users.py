@@ -1,0 +1,54 @@
+"""Roles, user names, and the format of API tokens."""
+
+from __future__ import annotations
+
+import hashlib
+from enum import StrEnum
+
+from warrener.core.ids import is_valid_name
+
+BUILT_IN_USER = "local"
+"""The name of the built-in administrator: a client of the Unix socket, or the holder of the gateway's own token."""
+OWNER_SEPARATOR = "--"
+"""Joins the name of a service account and that of one of its own users, as in `portal--ada`. No user name has it."""
+API_TOKEN_PREFIX = "wrn_"  # noqa: S105 - it is public, so that secret scanners can recognize tokens
+PROJECT_HEADER = "Warrener-Project"
+"""The request header with which a client selects its project."""
+
+
+class Role(StrEnum):
+    """A set of permissions. Each role includes those before it. Only `ADMIN` applies to the whole installation."""
+
+    VIEWER = "viewer"
+    SUBMITTER = "submitter"
+    MAINTAINER = "maintainer"
+    ADMIN = "admin"
+
+    def includes(self, other: Role) -> bool:
+        """Return whether this role has all permissions of another. Comparison operators would compare the names."""
+        return _RANKS[self] >= _RANKS[other]
+
+
+_RANKS = {role: rank for rank, role in enumerate(Role)}
+
+
+class MemberKind(StrEnum):
+    """Whether a member of a project is a user, or a group of the OIDC provider."""
+
+    USER = "user"
+    GROUP = "group"
+
+
+def is_user_name(text: str) -> bool:
+    """Return whether a user may have this name."""
+    return is_valid_name(text) and OWNER_SEPARATOR not in text and text != BUILT_IN_USER
+
+
+def is_api_token(token: str) -> bool:
+    """Return whether a token is meant to be a user's, as opposed to the gateway's own token."""
+    return token.startswith(API_TOKEN_PREFIX)
+
+
+def hash_token(token: str) -> str:
+    """Return the digest under which an API token is stored. Tokens are random, so a slow hash would add nothing."""
+    return hashlib.sha256(token.encode()).hexdigest()

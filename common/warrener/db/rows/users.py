@@ -1,0 +1,80 @@
+"""Row types for users, their API tokens, projects and the members of projects."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from datetime import datetime
+
+
+@dataclass(frozen=True, slots=True)
+class UserRow:
+    """A person or a service account. Users are disabled instead of deleted, so nobody inherits a name and its runs.
+
+    Attributes:
+        name: The name, as validated by `is_user_name`. It is the owner of the user's runs.
+        created_at: The time at which the user was added.
+        is_admin: Whether the user administers the installation.
+        is_service_account: Whether it may submit runs on behalf of its own users.
+        can_impersonate: Whether the owners that a service account names are the users of this installation.
+        is_disabled: Whether all tokens and sessions of the user are rejected.
+        oidc_issuer: The OIDC provider with which the user logs in.
+        oidc_subject: The provider's permanent ID for the user.
+        oidc_groups: The user's groups at the last login, as a JSON array.
+    """
+
+    name: str
+    created_at: datetime
+    is_admin: bool = False
+    is_service_account: bool = False
+    can_impersonate: bool = False
+    is_disabled: bool = False
+    oidc_issuer: str | None = None
+    oidc_subject: str | None = None
+    oidc_groups: str = "[]"
+
+    @property
+    def groups(self) -> list[str]:
+        """The names in `oidc_groups`."""
+        return list(json.loads(self.oidc_groups))
+
+
+@dataclass(frozen=True, slots=True)
+class ApiTokenRow:
+    """An API token. Revoking it deletes the row.
+
+    Attributes:
+        id: The public ID.
+        digest: The result of `hash_token`. The token itself is not stored.
+        user: The user whom it authenticates.
+        name: A description of its purpose.
+        limited_to: The only project in which it works, or `None` if it has all permissions of its user.
+        created_at: The time at which it was created.
+        expires_at: The time from which it is rejected.
+    """
+
+    id: str
+    digest: str
+    user: str
+    name: str
+    limited_to: str | None
+    created_at: datetime
+    expires_at: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class ProjectRow:
+    """A project that an administrator has added. The project `default` exists without a row."""
+
+    name: str
+    description: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ProjectMemberRow:
+    """The role of a user or a group in a project. `kind` is a `MemberKind`, and `role` is a `Role` below `admin`."""
+
+    project: str
+    kind: str
+    name: str
+    role: str
