@@ -1,10 +1,10 @@
 # Autoscaling rules. To use them, start `warrener serve autoscaler` with WARRENER_AUTOSCALER=examples/autoscaler.yaml.
 #
 #     warrener workers autoscaler check examples/autoscaler.yaml     # validates this file
-#     warrener workers autoscaler                                    # shows the current state of the pools
+#     warrener workers autoscaler                                    # shows the current state of the groups
 
-pools:
-  # Job workers that run as processes on this host. The pool scales from zero when idle to four under load.
+groups:
+  # Job workers that run as processes on this host. The group scales from zero when idle to four under load.
   jobs:
     serves: job
     minimum: 0

@@ -127,10 +127,10 @@ groups:
             have missed.
 
       - alert: WarrenerAutoscalerFailing
-        expr: max by (job, pool) (warrener_autoscaler_pool_error) > 0
+        expr: max by (job, group) (warrener_autoscaler_group_error) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The autoscaler cannot start or stop the workers of the pool {{ $labels.pool }}.
+          summary: The autoscaler cannot start or stop the workers of the group {{ $labels.group }}.
           description: >-
-            `warrener workers autoscaler` shows the error. Correct the pool's command or its Compose service.
+            `warrener workers autoscaler` shows the error. Correct the group's command or its Compose service.

@@ -446,8 +446,8 @@ channels:
       exclusive: true
       arguments:
         x-max-priority: 10
-  pools:
-    description: The autoscaler's decision for one worker pool, and its reason.
+  groups:
+    description: The autoscaler's decision for one scaling group, and its reason.
     address: autoscaler
     messages:
       autoscaler:
@@ -682,13 +682,13 @@ operations:
     summary: 'Sent by: scheduler'
     messages:
     - $ref: '#/channels/demands/messages/demand'
-  send-pools:
+  send-groups:
     action: send
     channel:
-      $ref: '#/channels/pools'
+      $ref: '#/channels/groups'
     summary: 'Sent by: autoscaler'
     messages:
-    - $ref: '#/channels/pools/messages/autoscaler'
+    - $ref: '#/channels/groups/messages/autoscaler'
   send-members:
     action: send
     channel:
@@ -832,7 +832,7 @@ components:
           bindingVersion: 0.3.0
     autoscaler:
       name: autoscaler/1
-      summary: 'An autoscaler''s status for one worker pool: its decision, the reason, and its last action.'
+      summary: 'An autoscaler''s status for one scaling group: its decision, the reason, and its last action.'
       contentType: application/json
       payload:
         $ref: '#/components/schemas/AutoscalerStatus'
@@ -1270,12 +1270,13 @@ components:
       title: AttemptScopedModel
       type: object
     AutoscalerStatus:
-      description: 'An autoscaler''s status for one worker pool: its decision, the reason, and its last action.
+      description: 'An autoscaler''s status for one scaling group: its decision, the reason, and its last action.
 
 
         The message is sent about once per second. Receiving its own message confirms to the autoscaler that it still holds
 
-        the pool''s lock. Several autoscalers may have a rule for the same pool, and `is_leader` is true only for the one
+        the group''s lock. Several autoscalers may have a rule for the same group, and `is_leader` is true only for the
+        one
 
         that holds the lock.'
       properties:
@@ -1314,9 +1315,9 @@ components:
           maxLength: 255
           title: Host
           type: string
-        pool:
+        group:
           pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
-          title: Pool
+          title: Group
           type: string
         leader_lock:
           maxLength: 400
@@ -1389,12 +1390,12 @@ components:
       required:
       - autoscaler_id
       - desired
+      - group
       - host
       - kind
       - leader_lock
       - maximum
       - minimum
-      - pool
       - running
       title: AutoscalerStatus
       type: object

@@ -226,13 +226,13 @@ _ROUTES = (
         "A scheduler's demand per task queue, for other schedulers, multi-kind workers and the autoscaler.",
     ),
     _Route(
-        "pools",
+        "groups",
         messages_topology.CONTROL_EXCHANGE,
         "autoscaler",
         messages_topology.get_control_queue("{who}", "autoscaler"),
         "autoscaler",
         (AutoscalerStatus,),
-        "The autoscaler's decision for one worker pool, and its reason.",
+        "The autoscaler's decision for one scaling group, and its reason.",
     ),
     _Route(
         "members",

@@ -1,4 +1,4 @@
-"""Contract tests that every autoscaler `WorkerPoolDriver` must pass."""
+"""Contract tests that every autoscaler `ScalingGroupDriver` must pass."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.scaling_groups import FAKE_DOCKER_SCRIPT, make_compose_driver, open_process_harness
 from tests.support.waiting import wait_until
-from tests.support.worker_pools import FAKE_DOCKER_SCRIPT, make_compose_driver, open_process_pool
-from warrener_plugins.autoscaler.config import ScriptPoolDriverConfig
-from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolDriver
-from warrener_plugins.autoscaler.drivers.scaling_script import ScriptPoolDriver
+from warrener_plugins.autoscaler.config import ScriptDriverConfig
+from warrener_plugins.autoscaler.drivers.base import ScalingDriverError, ScalingGroupDriver
+from warrener_plugins.autoscaler.drivers.scaling_script import ScriptDriver
 
-DriverFactory = Callable[[], WorkerPoolDriver]
-REQUIRED_PATHS = {"processes": "pool", "a command": "jobs", "compose": "docker.py"}
+DriverFactory = Callable[[], ScalingGroupDriver]
+REQUIRED_PATHS = {"processes": "group", "a command": "jobs", "compose": "docker.py"}
 """For each driver, a path without which it cannot work."""
 
 
@@ -27,24 +27,24 @@ def required_path(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 async def make_driver(
     required_path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[DriverFactory]:
-    """Provide a factory of drivers for one pool. Each call corresponds to a restart of the autoscaler."""
+    """Provide a factory of drivers for one group. Each call corresponds to a restart of the autoscaler."""
     monkeypatch.chdir(tmp_path)
-    if required_path.name == "pool":
-        async with open_process_pool(tmp_path) as pool:
-            yield pool.make_driver
+    if required_path.name == "group":
+        async with open_process_harness(tmp_path) as group:
+            yield group.make_driver
     elif required_path.name == "jobs":
         (tmp_path / "jobs").write_text("0")
-        config = ScriptPoolDriverConfig(
-            argv=("sh", "-c", 'echo "$1" > "$0"', "{pool}", "{count}"), count=("cat", "{pool}")
+        config = ScriptDriverConfig(
+            argv=("sh", "-c", 'echo "$1" > "$0"', "{group}", "{count}"), count=("cat", "{group}")
         )
-        yield lambda: ScriptPoolDriver("jobs", config)
+        yield lambda: ScriptDriver("jobs", config)
     else:
         (tmp_path / "docker.py").write_text(FAKE_DOCKER_SCRIPT)
         yield lambda: make_compose_driver(tmp_path)
 
 
-async def scale_to(driver: WorkerPoolDriver, count: int) -> None:
-    """Scale repeatedly until the pool has `count` members, because a member that just started cannot be stopped yet."""
+async def scale_to(driver: ScalingGroupDriver, count: int) -> None:
+    """Scale repeatedly until the group has `count` members, because a new member cannot be stopped yet."""
 
     async def reached() -> bool:
         await driver.scale(count, {})
@@ -53,7 +53,7 @@ async def scale_to(driver: WorkerPoolDriver, count: int) -> None:
     await wait_until(reached)
 
 
-async def test_pool_scales_to_requested_size(make_driver: DriverFactory) -> None:
+async def test_group_scales_to_requested_size(make_driver: DriverFactory) -> None:
     driver = make_driver()
     assert (await driver.list_members()).count == 0
     for count in (3, 1, 2, 0):
@@ -72,7 +72,7 @@ async def test_failure_raises_driver_error_and_can_be_retried(make_driver: Drive
     assert (await make_driver().list_members()).count == 0
     backup = required_path.rename(required_path.with_name("aside"))
     required_path.write_text("nothing")
-    with pytest.raises(PoolDriverError, match=r"\w+ \w+"):
+    with pytest.raises(ScalingDriverError, match=r"\w+ \w+"):
         await make_driver().list_members()
     required_path.unlink()
     backup.rename(required_path)

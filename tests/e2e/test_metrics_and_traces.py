@@ -141,13 +141,13 @@ async def test_prometheus_scrapes_a_fleet_and_every_dashboard_query_has_data(
     commands["replay"] = [sys.executable, "-m", "warrener.replay"]
     commands["autoscaler"] = [sys.executable, "-m", "warrener_plugins.autoscaler"]
     ports = {name: find_free_port() for name in commands}
-    pool = {
+    group = {
         "serves": "env",
         "minimum": 2,
         "maximum": 3,
         "command": {"argv": ["true", "{count}"], "count": ["echo", "2"]},
     }
-    (tmp_path / "autoscaler.yaml").write_text(json.dumps({"pools": {"builders": pool}}))
+    (tmp_path / "autoscaler.yaml").write_text(json.dumps({"groups": {"builders": group}}))
     settings = {
         "WARRENER_BROKER": amqp_url,
         "WARRENER_STORE": postgresql_url,
@@ -190,7 +190,7 @@ async def test_prometheus_scrapes_a_fleet_and_every_dashboard_query_has_data(
                 'sum(warrener_attempt_failures_total{queue="job", cause="exit"})': 12,
                 'sum(warrener_worker_attempts_total{queue="call.replay", outcome="succeeded"})': 20,
                 'warrener_gossip_members{status="alive"}': 4,
-                'warrener_autoscaler_workers{pool="builders", state="running"}': 2,
+                'warrener_autoscaler_workers{group="builders", state="running"}': 2,
                 'warrener_notification_sends_total{channel="email", result="retry"} > bool 0': 1,
                 'count(ALERTS{alertname="WarrenerQueueWithoutWorkers", queue="call.absent"})': 1,
             }.items():

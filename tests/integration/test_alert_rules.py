@@ -147,9 +147,12 @@ CASES = [
         None,
     ),
     Case(
-        "WarrenerAutoscalerFailing", "error", {'warrener_autoscaler_pool_error{pool="p"}': "0x10 1x19"}, {"pool": "p"}
+        "WarrenerAutoscalerFailing",
+        "error",
+        {'warrener_autoscaler_group_error{group="p"}': "0x10 1x19"},
+        {"group": "p"},
     ),
-    Case("WarrenerAutoscalerFailing", "recovered", {'warrener_autoscaler_pool_error{pool="p"}': "1x25 0x4"}, None),
+    Case("WarrenerAutoscalerFailing", "recovered", {'warrener_autoscaler_group_error{group="p"}': "1x25 0x4"}, None),
 ]
 
 

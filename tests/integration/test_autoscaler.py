@@ -13,14 +13,14 @@ import pytest
 
 from tests.support.servers.installation import LocalInstallation
 from tests.support.waiting import wait_until_sync
-from warrener.api.admin import WorkerPoolView
+from warrener.api.admin import ScalingGroupView
 from warrener.client.sync_client import Client
 
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.slow]
 
 RULES = """\
 every: 500ms
-pools:
+groups:
   burst:
     serves: job
     maximum: 3
@@ -43,11 +43,11 @@ class AutoscalerTestbed:
             name, [sys.executable, "-m", "warrener_services.cli", "serve", "autoscaler"], WARRENER_WORKER=name
         )
 
-    def wait_for_pool(self, condition: Callable[[WorkerPoolView], bool], within_s: float = 60) -> WorkerPoolView:
-        """Wait until the pool's status satisfies the condition, and return the status."""
-        return wait_until_sync(self.client.list_pools, lambda pools: pools and condition(pools[0]), timeout_s=within_s)[
-            0
-        ]
+    def wait_for_group(self, condition: Callable[[ScalingGroupView], bool], within_s: float = 60) -> ScalingGroupView:
+        """Wait until the group's status satisfies the condition, and return the status."""
+        return wait_until_sync(
+            self.client.list_scaling_groups, lambda groups: groups and condition(groups[0]), timeout_s=within_s
+        )[0]
 
     def submit(self, number: int, seconds: str, key: str = "a") -> str:
         tasks = {f"t{n}": {"job": {"argv": ["sleep", seconds]}} for n in range(number)}
@@ -91,16 +91,16 @@ def testbed(tmp_path: Path) -> Iterator[AutoscalerTestbed]:
                     os.kill(pid, signal.SIGKILL)
 
 
-def test_pool_grows_under_burst_and_shrinks_when_idle(testbed: AutoscalerTestbed) -> None:
+def test_group_grows_under_burst_and_shrinks_when_idle(testbed: AutoscalerTestbed) -> None:
     testbed.serve()
-    testbed.wait_for_pool(lambda pool: pool.running == 0)
+    testbed.wait_for_group(lambda group: group.running == 0)
     run = testbed.submit(40, "0.5")
-    grown = testbed.wait_for_pool(lambda pool: pool.running == 3)
+    grown = testbed.wait_for_group(lambda group: group.running == 3)
     assert "40 queued and 0 in flight, of unknown duration; finishing within 5.0 s needs 40 slots" in grown.action
     ended = testbed.client.get_run(run).wait(timeout=90)
     assert ended.state == "succeeded"
     assert {task.attempt for task in ended.tasks} == {1}
-    calm = testbed.wait_for_pool(lambda pool: pool.running == pool.draining == 0)
+    calm = testbed.wait_for_group(lambda group: group.running == group.draining == 0)
     assert calm.action.startswith(("3 → ", "2 → ", "1 → "))
     assert testbed.pids() == {}
 
@@ -110,38 +110,38 @@ def test_scaling_down_does_not_interrupt_long_running_task(testbed: AutoscalerTe
     run = testbed.submit(5, "2")  # Long enough to observe a second worker on a busy machine.
     waits = {"job": {"argv": ["sh", "-c", 'until [ -e "$0" ]; do sleep 0.2; done', str(tmp_path / "shrunk")]}}
     long = testbed.client.submit({"workflow": "w", "tasks": {"t0": {**waits, "timeout": "3m"}}}, key="b").id
-    testbed.wait_for_pool(lambda pool: pool.running >= 2)
+    testbed.wait_for_group(lambda group: group.running >= 2)
     # A stale heartbeat may have made the busy worker look idle, so it may be draining.
-    testbed.wait_for_pool(lambda pool: pool.running + pool.draining == 1)
+    testbed.wait_for_group(lambda group: group.running + group.draining == 1)
     (tmp_path / "shrunk").touch()
     assert testbed.client.get_run(run).wait(timeout=60).state == "succeeded"
     ended = testbed.client.get_run(long).wait(timeout=60)
     assert (ended.state, ended.tasks[0].attempt) == ("succeeded", 1)
-    testbed.wait_for_pool(lambda pool: pool.running == pool.draining == 0)
+    testbed.wait_for_group(lambda group: group.running == group.draining == 0)
 
 
 def test_restarted_autoscaler_adopts_existing_workers(testbed: AutoscalerTestbed) -> None:
     testbed.serve()
     run = testbed.submit(6, "8")
-    testbed.wait_for_pool(lambda pool: pool.running == 3)
+    testbed.wait_for_group(lambda group: group.running == 3)
     before = testbed.pids()
     testbed.fleet.kill("autoscaler")
     testbed.fleet.restart("autoscaler")
-    testbed.wait_for_pool(lambda pool: pool.running == 3 and not pool.action)
+    testbed.wait_for_group(lambda group: group.running == 3 and not group.action)
     assert testbed.pids() == before
     assert testbed.client.get_run(run).wait(timeout=60).state == "succeeded"
-    testbed.wait_for_pool(lambda pool: pool.running == pool.draining == 0)
+    testbed.wait_for_group(lambda group: group.running == group.draining == 0)
 
 
 def test_standby_autoscaler_takes_over_when_leader_dies(testbed: AutoscalerTestbed) -> None:
     testbed.serve()
-    testbed.wait_for_pool(lambda _: True)
+    testbed.wait_for_group(lambda _: True)
     testbed.serve("autoscaler2")
     testbed.fleet.wait_until(
         "autoscaler2", lambda: "another autoscaler is the leader" in testbed.fleet.read_log("autoscaler2")
     )
     testbed.submit(60, "1")
-    testbed.wait_for_pool(lambda pool: pool.running == 3)
+    testbed.wait_for_group(lambda group: group.running == 3)
     assert "started a worker" not in testbed.fleet.read_log("autoscaler2")
     testbed.fleet.kill("autoscaler")
     testbed.fleet.wait_until(

@@ -13,15 +13,20 @@ from typing import Any
 
 import pytest
 
+from tests.support.scaling_groups import (
+    FAKE_DOCKER_SCRIPT,
+    ProcessDriverHarness,
+    make_compose_driver,
+    open_process_harness,
+)
 from tests.support.waiting import wait_until
-from tests.support.worker_pools import FAKE_DOCKER_SCRIPT, ProcessPoolHarness, make_compose_driver, open_process_pool
 from warrener.api.admin import WorkerView
-from warrener_plugins.autoscaler.config import ScriptPoolDriverConfig
-from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolDriver
-from warrener_plugins.autoscaler.drivers.scaling_script import ScriptPoolDriver
+from warrener_plugins.autoscaler.config import ScriptDriverConfig
+from warrener_plugins.autoscaler.drivers.base import ScalingDriverError, ScalingGroupDriver
+from warrener_plugins.autoscaler.drivers.scaling_script import ScriptDriver
 
 
-async def wait_for_counts(driver: WorkerPoolDriver, working: int, leaving: int = 0) -> None:
+async def wait_for_counts(driver: ScalingGroupDriver, working: int, leaving: int = 0) -> None:
     async def reached() -> bool:
         worker_group = await driver.list_members()
         return (len(worker_group.active), len(worker_group.draining)) == (working, leaving)
@@ -29,14 +34,14 @@ async def wait_for_counts(driver: WorkerPoolDriver, working: int, leaving: int =
     await wait_until(reached)
 
 
-async def wait_for_error(driver: WorkerPoolDriver) -> str:
+async def wait_for_error(driver: ScalingGroupDriver) -> str:
     """Wait until `list_members` raises an error, and return the error message."""
     text: list[str] = []
 
     async def failed() -> bool:
         try:
             await driver.list_members()
-        except PoolDriverError as error:
+        except ScalingDriverError as error:
             text.append(str(error))
         return bool(text)
 
@@ -45,44 +50,44 @@ async def wait_for_error(driver: WorkerPoolDriver) -> str:
 
 
 @pytest.fixture
-async def pool(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[ProcessPoolHarness]:
+async def group(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[ProcessDriverHarness]:
     monkeypatch.chdir(tmp_path)
-    async with open_process_pool(tmp_path) as pool:
-        yield pool
+    async with open_process_harness(tmp_path) as group:
+        yield group
 
 
-async def test_process_pool_scales_up_and_down(pool: ProcessPoolHarness) -> None:
-    driver = pool.make_driver()
+async def test_process_group_scales_up_and_down(group: ProcessDriverHarness) -> None:
+    driver = group.make_driver()
     assert (await driver.list_members()).count == 0
     await driver.scale(3, {})
-    assert (await driver.list_members()).active == {"pool-h-1", "pool-h-2", "pool-h-3"}
-    await pool.wait_until_up(1, 2, 3)
-    assert (pool.directory / "pool-h-2.env").read_text() == "blue"
-    await driver.scale(1, {"pool-h-1": 0, "pool-h-2": 5, "pool-h-3": 1})
+    assert (await driver.list_members()).active == {"group-h-1", "group-h-2", "group-h-3"}
+    await group.wait_until_up(1, 2, 3)
+    assert (group.directory / "group-h-2.env").read_text() == "blue"
+    await driver.scale(1, {"group-h-1": 0, "group-h-2": 5, "group-h-3": 1})
     await wait_for_counts(driver, 1)
-    assert (await driver.list_members()).active == {"pool-h-2"}  # This worker had the highest load.
+    assert (await driver.list_members()).active == {"group-h-2"}  # This worker had the highest load.
     await driver.scale(2, {})
-    assert (await driver.list_members()).active == {"pool-h-1", "pool-h-2"}
+    assert (await driver.list_members()).active == {"group-h-1", "group-h-2"}
 
 
-async def test_new_driver_instance_adopts_existing_processes(pool: ProcessPoolHarness) -> None:
-    await pool.make_driver().scale(3, {})
-    await pool.wait_until_up(1, 2, 3)
-    pids = pool.pids()
-    later = pool.make_driver()
+async def test_new_driver_instance_adopts_existing_processes(group: ProcessDriverHarness) -> None:
+    await group.make_driver().scale(3, {})
+    await group.wait_until_up(1, 2, 3)
+    pids = group.pids()
+    later = group.make_driver()
     await later.scale(3, {})
     assert (await later.list_members()).count == 3
-    assert pool.pids() == pids
+    assert group.pids() == pids
     await later.scale(0, {})
     await wait_for_counts(later, 0)
 
 
-async def test_killed_process_is_reported_and_replaced(pool: ProcessPoolHarness) -> None:
-    driver = pool.make_driver()
+async def test_killed_process_is_reported_and_replaced(group: ProcessDriverHarness) -> None:
+    driver = group.make_driver()
     await driver.scale(2, {})
-    await pool.wait_until_up(1, 2)
-    os.kill(pool.pids()[1], signal.SIGKILL)
-    assert (await wait_for_error(driver)).startswith("pool-h-1 exited with code -9 ")
+    await group.wait_until_up(1, 2)
+    os.kill(group.pids()[1], signal.SIGKILL)
+    assert (await wait_for_error(driver)).startswith("group-h-1 exited with code -9 ")
     await wait_for_counts(driver, 1)
     await driver.scale(2, {})
     await wait_for_counts(driver, 2)
@@ -93,53 +98,53 @@ async def test_killed_process_is_reported_and_replaced(pool: ProcessPoolHarness)
     [
         (
             ["sh", "-c", "echo starting; echo; echo 'no slots' >&2; exit 2"],
-            r"exited with code 2 .*see .*/pool/1\.log: no slots",
+            r"exited with code 2 .*see .*/group/1\.log: no slots",
         ),
         (["pyhton", "x.py"], r"exited with code 127 after only \d\.\d s; see .*pyhton: not found"),
         (["sh", "-c", "exit 3"], "exited with code 3 .*: the log is empty"),
     ],
 )
 async def test_process_that_dies_at_startup_is_reported(
-    pool: ProcessPoolHarness, argv: list[str], description: str
+    group: ProcessDriverHarness, argv: list[str], description: str
 ) -> None:
-    pool.argv = argv
-    driver = pool.make_driver()
+    group.argv = argv
+    driver = group.make_driver()
     await driver.scale(1, {})
     assert re.search(description, await wait_for_error(driver))
     assert (await driver.list_members()).count == 0
 
 
 async def test_exit_of_draining_or_long_lived_process_is_not_error(
-    pool: ProcessPoolHarness, monkeypatch: pytest.MonkeyPatch
+    group: ProcessDriverHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    driver = pool.make_driver()
+    driver = group.make_driver()
     await driver.scale(2, {})
-    await pool.wait_until_up(1, 2)
-    (pool.directory / "pool" / "1.leaving").touch()
-    os.kill(pool.pids()[1], signal.SIGKILL)
+    await group.wait_until_up(1, 2)
+    (group.directory / "group" / "1.leaving").touch()
+    os.kill(group.pids()[1], signal.SIGKILL)
     await wait_for_counts(driver, 1)
     monkeypatch.setattr("warrener_plugins.autoscaler.drivers.processes._STARTUP_FAILURE_WINDOW_S", 0.0)
-    os.kill(pool.pids()[2], signal.SIGKILL)
+    os.kill(group.pids()[2], signal.SIGKILL)
     await wait_for_counts(driver, 0)
 
 
-async def test_exit_of_draining_process_is_not_error_after_its_number_is_reused(pool: ProcessPoolHarness) -> None:
-    pool.environment["STUBBORN"] = "yes"
-    driver = pool.make_driver()
+async def test_exit_of_draining_process_is_not_error_after_its_number_is_reused(group: ProcessDriverHarness) -> None:
+    group.environment["STUBBORN"] = "yes"
+    driver = group.make_driver()
     await driver.scale(1, {})
-    await pool.wait_until_up(1)
+    await group.wait_until_up(1)
     await driver.scale(0, {})
-    os.kill(pid := pool.pids()[1], signal.SIGKILL)
+    os.kill(pid := group.pids()[1], signal.SIGKILL)
     await wait_until(lambda: Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z")
     driver._start(1)  # `scale` does this if the old process dies just after it lists the members.
-    assert (await driver.list_members()).active == {"pool-h-1"}
+    assert (await driver.list_members()).active == {"group-h-1"}
 
 
-async def test_reused_pid_is_not_signalled(pool: ProcessPoolHarness) -> None:
-    driver = pool.make_driver()
+async def test_reused_pid_is_not_signalled(group: ProcessDriverHarness) -> None:
+    driver = group.make_driver()
     await driver.scale(1, {})
-    await pool.wait_until_up(1)
-    path = pool.directory / "pool" / "1.pid"
+    await group.wait_until_up(1)
+    path = group.directory / "group" / "1.pid"
     pid, started = path.read_text().split()
     path.write_text(f"{pid} {int(started) - 1}\n")
     await driver.scale(0, {})
@@ -151,30 +156,30 @@ async def test_reused_pid_is_not_signalled(pool: ProcessPoolHarness) -> None:
 
 
 @pytest.mark.usefixtures("wrong_clock")
-async def test_draining_process_is_counted_separately_and_stopped_after_timeout(pool: ProcessPoolHarness) -> None:
-    pool.environment["STUBBORN"] = "yes"
-    driver = pool.make_driver()
+async def test_draining_process_is_counted_separately_and_stopped_after_timeout(group: ProcessDriverHarness) -> None:
+    group.environment["STUBBORN"] = "yes"
+    driver = group.make_driver()
     await driver.scale(1, {})
-    await pool.wait_until_up(1)
+    await group.wait_until_up(1)
     await driver.scale(0, {})
     await wait_for_counts(driver, 0, leaving=1)
     await driver.scale(1, {})  # This starts a new worker with a different name.
-    assert (await driver.list_members()).active == {"pool-h-2"}
-    await pool.wait_until_up(2)
-    pool.timeout_s = 0.0
-    await wait_for_counts(pool.make_driver(), 1)
+    assert (await driver.list_members()).active == {"group-h-2"}
+    await group.wait_until_up(2)
+    group.timeout_s = 0.0
+    await wait_for_counts(group.make_driver(), 1)
 
 
 async def test_overdue_draining_process_gets_one_stop_signal_and_is_then_killed(
-    pool: ProcessPoolHarness, monkeypatch: pytest.MonkeyPatch
+    group: ProcessDriverHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pool.environment["STUBBORN"] = "very"
-    pool.timeout_s = 0.0
-    driver = pool.make_driver()
+    group.environment["STUBBORN"] = "very"
+    group.timeout_s = 0.0
+    driver = group.make_driver()
     await driver.scale(1, {})
-    await pool.wait_until_up(1)
+    await group.wait_until_up(1)
     await driver.scale(0, {})
-    stops = pool.directory / "pool-h-1.stops"
+    stops = group.directory / "group-h-1.stops"
 
     async def reported() -> bool:
         await driver.list_members()
@@ -183,8 +188,8 @@ async def test_overdue_draining_process_gets_one_stop_signal_and_is_then_killed(
     await wait_until(reported)
     for _ in range(3):
         await driver.list_members()
-        await pool.make_driver().list_members()  # A restarted autoscaler must not repeat the signal either.
-    os.kill(pool.pids()[1], signal.SIGTERM)  # Once this last signal has arrived, all earlier ones have too.
+        await group.make_driver().list_members()  # A restarted autoscaler must not repeat the signal either.
+    os.kill(group.pids()[1], signal.SIGTERM)  # Once this last signal has arrived, all earlier ones have too.
 
     async def received() -> bool:
         return stops.read_text().count("stop") >= 2
@@ -195,18 +200,18 @@ async def test_overdue_draining_process_gets_one_stop_signal_and_is_then_killed(
     await wait_for_counts(driver, 0)
 
 
-async def test_unusable_pool_directory_is_reported(pool: ProcessPoolHarness) -> None:
-    (pool.directory / "pool").write_text("no directory")
-    with pytest.raises(PoolDriverError, match="pool cannot be used"):
-        await pool.make_driver().list_members()
-    (pool.directory / "pool").unlink()
+async def test_unusable_group_directory_is_reported(group: ProcessDriverHarness) -> None:
+    (group.directory / "group").write_text("no directory")
+    with pytest.raises(ScalingDriverError, match="group cannot be used"):
+        await group.make_driver().list_members()
+    (group.directory / "group").unlink()
 
 
-async def test_fifo_in_place_of_log_does_not_block_driver(pool: ProcessPoolHarness) -> None:
-    (pool.directory / "pool").mkdir()
-    os.mkfifo(pool.directory / "pool/1.log")
-    with pytest.raises(PoolDriverError, match="cannot be started"):
-        await pool.make_driver().scale(1, {})
+async def test_fifo_in_place_of_log_does_not_block_driver(group: ProcessDriverHarness) -> None:
+    (group.directory / "group").mkdir()
+    os.mkfifo(group.directory / "group/1.log")
+    with pytest.raises(ScalingDriverError, match="cannot be started"):
+        await group.make_driver().scale(1, {})
 
 
 def make_worker(worker: str, host: str = "x") -> WorkerView:
@@ -215,14 +220,14 @@ def make_worker(worker: str, host: str = "x") -> WorkerView:
     )
 
 
-async def test_multi_kind_worker_is_matched_to_its_process(pool: ProcessPoolHarness) -> None:
-    driver = pool.make_driver()
+async def test_multi_kind_worker_is_matched_to_its_process(group: ProcessDriverHarness) -> None:
+    driver = group.make_driver()
     await driver.scale(1, {})
     worker_group = await driver.list_members()
-    assert [worker_group.find_member(make_worker(name)) for name in ("pool-h-1", "job-pool-h-1", "job-h")] == [
-        "pool-h-1"
+    assert [worker_group.find_member(make_worker(name)) for name in ("group-h-1", "job-group-h-1", "job-h")] == [
+        "group-h-1"
     ] * 2 + [None]
-    await pool.wait_until_up(1)
+    await group.wait_until_up(1)
 
 
 # ── command driver ───────────────────────────────────────────────────────────────────────────────────────────────
@@ -231,21 +236,19 @@ async def test_multi_kind_worker_is_matched_to_its_process(pool: ProcessPoolHarn
 async def test_command_driver_sets_and_reads_worker_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "jobs").write_text("0")
-    reported = ScriptPoolDriverConfig(
-        argv=("sh", "-c", 'echo "$1" > "$0"', "{pool}", "{count}"), count=("cat", "{pool}")
-    )
-    driver = ScriptPoolDriver("jobs", reported)
+    reported = ScriptDriverConfig(argv=("sh", "-c", 'echo "$1" > "$0"', "{group}", "{count}"), count=("cat", "{group}"))
+    driver = ScriptDriver("jobs", reported)
     assert (await driver.list_members()).count == 0
     await driver.scale(3, {})
     assert (await driver.list_members()).count == 3
     (tmp_path / "jobs").write_text("2\n")  # Simulate the death of one worker.
-    assert (await ScriptPoolDriver("jobs", reported).list_members()).count == 2
+    assert (await ScriptDriver("jobs", reported).list_members()).count == 2
 
 
 @pytest.mark.parametrize("printed", ["many", "1 2", "", "²"])
 async def test_non_numeric_count_output_is_reported(printed: str) -> None:
-    driver = ScriptPoolDriver("jobs", ScriptPoolDriverConfig(argv=("true",), count=("echo", printed)))
-    with pytest.raises(PoolDriverError, match=r"^`echo` printed .* instead of the number of workers$"):
+    driver = ScriptDriver("jobs", ScriptDriverConfig(argv=("true",), count=("echo", printed)))
+    with pytest.raises(ScalingDriverError, match=r"^`echo` printed .* instead of the number of workers$"):
         await driver.list_members()
 
 
@@ -258,10 +261,8 @@ async def test_non_numeric_count_output_is_reported(printed: str) -> None:
     ],
 )
 async def test_failing_command_is_reported_with_reason(argv: tuple[str, ...], description: str) -> None:
-    driver = ScriptPoolDriver(
-        "jobs", ScriptPoolDriverConfig(argv=argv, count=("true",), timeout=timedelta(seconds=0.2))
-    )
-    with pytest.raises(PoolDriverError) as caught:
+    driver = ScriptDriver("jobs", ScriptDriverConfig(argv=argv, count=("true",), timeout=timedelta(seconds=0.2)))
+    with pytest.raises(ScalingDriverError) as caught:
         await driver.scale(1, {})
     assert description in str(caught.value)
 
@@ -272,8 +273,8 @@ async def test_failing_command_is_reported_with_reason(argv: tuple[str, ...], de
 async def test_children_of_timed_out_command_are_killed(tmp_path: Path, waits: str) -> None:
     text = tmp_path / "pid"
     argv = ("sh", "-c", f"sleep 60 & echo $! > {text}.new; mv {text}.new {text}; {waits}")
-    driver = ScriptPoolDriver("jobs", ScriptPoolDriverConfig(argv=argv, count=("true",), timeout=timedelta(seconds=1)))
-    with pytest.raises(PoolDriverError, match="did not finish within 1 s and was killed"):
+    driver = ScriptDriver("jobs", ScriptDriverConfig(argv=argv, count=("true",), timeout=timedelta(seconds=1)))
+    with pytest.raises(ScalingDriverError, match="did not finish within 1 s and was killed"):
         await driver.scale(1, {})
     pid = int(text.read_text())
 

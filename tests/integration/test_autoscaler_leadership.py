@@ -21,8 +21,8 @@ from warrener.messages.base import decode, encode
 from warrener.messages.control import AutoscalerStatus, QueueDemand, SchedulerDemand
 from warrener.messages.events import AlertMessage
 from warrener_plugins.autoscaler import service as turn
-from warrener_plugins.autoscaler.config import AutoscalerConfig, ProcessPoolDriverConfig, WorkerPoolConfig
-from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolMembers
+from warrener_plugins.autoscaler.config import AutoscalerConfig, ProcessDriverConfig, ScalingGroupConfig
+from warrener_plugins.autoscaler.drivers.base import ScalingDriverError, ScalingGroupMembers
 from warrener_plugins.autoscaler.service import AutoscalerService
 
 
@@ -43,13 +43,13 @@ class FakeDriver:
         self.may_list = asyncio.Event()
         self.may_list.set()
 
-    async def list_members(self) -> WorkerPoolMembers:
+    async def list_members(self) -> ScalingGroupMembers:
         await self.may_list.wait()
-        return WorkerPoolMembers(frozenset(str(number) for number in range(self.count)))
+        return ScalingGroupMembers(frozenset(str(number) for number in range(self.count)))
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:
         if self.error:
-            raise PoolDriverError(self.error)
+            raise ScalingDriverError(self.error)
         self.count = count
         self.scaled.set()
 
@@ -65,8 +65,8 @@ class AutoscalerTestbed:
         self._tasks: dict[str, tuple[asyncio.Task[None], MemoryBroker]] = {}
 
     def start(self, instance_name: str, driver: FakeDriver, *, every: str = "50ms") -> None:
-        pool = WorkerPoolConfig(serves=("job",), maximum=3, slots=1, processes=ProcessPoolDriverConfig())
-        rules = AutoscalerConfig(every=every, pools={"jobs": pool})
+        group = ScalingGroupConfig(serves=("job",), maximum=3, slots=1, processes=ProcessDriverConfig())
+        rules = AutoscalerConfig(every=every, groups={"jobs": group})
         broker = MemoryBroker(self.node)
         service = AutoscalerService(
             rules,
@@ -201,7 +201,7 @@ async def test_driver_error_raises_alert_that_resolves_on_recovery(
     assert (text.error, text.running, text.desired) == ("the pond is frozen", 0, 3)
     alert = await next_alert()
     assert (alert.alert_kind, alert.subject, alert.text, alert.resolved) == (
-        "worker-pool-error", "jobs on here", "the pond is frozen", False,
+        "worker-fleet-error", "jobs on here", "the pond is frozen", False,
     )  # fmt: skip
     driver.error = ""
     assert (await next_alert()).resolved

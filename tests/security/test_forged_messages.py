@@ -24,7 +24,7 @@ from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 from warrener_plugins.autoscaler.demand_tracker import DemandTracker
-from warrener_services.gateway.cluster_status import AutoscalerPoolRegistry
+from warrener_services.gateway.cluster_status import ScalingGroupRegistry
 from warrener_services.scheduler.state.workers.pending_claims import HEARTBEAT_WAIT
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 
@@ -310,16 +310,18 @@ def test_attempts_in_heartbeats_are_counted_but_not_stored(harness: SchedulerHar
     assert len(pickle.dumps(list(fleet))) < 10_000
 
 
-def test_forged_pools_and_schedulers_are_bounded(harness: SchedulerHarness) -> None:
-    pools, tracker = AutoscalerPoolRegistry(), DemandTracker(0.0)
+def test_forged_groups_and_schedulers_are_bounded(harness: SchedulerHarness) -> None:
+    groups, tracker = ScalingGroupRegistry(), DemandTracker(0.0)
     for number in range(1_100):
         counts = {"minimum": 0, "maximum": 1, "desired": 1, "running": 1}
-        pools.record_report(
-            AutoscalerStatus(autoscaler_id="a", host="h", pool="p", leader_lock=f"t{number}", is_leader=True, **counts),
+        groups.record_report(
+            AutoscalerStatus(
+                autoscaler_id="a", host="h", group="p", leader_lock=f"t{number}", is_leader=True, **counts
+            ),
             harness.now,
         )
         tracker.record_demand(SchedulerDemand(scheduler=f"s{number}"), 0.0)
-    assert len(pools.list(harness.now)) == 1_000
+    assert len(groups.list(harness.now)) == 1_000
     assert len(tracker._demands) == 100
 
 

@@ -51,9 +51,9 @@ def _examples(language: str) -> list[ParameterSet]:
 
 @pytest.mark.parametrize("text", _examples("yaml"))
 def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_path: Path) -> None:
-    if text.startswith("pools:"):
+    if text.startswith("groups:"):
         (tmp_path / "autoscaler.yaml").write_text(text)
-        assert read_autoscaler_config(tmp_path / "autoscaler.yaml").pools
+        assert read_autoscaler_config(tmp_path / "autoscaler.yaml").groups
         return
     if text.startswith("targets:"):
         (tmp_path / "targets.yaml").write_text(text)
@@ -78,7 +78,7 @@ def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_pat
 @pytest.mark.parametrize("path", EXAMPLE_YAML, ids=lambda path: path.name)
 def test_every_example_file_is_valid(path: Path) -> None:
     if path.name == "autoscaler.yaml":
-        assert read_autoscaler_config(path).pools
+        assert read_autoscaler_config(path).groups
     elif path.name == "policy.yaml":
         assert load_config_file(path, parse_scheduling_policy)
     else:

@@ -261,8 +261,8 @@ class SetLimitRequest(AttributedRequest):
     reason: ReasonText = ""
 
 
-class WorkerPoolView(ResponseModel):
-    """A pool of workers, as reported by its autoscaler."""
+class ScalingGroupView(ResponseModel):
+    """A scaling group, as reported by its autoscaler."""
 
     name: LongString
     host: LongString

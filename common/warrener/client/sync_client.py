@@ -230,7 +230,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     pause_all = blocking(_CombinedClientApi.pause_all)
     resume_all = blocking(_CombinedClientApi.resume_all)
     plan = blocking(_CombinedClientApi.plan)
-    list_pools = blocking(_CombinedClientApi.list_pools)
+    list_scaling_groups = blocking(_CombinedClientApi.list_scaling_groups)
     list_dead_letters = blocking(_CombinedClientApi.list_dead_letters)
     list_dead_letter_reasons = blocking(_CombinedClientApi.list_dead_letter_reasons)
     get_dead_letter = blocking(_CombinedClientApi.get_dead_letter)

@@ -119,10 +119,10 @@ class SchedulerDemand(MessageBody):
 
 
 class AutoscalerStatus(MessageBody):
-    """An autoscaler's status for one worker pool: its decision, the reason, and its last action.
+    """An autoscaler's status for one scaling group: its decision, the reason, and its last action.
 
     The message is sent about once per second. Receiving its own message confirms to the autoscaler that it still holds
-    the pool's lock. Several autoscalers may have a rule for the same pool, and `is_leader` is true only for the one
+    the group's lock. Several autoscalers may have a rule for the same group, and `is_leader` is true only for the one
     that holds the lock.
     """
 
@@ -130,9 +130,9 @@ class AutoscalerStatus(MessageBody):
     kind: Literal["autoscaler/1"] = "autoscaler/1"
     autoscaler_id: ShortString
     host: ShortString
-    pool: NameText
+    group: NameText
     leader_lock: str = Field(max_length=400)
-    """The name of the pool's lock. Of all autoscalers that use the same lock, only one acts."""
+    """The name of the group's lock. Of all autoscalers that use the same lock, only one acts."""
     is_leader: bool = False
     task_queues: list[ShortString] = Field(default_factory=list, max_length=100)
     site: ShortString = ""

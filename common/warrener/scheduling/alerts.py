@@ -99,7 +99,7 @@ class AlertKind(StrEnum):
     # A workflow used too much of a scheduler's CPU time in one step. Never resolved automatically.
     CPU_LIMIT = "cpu-limit"
     BACKLOG = "backlog"  # A backlog exceeds its threshold. Resolved when it falls to half of the threshold or less.
-    WORKER_POOL_ERROR = "worker-pool-error"  # Workers cannot be started or stopped as required. Resolved when they can.
+    WORKER_FLEET_ERROR = "worker-fleet-error"  # Workers cannot be started or stopped. Resolved when they can.
     BROKER_UNAVAILABLE = "broker-unavailable"  # Resolved when the broker is available again.
     STORE_UNAVAILABLE = "store-unavailable"  # Resolved when the database is available again.
     MEMBERSHIP_UNAVAILABLE = "gossip-unavailable"  # Resolved when the Serf agent is available again.
@@ -162,7 +162,7 @@ ALERT_KIND_INFO: Mapping[str, AlertKindInfo] = MappingProxyType(
             _W, "workflow over the CPU limit", "workflows over the CPU limit", "resolved"
         ),
         AlertKind.BACKLOG: AlertKindInfo(_W, "backlog", "backlogs", "cleared"),
-        AlertKind.WORKER_POOL_ERROR: AlertKindInfo(_E, "worker pool error", "worker pool errors", "resolved"),
+        AlertKind.WORKER_FLEET_ERROR: AlertKindInfo(_E, "worker fleet error", "worker fleet errors", "resolved"),
         AlertKind.BROKER_UNAVAILABLE: AlertKindInfo(_C, "broker outage", "broker outages", "resolved"),
         AlertKind.STORE_UNAVAILABLE: AlertKindInfo(_C, "database outage", "database outages", "resolved"),
         AlertKind.MEMBERSHIP_UNAVAILABLE: AlertKindInfo(_C, "gossip outage", "gossip outages", "resolved"),

@@ -34,7 +34,7 @@ mail:
   existingSecret: ""
   key: password
 
-# Values for all Pods. `scheduler`, `gateway`, `gossip`, `migration`, `kubernetes` and each pool in `workers` accept the
+# Values for all Pods. `scheduler`, `gateway`, `gossip`, `migration`, `kubernetes` and each group in `workers` accept the
 # same keys. Their maps are merged into these, and their lists replace these. That includes their defaults below.
 common:
   settings: {} # Any of Warrener's settings, such as {log: debug}. They are not stored as secrets.
@@ -79,7 +79,7 @@ gossip:
 # The Job that creates or migrates the tables before Helm changes anything else.
 migration: {}
 
-# Pools of workers, by name. Their jobs run inside the worker's container, and share its resources.
+# Groups of workers, by name. Their jobs run inside the worker's container, and share its resources.
 workers:
   default:
     replicas: 2

@@ -2,10 +2,10 @@
 
 * `cli` defines the CLI commands.
 * `config` parses and validates the configuration file.
-* `demand_tracker` derives each pool's backlog and capacity from the schedulers' demand and the list of workers.
-* `policy` computes how many workers a pool should have, without I/O.
+* `demand_tracker` derives each group's backlog and capacity from the schedulers' demand and the list of workers.
+* `policy` computes how many workers a group should have, without I/O.
 * `drivers` start and stop the workers.
-* `service` runs the control loop, and ensures that only one autoscaler manages each pool.
+* `service` runs the control loop, and ensures that only one autoscaler manages each group.
 
 The package also provides `warrener serve worker`, which scales within one process by shifting slots between kinds:
 

@@ -34,7 +34,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
             "for an example)"
         )
     config = read_autoscaler_config(path)
-    drivers = {name: create_driver(name, pool, settings) for name, pool in config.pools.items()}
+    drivers = {name: create_driver(name, group, settings) for name, group in config.groups.items()}
     rng = SystemRandom()
     instance_name = f"{settings.worker or settings.host}-{new_token(rng)}"
     async with (

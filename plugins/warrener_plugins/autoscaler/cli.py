@@ -14,7 +14,7 @@ from warrener_services.cli.formatting.terminal import format_age, print_json, pr
 from warrener_services.cli.options import JsonOption, open_client, parse_duration_option
 
 if TYPE_CHECKING:
-    from warrener.api.admin import WorkerPoolView
+    from warrener.api.admin import ScalingGroupView
 
 _EPILOG = """
 [bold]Examples[/bold]
@@ -23,47 +23,47 @@ _EPILOG = """
   WARRENER_AUTOSCALER=autoscaler.yaml warrener serve autoscaler
 """
 
-autoscaler = create_group("Show the autoscaler's worker pools, and validate its rules.", _EPILOG)
+autoscaler = create_group("Show the autoscaler's scaling groups, and validate its rules.", _EPILOG)
 
 
 @autoscaler.command("status")
 def status(*, as_json: JsonOption = False) -> None:
-    """List the pools, with their current and desired numbers of workers.
+    """List the scaling groups, with their current and desired numbers of workers.
 
     Example: warrener workers autoscaler status
     """
     with open_client() as client:
-        pools = client.list_pools()
+        groups = client.list_scaling_groups()
     if as_json:
-        print_json(pools)
-    elif not pools:
+        print_json(groups)
+    elif not groups:
         print_line(
-            "No autoscaler has reported a pool. To start one, "
+            "No autoscaler has reported a scaling group. To start one, "
             "set WARRENER_AUTOSCALER and run `warrener serve autoscaler`."
         )
     else:
-        _print_pools(pools)
+        _print_groups(groups)
 
 
-def _print_pools(pools: list[WorkerPoolView]) -> None:
+def _print_groups(groups: list[ScalingGroupView]) -> None:
     print_table(
-        ("POOL", "QUEUES", "SITE", "HOST", "RUNNING", "DRAINING", "DESIRED", "MIN-MAX", "LAST SEEN"),
+        ("GROUP", "QUEUES", "SITE", "HOST", "RUNNING", "DRAINING", "DESIRED", "MIN-MAX", "LAST SEEN"),
         [
             (
-                pool.name, " ".join(pool.task_queues), pool.site, pool.host, str(pool.running), str(pool.draining),
-                str(pool.desired), f"{pool.minimum}-{pool.maximum}",
-                f"silent, {format_age(pool.last_heartbeat_at)}" if pool.silent else format_age(pool.last_heartbeat_at),
+                group.name, " ".join(group.task_queues), group.site, group.host, str(group.running),
+                str(group.draining), str(group.desired), f"{group.minimum}-{group.maximum}",
+                ("silent, " if group.silent else "") + format_age(group.last_heartbeat_at),
             )
-            for pool in pools
+            for group in groups
         ],
         right=("RUNNING", "DRAINING", "DESIRED"),
     )  # fmt: skip
-    for pool in pools:
-        print_line(f"{pool.name}: {pool.reason}.")
-        if pool.action and pool.action_at is not None:
-            print_line(f"  last action: {pool.action} ({format_age(pool.action_at)})")
-        if pool.error:
-            print_line(f"  error: {pool.error}")
+    for group in groups:
+        print_line(f"{group.name}: {group.reason}.")
+        if group.action and group.action_at is not None:
+            print_line(f"  last action: {group.action} ({format_age(group.action_at)})")
+        if group.error:
+            print_line(f"  error: {group.error}")
 
 
 @autoscaler.command()
@@ -83,8 +83,9 @@ def check(
         raise InvalidRequestError("specify an autoscaler FILE, or set WARRENER_AUTOSCALER")
     rules = read_autoscaler_config(path)
     print_result(
-        {"file": str(path), "pools": list(rules.pools)},
-        f"{path} is valid: {len(rules.pools)} pool{'' if len(rules.pools) == 1 else 's'}, {', '.join(rules.pools)}.",
+        {"file": str(path), "groups": list(rules.groups)},
+        f"{path} is valid: {len(rules.groups)} group{'' if len(rules.groups) == 1 else 's'}, "
+        f"{', '.join(rules.groups)}.",
         as_json=as_json,
     )
 

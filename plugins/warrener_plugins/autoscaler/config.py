@@ -46,19 +46,19 @@ def _wrap_in_list(value: object) -> object:
     return [value] if isinstance(value, str) else value
 
 
-class ProcessPoolDriverConfig(_StrictModel):
+class ProcessDriverConfig(_StrictModel):
     """Run workers as local processes. They keep running when the autoscaler exits."""
 
     argv: tuple[str, ...] = ()
     """The command that starts a worker.
 
-    The default is `warrener serve …` for the pool's task queues. A pool of Python workers must set the command.
+    The default is `warrener serve …` for the group's task queues. A group of Python workers must set the command.
     """
     environment: dict[str, str] = {}
     """Settings and other environment variables for the workers, added to those of the autoscaler."""
 
 
-class ComposePoolDriverConfig(_StrictModel):
+class ComposeDriverConfig(_StrictModel):
     """Run workers as the containers of a Docker Compose service."""
 
     service: str = Field(min_length=1)
@@ -69,15 +69,15 @@ class ComposePoolDriverConfig(_StrictModel):
     docker: tuple[str, ...] = Field(default=("docker",), min_length=1)
 
 
-class ScriptPoolDriverConfig(_StrictModel):
+class ScriptDriverConfig(_StrictModel):
     """Scale workers with a user-supplied command that receives the desired number of workers."""
 
     argv: tuple[str, ...] = Field(min_length=1)
-    """The scaling command. The placeholders `{count}` and `{pool}` are substituted in its arguments."""
+    """The scaling command. The placeholders `{count}` and `{group}` are substituted in its arguments."""
     count: tuple[str, ...] = ()
     """A command that prints the current number of workers.
 
-    Without it, an autoscaler that takes over the pool could not know that number, and dead workers would go unnoticed.
+    Without it, an autoscaler that takes over the group could not know that number, and dead workers would go unnoticed.
     """
     timeout: PositiveDuration = timedelta(minutes=2)
     """The time limit for either command. After that, the command is killed together with its child processes."""
@@ -92,13 +92,13 @@ class ScriptPoolDriverConfig(_StrictModel):
         return self
 
 
-class WorkerPoolConfig(_StrictModel):
-    """The scaling configuration of one worker pool."""
+class ScalingGroupConfig(_StrictModel):
+    """The scaling configuration of one scaling group."""
 
     serves: Annotated[tuple[str, ...], BeforeValidator(_wrap_in_list)] = Field(min_length=1)
-    """The task queues whose backlog drives this pool: `env`, `stage`, `job` or `call.APP`."""
+    """The task queues whose backlog drives this group: `env`, `stage`, `job` or `call.APP`."""
     site: str | None = None
-    """The site of the pool's workers (default: `WARRENER_SITE`). Tasks pinned to other sites are not counted."""
+    """The site of the group's workers (default: `WARRENER_SITE`). Tasks pinned to other sites are not counted."""
     minimum: int = Field(default=0, ge=0, le=10_000)
     maximum: int = Field(ge=0, le=10_000)
     slots: int | None = Field(default=None, ge=1, le=100_000)
@@ -113,9 +113,9 @@ class WorkerPoolConfig(_StrictModel):
     """How long fewer workers must have been enough before scaling down. Longer is more stable but more expensive."""
     drain_timeout: PositiveDuration = timedelta(hours=1)
     """How long a worker may take to drain. After that, it is stopped and its attempts are requeued."""
-    processes: ProcessPoolDriverConfig | None = None
-    compose: ComposePoolDriverConfig | None = None
-    command: ScriptPoolDriverConfig | None = None
+    processes: ProcessDriverConfig | None = None
+    compose: ComposeDriverConfig | None = None
+    command: ScriptDriverConfig | None = None
 
     @model_validator(mode="before")
     @classmethod
@@ -126,7 +126,7 @@ class WorkerPoolConfig(_StrictModel):
         return value
 
     @model_validator(mode="after")
-    def _validate_pool(self) -> Self:
+    def _validate_group(self) -> Self:
         for number, task_queue in enumerate(self.serves):
             if task_queue in self.serves[:number]:
                 raise ValueError(f"serves: {task_queue[:40]} is listed twice")
@@ -143,18 +143,18 @@ class WorkerPoolConfig(_StrictModel):
         if len(drivers) != 1:
             found = f"it has {' and '.join(drivers)}" if drivers else "it has none"
             raise ValueError(
-                f"a pool needs exactly one of processes, compose and command to start its workers; {found}"
+                f"a group needs exactly one of processes, compose and command to start its workers; {found}"
             )
         if (
             self.processes is not None
             and not self.processes.argv
             and any(task_queue not in SERVICE_BY_KIND for task_queue in self.serves)
         ):
-            raise ValueError("processes: a pool that serves calls needs argv, for example [python, images.py]")
+            raise ValueError("processes: a group that serves calls needs argv, for example [python, images.py]")
         return self
 
     def build_policy(self, slots: int) -> ScalingPolicy:
-        """Build the pool's scaling policy. `slots` is the number of slots per worker if the pool does not set one."""
+        """Build the group's scaling policy. `slots` is the number of slots per worker if the group does not set one."""
         return ScalingPolicy(
             minimum=self.minimum, maximum=self.maximum, slots=self.slots or slots,
             clear_backlog_within_s=self.clear_backlog_within.total_seconds(),
@@ -169,8 +169,8 @@ class AutoscalerConfig(_StrictModel):
     autoscaler: Literal[1] = 1
     """The version of the file format."""
     every: PositiveDuration = timedelta(seconds=1)
-    """How often the pools are evaluated. A shorter interval reacts to bursts sooner."""
-    pools: dict[str, WorkerPoolConfig] = Field(min_length=1)
+    """How often the groups are evaluated. A shorter interval reacts to bursts sooner."""
+    groups: dict[str, ScalingGroupConfig] = Field(min_length=1)
 
 
 def read_autoscaler_config(path: Path) -> AutoscalerConfig:
@@ -192,7 +192,7 @@ def read_autoscaler_config(path: Path) -> AutoscalerConfig:
     except InvalidWorkflowError as error:
         raise InvalidSettingsError(str(error)) from error
     if not isinstance(value, dict):
-        raise InvalidSettingsError(f"{path}: expected a mapping with the key pools")
+        raise InvalidSettingsError(f"{path}: expected a mapping with the key groups")
     locate = _build_locator(path, lines)
     config, problems = _validate_config(value)
     if config is None or problems:
@@ -201,27 +201,27 @@ def read_autoscaler_config(path: Path) -> AutoscalerConfig:
 
 
 def _validate_config(value: dict[str, Json]) -> tuple[AutoscalerConfig | None, list[ValidationProblem]]:
-    """Validate each pool separately, so that error messages can refer to the valid fields of a pool."""
-    raw_pools = value.get("pools")
-    pools: dict[str, WorkerPoolConfig] = {}
+    """Validate each group separately, so that error messages can refer to the valid fields of a group."""
+    raw_groups = value.get("groups")
+    groups: dict[str, ScalingGroupConfig] = {}
     problems: list[ValidationProblem] = []
-    for name, pool in raw_pools.items() if isinstance(raw_pools, dict) else ():
+    for name, group in raw_groups.items() if isinstance(raw_groups, dict) else ():
         try:
-            pools[str(name)] = WorkerPoolConfig.model_validate(pool)
+            groups[str(name)] = ScalingGroupConfig.model_validate(group)
         except ValidationError as error:
             problems += [
-                problem for problem, _ in convert_validation_error(error, WorkerPoolConfig, ("pools", str(name)))
+                problem for problem, _ in convert_validation_error(error, ScalingGroupConfig, ("groups", str(name)))
             ]
     try:
-        config = AutoscalerConfig.model_validate({**value, "pools": pools} if pools else value)
+        config = AutoscalerConfig.model_validate({**value, "groups": groups} if groups else value)
     except ValidationError as error:
         problems += [
             problem
             for problem, _ in convert_validation_error(error, AutoscalerConfig, ())
-            if problem.path[:1] != ("pools",) or not problems
+            if problem.path[:1] != ("groups",) or not problems
         ]
         return None, problems
-    return config, [*problems, *_check_across_pools(config)]
+    return config, [*problems, *_check_across_groups(config)]
 
 
 def _build_locator(path: Path, lines: dict[JsonPath, int]) -> Callable[[JsonPath], str]:
@@ -233,25 +233,25 @@ def _build_locator(path: Path, lines: dict[JsonPath, int]) -> Callable[[JsonPath
     return locate
 
 
-def _check_across_pools(config: AutoscalerConfig) -> Iterator[ValidationProblem]:
-    """Yield problems with pool names, and conflicts between pools."""
+def _check_across_groups(config: AutoscalerConfig) -> Iterator[ValidationProblem]:
+    """Yield problems with group names, and conflicts between groups."""
     served: dict[tuple[str, str | None], str] = {}
-    for name, pool in config.pools.items():
-        if not is_valid_name(name) or len(name) > _MAX_POOL_NAME_CHARS:
+    for name, group in config.groups.items():
+        if not is_valid_name(name) or len(name) > _MAX_GROUP_NAME_CHARS:
             yield ValidationProblem(
-                ("pools", name),
-                f"a pool's name must have 1 to {_MAX_POOL_NAME_CHARS} characters from a-z, 0-9 and -, "
+                ("groups", name),
+                f"a group's name must have 1 to {_MAX_GROUP_NAME_CHARS} characters from a-z, 0-9 and -, "
                 "and must not start or end with -",
             )
-        for task_queue in pool.serves:
-            other = served.setdefault((task_queue, pool.site), name)
+        for task_queue in group.serves:
+            other = served.setdefault((task_queue, group.site), name)
             if other != name:
                 yield ValidationProblem(
-                    ("pools", name, "serves"),
-                    f"the pool {other} already serves {task_queue} at the same site; "
-                    "both pools would scale for the same backlog",
+                    ("groups", name, "serves"),
+                    f"the group {other} already serves {task_queue} at the same site; "
+                    "both groups would scale for the same backlog",
                 )
 
 
-_MAX_POOL_NAME_CHARS = 24
-"""A pool's name is the prefix of its workers' names, which are limited to 64 characters."""
+_MAX_GROUP_NAME_CHARS = 24
+"""A group's name is the prefix of its workers' names, which are limited to 64 characters."""

@@ -1,4 +1,4 @@
-"""Derive each pool's metrics from the schedulers' demand reports and the gateway's list of workers."""
+"""Derive each group's metrics from the schedulers' demand reports and the gateway's list of workers."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_kind_queues
 from warrener.messages.control import DEMAND_TTL_S, QueueDemand, SchedulerDemand
 from warrener.messages.heartbeats import HEARTBEAT_TTL
-from warrener_plugins.autoscaler.drivers.base import WorkerPoolMembers
-from warrener_plugins.autoscaler.policy import WorkerPoolLoad
+from warrener_plugins.autoscaler.drivers.base import ScalingGroupMembers
+from warrener_plugins.autoscaler.policy import ScalingGroupLoad
 
 HEARTBEAT_TTL_S = HEARTBEAT_TTL.total_seconds()
 
@@ -43,13 +43,13 @@ class DemandTracker:
         if now_s - self._workers_at_s >= HEARTBEAT_TTL_S:
             self._workers = ()
 
-    def get_pool_metrics(
-        self, task_queues: Sequence[str], site: str, members: WorkerPoolMembers, now_s: float
-    ) -> WorkerPoolLoad:
-        """Return the metrics of a pool that serves these task queues at this site."""
+    def get_group_metrics(
+        self, task_queues: Sequence[str], site: str, members: ScalingGroupMembers, now_s: float
+    ) -> ScalingGroupLoad:
+        """Return the metrics of a group that serves these task queues at this site."""
         self.expire(now_s)
         if not self._demands:
-            return WorkerPoolLoad(silent_s=now_s - self._last_demand_s)
+            return ScalingGroupLoad(silent_s=now_s - self._last_demand_s)
         self._last_demand_s = max(at_s for at_s, _ in self._demands.values())
         demands = [
             report.task_queues[task_queue]
@@ -67,7 +67,7 @@ class DemandTracker:
             elif worker.state == "up" and worker.site == site:
                 others, others_held = others + _count_usable_slots(worker), others_held + held
         in_flight = max(0, sum(demand.in_flight for demand in demands) - gone_held)
-        return WorkerPoolLoad(
+        return ScalingGroupLoad(
             queued=sum(_count_queued_at_site(demand, site) for demand in demands),
             in_flight=in_flight,
             other_slots=others,
@@ -76,8 +76,8 @@ class DemandTracker:
             oldest_s=max((demand.oldest_s for demand in demands if demand.ready or demand.queued), default=0.0),
         )
 
-    def get_member_load(self, members: WorkerPoolMembers) -> dict[str, int]:
-        """Return the number of task attempts that are assigned to each of a pool's processes or containers, by name."""
+    def get_member_load(self, members: ScalingGroupMembers) -> dict[str, int]:
+        """Return the number of task attempts assigned to each of a group's processes or containers, by name."""
         load: Counter[str] = Counter()
         for worker in self._workers:
             if (member := members.find_member(worker)) is not None:

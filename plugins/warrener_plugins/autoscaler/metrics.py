@@ -7,39 +7,41 @@ from collections.abc import Iterator
 from warrener.messages.control import AutoscalerStatus
 from warrener.runtime.metrics import Metric, Sample
 
-LEADER = Metric("warrener_autoscaler_leader", "gauge", "1 if this autoscaler scales the pool, otherwise 0.", ("pool",))
+LEADER = Metric(
+    "warrener_autoscaler_leader", "gauge", "1 if this autoscaler scales the group, otherwise 0.", ("group",)
+)
 WORKERS = Metric(
     "warrener_autoscaler_workers",
     "gauge",
-    "The pool's workers that are `running` or `draining`. Only the pool's leader exports this.",
-    ("pool", "state"),
+    "The group's workers that are `running` or `draining`. Only the group's leader exports this.",
+    ("group", "state"),
 )
 DESIRED_WORKERS = Metric(
     "warrener_autoscaler_desired_workers",
     "gauge",
-    "The number of workers that the pool should have now. Only the pool's leader exports this.",
-    ("pool",),
+    "The number of workers that the group should have now. Only the group's leader exports this.",
+    ("group",),
 )
 MAX_WORKERS = Metric(
     "warrener_autoscaler_max_workers",
     "gauge",
-    "The pool's configured maximum number of workers. Only the pool's leader exports this.",
-    ("pool",),
+    "The group's configured maximum number of workers. Only the group's leader exports this.",
+    ("group",),
 )
-POOL_ERROR = Metric(
-    "warrener_autoscaler_pool_error",
+GROUP_ERROR = Metric(
+    "warrener_autoscaler_group_error",
     "gauge",
-    "1 while this autoscaler cannot list, start or stop the pool's workers, otherwise 0.",
-    ("pool",),
+    "1 while this autoscaler cannot list, start or stop the group's workers, otherwise 0.",
+    ("group",),
 )
 
 
-def build_pool_samples(status: AutoscalerStatus) -> Iterator[Sample]:
-    """Yield the samples of one pool."""
-    yield LEADER.sample(status.is_leader, status.pool)
-    yield POOL_ERROR.sample(bool(status.error), status.pool)
+def build_group_samples(status: AutoscalerStatus) -> Iterator[Sample]:
+    """Yield the samples of one group."""
+    yield LEADER.sample(status.is_leader, status.group)
+    yield GROUP_ERROR.sample(bool(status.error), status.group)
     if status.is_leader:
-        yield WORKERS.sample(status.running, status.pool, "running")
-        yield WORKERS.sample(status.draining, status.pool, "draining")
-        yield DESIRED_WORKERS.sample(status.desired, status.pool)
-        yield MAX_WORKERS.sample(status.maximum, status.pool)
+        yield WORKERS.sample(status.running, status.group, "running")
+        yield WORKERS.sample(status.draining, status.group, "draining")
+        yield DESIRED_WORKERS.sample(status.desired, status.group)
+        yield MAX_WORKERS.sample(status.maximum, status.group)

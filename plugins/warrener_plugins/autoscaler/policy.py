@@ -1,7 +1,7 @@
-"""Compute how many workers a pool should have. This module does no I/O.
+"""Compute how many workers a group should have. This module does no I/O.
 
-A pool scales up as soon as its backlog would not be cleared in time, so that it reacts to bursts immediately. It scales
-down only after fewer workers have been enough for a while, and only if the smaller pool would have had spare capacity
+A group scales up as soon as its backlog would not be cleared in time, so that it reacts to bursts at once. It scales
+down only after fewer workers have been enough for a while, and only if the smaller group would have had spare capacity
 during that time. This keeps a constant load from repeatedly starting and stopping workers.
 """
 
@@ -11,12 +11,12 @@ import math
 from dataclasses import dataclass, replace
 
 MAX_UTILIZATION = 0.8
-"""The maximum fraction of slots that may be busy after scaling down. A fully used pool therefore never shrinks."""
+"""The maximum fraction of slots that may be busy after scaling down. A fully used group therefore never shrinks."""
 
 
 @dataclass(frozen=True, slots=True)
 class ScalingPolicy:
-    """The scaling parameters of a pool. Times are in seconds."""
+    """The scaling parameters of a group. Times are in seconds."""
 
     minimum: int
     maximum: int
@@ -29,21 +29,21 @@ class ScalingPolicy:
     up_after_s: float = 5.0
     """The cooldown between scale-ups."""
     down_after_s: float = 60.0
-    """Scale down only if, for this long, fewer workers were enough and the pool's size did not change."""
+    """Scale down only if, for this long, fewer workers were enough and the group's size did not change."""
 
 
 @dataclass(frozen=True, slots=True)
-class WorkerPoolLoad:
-    """The load on a pool's task queues. Amounts of work are measured in slots."""
+class ScalingGroupLoad:
+    """The load on a group's task queues. Amounts of work are measured in slots."""
 
     queued: int = 0
-    """The ready tasks that could start in this pool."""
+    """The ready tasks that could start in this group."""
     in_flight: int = 0
-    """The tasks that are dispatched or running on any worker, except on the pool's draining workers."""
+    """The tasks that are dispatched or running on any worker, except on the group's draining workers."""
     other_slots: int = 0
-    """The capacity of the workers outside this pool."""
+    """The capacity of the workers outside this group."""
     busy: int = 0
-    """The number of the pool's own slots that are in use."""
+    """The number of the group's own slots that are in use."""
     mean_s: float = 0.0
     """The mean task duration, or 0 if it is unknown."""
     oldest_s: float = 0.0
@@ -63,9 +63,9 @@ class DemandSample:
 
 @dataclass(frozen=True, slots=True)
 class ScalingHistory:
-    """The recent samples and scaling actions of a pool.
+    """The recent samples and scaling actions of a group.
 
-    A new history is empty, so the pool does not scale down until `down_after_s` has passed.
+    A new history is empty, so the group does not scale down until `down_after_s` has passed.
     """
 
     started_s: float
@@ -76,15 +76,15 @@ class ScalingHistory:
 
 @dataclass(frozen=True, slots=True)
 class ScalingDecision:
-    """How many workers a pool should have now (`count`), how many it would have without cooldowns, and why."""
+    """How many workers a group should have now (`count`), how many it would have without cooldowns, and why."""
 
     count: int
     desired: int
     reason: str
 
 
-def compute_desired_count(policy: ScalingPolicy, metrics: WorkerPoolLoad, running: int) -> tuple[int, str]:
-    """Return the number of workers needed for the current load, within the pool's bounds, and an explanation."""
+def compute_desired_count(policy: ScalingPolicy, metrics: ScalingGroupLoad, running: int) -> tuple[int, str]:
+    """Return the number of workers needed for the current load, within the group's bounds, and an explanation."""
     work = metrics.queued + metrics.in_flight
     slots = _compute_needed_slots(policy, metrics, work)
     workers = math.ceil(max(0, slots - metrics.other_slots) / policy.slots)
@@ -100,9 +100,9 @@ def compute_desired_count(policy: ScalingPolicy, metrics: WorkerPoolLoad, runnin
 
 
 def decide_scaling(
-    policy: ScalingPolicy, metrics: WorkerPoolLoad, running: int, history: ScalingHistory, now_s: float
+    policy: ScalingPolicy, metrics: ScalingGroupLoad, running: int, history: ScalingHistory, now_s: float
 ) -> tuple[ScalingDecision, ScalingHistory]:
-    """Decide how many workers the pool should have, and return the decision with the updated history.
+    """Decide how many workers the group should have, and return the decision with the updated history.
 
     After carrying out the decision, the caller must call `record_scaling`.
     """
@@ -126,11 +126,11 @@ def decide_scaling(
 
 
 def record_scaling(history: ScalingHistory, running: int, count: int, now_s: float) -> ScalingHistory:
-    """Return the history with a record that the pool was scaled from `running` to `count` workers."""
+    """Return the history with a record that the group was scaled from `running` to `count` workers."""
     return replace(history, changed_s=now_s, scaled_up_s=now_s if count > running else history.scaled_up_s)
 
 
-def _compute_needed_slots(policy: ScalingPolicy, metrics: WorkerPoolLoad, work: int) -> int:
+def _compute_needed_slots(policy: ScalingPolicy, metrics: ScalingGroupLoad, work: int) -> int:
     """Return the number of worker slots needed to clear the backlog in time, but no more than its tasks can occupy."""
     # If the duration is unknown, assume that a task takes the whole target time.
     mean_s = metrics.mean_s or policy.clear_backlog_within_s
@@ -178,18 +178,18 @@ def _apply_scale_down_cooldown(
         return (
             running,
             (
-                f"{reason}; in the last {_format_seconds(policy.down_after_s)} the pool needed all "
+                f"{reason}; in the last {_format_seconds(policy.down_after_s)} the group needed all "
                 f"{_format_worker_count(running)}"
             ),
         )
     return max(needed, desired), reason
 
 
-def _format_reason(policy: ScalingPolicy, metrics: WorkerPoolLoad, work: int, slots: int) -> str:
+def _format_reason(policy: ScalingPolicy, metrics: ScalingGroupLoad, work: int, slots: int) -> str:
     if not work:
         return "nothing to do"
     each = f"{_format_seconds(metrics.mean_s)} each" if metrics.mean_s else "of unknown duration"
-    other = f" (including {metrics.other_slots} outside this pool)" if metrics.other_slots else ""
+    other = f" (including {metrics.other_slots} outside this group)" if metrics.other_slots else ""
     return (
         f"{metrics.queued} queued and {metrics.in_flight} in flight, {each}; finishing within "
         f"{_format_seconds(policy.clear_backlog_within_s)} needs {slots} slot{_get_plural_suffix(slots)}{other}"

@@ -1,6 +1,6 @@
 """Slot shifting: how a multi-kind worker divides its slots among its task queues.
 
-The design follows the self-adapting worker pools of the Dron scheduler. A queue's *pressure* is the number of slots
+The design follows the self-adapting worker groups of the Dron scheduler. A queue's *pressure* is the number of slots
 that its tasks need, divided by the number that its workers have. A queue with a pressure above 1 receives slots, and a
 queue with a much lower pressure donates them.
 

@@ -1,10 +1,10 @@
 """The autoscaler's control loop and leader election.
 
-For each pool, a loop lists the members, makes a scaling decision and, if this process is the pool's leader, carries out
-the decision and logs it with its reason.
+For each group, a loop lists the members, makes a scaling decision and, if this process is the group's leader, carries
+out the decision and logs it with its reason.
 
-If several autoscalers are configured for the same pool, only the leader acts. Each autoscaler tries to declare an
-exclusive queue named after the pool. The broker grants that queue to one connection at a time, and deletes it when the
+If several autoscalers are configured for the same group, only the leader acts. Each autoscaler tries to declare an
+exclusive queue named after the group. The broker grants that queue to one connection at a time, and deletes it when the
 connection closes. A process may notice a lost connection late, so it also sends its status reports to itself through
 that queue, and acts only while they keep arriving.
 """
@@ -33,10 +33,10 @@ from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.messaging import consume_forever, decode_deliveries, send_alert
 from warrener.runtime.metrics import Sample
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_plugins.autoscaler.config import AutoscalerConfig, WorkerPoolConfig
+from warrener_plugins.autoscaler.config import AutoscalerConfig, ScalingGroupConfig
 from warrener_plugins.autoscaler.demand_tracker import DemandTracker
-from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolDriver, WorkerPoolMembers
-from warrener_plugins.autoscaler.metrics import build_pool_samples
+from warrener_plugins.autoscaler.drivers.base import ScalingDriverError, ScalingGroupDriver, ScalingGroupMembers
+from warrener_plugins.autoscaler.metrics import build_group_samples
 from warrener_plugins.autoscaler.policy import ScalingDecision, ScalingHistory, decide_scaling, record_scaling
 
 LEADERSHIP_TTL_S = 5.0
@@ -45,8 +45,8 @@ LEADERSHIP_TTL_S = 5.0
 log = structlog.get_logger(__name__)
 
 
-class PoolLeaderLock:
-    """A lock that lets only one autoscaler process scale a worker pool. `instance_name` must be unique per process."""
+class GroupLeaderLock:
+    """A lock that lets only one autoscaler process scale a group. `instance_name` must be unique per process."""
 
     def __init__(
         self, lock_name: str, instance_name: str, broker: Broker, now_s: Callable[[], float], rng: Random
@@ -65,7 +65,7 @@ class PoolLeaderLock:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this process may currently scale the pool."""
+        """Whether this process may currently scale the group."""
         return self._now_s() - self._confirmed_s < LEADERSHIP_TTL_S
 
     async def hold(self) -> None:
@@ -98,25 +98,25 @@ class PoolLeaderLock:
     def _log_status(self, status: str) -> None:
         if status != self._last_status:
             self._last_status = status
-            log.info("pool leadership changed", lock=self._lock_name, status=status)
+            log.info("group leadership changed", lock=self._lock_name, status=status)
 
 
 _PREFETCH = 500
 _WORKER_POLL_INTERVAL_S = 2.0
 _REPORT_INTERVAL_S, _REPORT_TIMEOUT_S = 1.0, 5.0
 _FIRST_BACKOFF_S, _MAX_BACKOFF_S = 5.0, 60.0
-"""The initial and maximum backoff after a pool error."""
+"""The initial and maximum backoff after a group error."""
 _HEALTHY_AFTER_S = 30.0
-"""How long a pool must be free of errors to count as healthy. Workers that crash at startup briefly look healthy."""
+"""How long a group must be free of errors to count as healthy. Workers that crash at startup briefly look healthy."""
 
 
 class AutoscalerService:
-    """Scales the configured pools to match their load. `instance_name` must be unique to each process."""
+    """Scales the configured groups to match their load. `instance_name` must be unique to each process."""
 
     def __init__(
         self,
         config: AutoscalerConfig,
-        drivers: Mapping[str, WorkerPoolDriver],
+        drivers: Mapping[str, ScalingGroupDriver],
         *,
         broker: Broker,
         list_workers: Callable[[], Awaitable[Sequence[WorkerView]]],
@@ -134,11 +134,11 @@ class AutoscalerService:
         )
         self._list_workers = list_workers
         self._tracker = DemandTracker(self._now_s())
-        self._wakeups = {name: asyncio.Event() for name in config.pools}
-        self._pools = [
-            _PoolScalingController(name, pool, drivers[name], settings, clock=clock, tracker=self._tracker, rng=rng,
-                    leader_lock=PoolLeaderLock(drivers[name].lock_name, instance_name, broker, self._now_s, rng))
-            for name, pool in config.pools.items()
+        self._wakeups = {name: asyncio.Event() for name in config.groups}
+        self._groups = [
+            _GroupScalingController(name, group, drivers[name], settings, clock=clock, tracker=self._tracker, rng=rng,
+                    leader_lock=GroupLeaderLock(drivers[name].lock_name, instance_name, broker, self._now_s, rng))
+            for name, group in config.groups.items()
         ]  # fmt: skip
 
     def _now_s(self) -> float:
@@ -149,7 +149,7 @@ class AutoscalerService:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(run_with_restarts("demand consumer", self._consume_demand))
             tasks.create_task(run_with_restarts("worker list poller", self._poll_workers))
-            for controller in self._pools:
+            for controller in self._groups:
                 tasks.create_task(run_with_restarts(f"leader lock of {controller.name}", controller.leader_lock.hold))
                 tasks.create_task(
                     run_with_restarts(
@@ -161,11 +161,11 @@ class AutoscalerService:
                 )
 
     async def collect_metrics(self) -> list[Sample]:
-        """Return the Prometheus samples of all pools."""
-        reports = [controller.build_report(self._instance_name) for controller in self._pools]
-        return [sample for report in reports for sample in build_pool_samples(report)]
+        """Return the Prometheus samples of all groups."""
+        reports = [controller.build_report(self._instance_name) for controller in self._groups]
+        return [sample for report in reports for sample in build_group_samples(report)]
 
-    async def _reconcile_forever(self, controller: _PoolScalingController) -> None:
+    async def _reconcile_forever(self, controller: _GroupScalingController) -> None:
         wakeup = self._wakeups[controller.name]
         while True:
             wakeup.clear()
@@ -176,16 +176,16 @@ class AutoscalerService:
             except TimeoutError:
                 pass
 
-    async def _report_forever(self, controller: _PoolScalingController) -> None:
-        """Send the pool's status every second, regardless of the evaluation interval, to renew the leader lock."""
+    async def _report_forever(self, controller: _GroupScalingController) -> None:
+        """Send the group's status every second, regardless of the evaluation interval, to renew the leader lock."""
         while True:
             await self._send_report(controller)
             await asyncio.sleep(_REPORT_INTERVAL_S)
 
-    async def _send_report(self, controller: _PoolScalingController) -> None:
-        """Publish the pool's status, and send any pending alert to the administrators.
+    async def _send_report(self, controller: _GroupScalingController) -> None:
+        """Publish the group's status, and send any pending alert to the administrators.
 
-        The status message also comes back to this process, which confirms that it is still the pool's leader.
+        The status message also comes back to this process, which confirms that it is still the group's leader.
         """
         if not controller.leader_lock.subscribed.is_set():
             return
@@ -197,10 +197,10 @@ class AutoscalerService:
                     await send_alert(self._broker, alert, self._clock.now(), self._rng)
                     controller.mark_alerted(alert)
         except (BrokerUnavailableError, TimeoutError) as error:
-            log.debug("cannot send pool status", pool=controller.name, reason=str(error))
+            log.debug("cannot send group status", group=controller.name, reason=str(error))
 
     async def _poll_workers(self) -> None:
-        """Fetch the list of workers until cancelled. Without it, pools are scaled by the demand alone."""
+        """Fetch the list of workers until cancelled. Without it, groups are scaled by the demand alone."""
         is_failing = False
         while True:
             try:
@@ -225,36 +225,36 @@ class AutoscalerService:
 
     def _handle_demand(self, body: SchedulerDemand) -> None:
         self._tracker.record_demand(body, self._now_s())
-        for controller in self._pools:
+        for controller in self._groups:
             if any(
                 body.task_queues[task_queue].queued or body.task_queues[task_queue].ready
-                for task_queue in controller.pool.serves
+                for task_queue in controller.group.serves
                 if task_queue in body.task_queues
             ):
                 self._wakeups[controller.name].set()
 
 
-class _PoolScalingController:
-    """Scales one pool, and tracks its current state and its last action."""
+class _GroupScalingController:
+    """Scales one group, and tracks its current state and its last action."""
 
     def __init__(
         self,
         name: str,
-        pool: WorkerPoolConfig,
-        driver: WorkerPoolDriver,
+        group: ScalingGroupConfig,
+        driver: ScalingGroupDriver,
         settings: Settings,
         *,
         clock: Clock,
         tracker: DemandTracker,
-        leader_lock: PoolLeaderLock,
+        leader_lock: GroupLeaderLock,
         rng: Random,
     ) -> None:
-        self.name, self.pool, self.leader_lock = name, pool, leader_lock
+        self.name, self.group, self.leader_lock = name, group, leader_lock
         self._driver, self._clock, self._tracker, self._rng = driver, clock, tracker, rng
-        self._host, self._site = settings.host, pool.site or settings.site
-        self._policy = pool.build_policy(settings.slots)
+        self._host, self._site = settings.host, group.site or settings.site
+        self._policy = group.build_policy(settings.slots)
         self._history: ScalingHistory | None = None
-        self._members = WorkerPoolMembers()
+        self._members = ScalingGroupMembers()
         self._decision = ScalingDecision(0, 0, "not evaluated yet")
         self._action = ""
         self._action_at: datetime | None = None
@@ -264,7 +264,7 @@ class _PoolScalingController:
         self._failures = 0
 
     async def reconcile(self, now_s: float) -> None:
-        """Decide how many workers the pool should have, and start or stop workers if this autoscaler is the leader.
+        """Decide how many workers the group should have, and start or stop workers if this autoscaler is the leader.
 
         After an error, calls have no effect until a backoff delay has passed.
         """
@@ -272,14 +272,14 @@ class _PoolScalingController:
             return
         try:
             self._members = await self._driver.list_members()
-            metrics = self._tracker.get_pool_metrics(self.pool.serves, self._site, self._members, now_s)
+            metrics = self._tracker.get_group_metrics(self.group.serves, self._site, self._members, now_s)
             history = self._history or ScalingHistory(now_s)
             self._decision, self._history = decide_scaling(self._policy, metrics, self._members.count, history, now_s)
             if self._decision.count != self._members.count and self.leader_lock.is_leader:
                 await self._scale(self._history, now_s)
         except Exception as error:
-            if not isinstance(error, PoolDriverError):
-                log.error("unexpected error while reconciling pool", pool=self.name, exc_info=error)
+            if not isinstance(error, ScalingDriverError):
+                log.error("unexpected error while reconciling group", group=self.name, exc_info=error)
             self._failures += 1
             delay_s = compute_backoff_s(self._failures, self._rng, initial_s=_FIRST_BACKOFF_S, max_s=_MAX_BACKOFF_S)
             self._backoff_until_s = now_s + delay_s
@@ -291,7 +291,7 @@ class _PoolScalingController:
 
     async def _scale(self, history: ScalingHistory, now_s: float) -> None:
         before, count, reason = self._members.count, self._decision.count, self._decision.reason
-        log.info("scaling pool", pool=self.name, before=before, after=count, reason=reason)
+        log.info("scaling group", group=self.name, before=before, after=count, reason=reason)
         await self._driver.scale(count, self._tracker.get_member_load(self._members))
         self._history = record_scaling(history, before, count, now_s)
         self._action, self._action_at = f"{before} → {count}: {reason}", self._clock.now()
@@ -299,18 +299,18 @@ class _PoolScalingController:
 
     def _set_error(self, error: str) -> None:
         if error and error != self._error:
-            log.error("cannot manage pool, retrying", pool=self.name, reason=error)
+            log.error("cannot manage group, retrying", group=self.name, reason=error)
         elif self._error and not error:
-            log.info("pool recovered", pool=self.name)
+            log.info("group recovered", group=self.name)
         self._error = error
 
     def get_pending_alert(self) -> Alert | None:
         """Return the alert or resolution that has not been sent to the administrators yet, if there is one."""
         if bool(self._error) == self._has_open_alert:
             return None
-        text = self._error or f"the workers of the pool {self.name} can be started and stopped again"
+        text = self._error or f"the workers of the group {self.name} can be started and stopped again"
         return Alert(
-            AlertKind.WORKER_POOL_ERROR,
+            AlertKind.WORKER_FLEET_ERROR,
             f"{self.name} on {self._host}",
             text,
             site=self._site,
@@ -322,14 +322,14 @@ class _PoolScalingController:
         self._has_open_alert = not alert.resolved
 
     def build_report(self, instance_name: str) -> AutoscalerStatus:
-        """Build the pool's status report."""
+        """Build the group's status report."""
         return AutoscalerStatus(
             autoscaler_id=instance_name,
             host=self._host,
-            pool=self.name,
+            group=self.name,
             leader_lock=self._driver.lock_name,
             is_leader=self.leader_lock.is_leader,
-            task_queues=list(self.pool.serves),
+            task_queues=list(self.group.serves),
             site=self._site,
             minimum=self._policy.minimum,
             maximum=self._policy.maximum,

@@ -1,4 +1,4 @@
-"""The latest gossip members, scheduler demand reports and autoscaler pools, as received from the broker.
+"""The latest gossip members, scheduler demand reports and scaling groups, as received from the broker.
 
 These lists are informational only. No scheduling decision depends on them.
 """
@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from cachetools import FIFOCache
 
-from warrener.api.admin import GossipMemberView, WorkerGossipTagView, WorkerPoolView, WorkerView
+from warrener.api.admin import GossipMemberView, ScalingGroupView, WorkerGossipTagView, WorkerView
 from warrener.membership import tags
 from warrener.messages.control import (
     DEMAND_TTL_S,
@@ -100,27 +100,29 @@ class SchedulerDemandRegistry:
         return [(report, at) for report, at in self._reports.values() if (now - at).total_seconds() < DEMAND_TTL_S]
 
 
-POOL_SILENT_AFTER = timedelta(seconds=15)
-POOL_EXPIRES_AFTER = timedelta(hours=1)
-MAX_POOLS = 1_000
-"""The maximum number of pools to track. The pools with the most recent reports are kept."""
+GROUP_SILENT_AFTER = timedelta(seconds=15)
+GROUP_EXPIRES_AFTER = timedelta(hours=1)
+MAX_GROUPS = 1_000
+"""The maximum number of groups to track. The groups with the most recent reports are kept."""
 
 
-class AutoscalerPoolRegistry:
-    """Keeps the latest status of each autoscaled worker pool, as reported by the autoscaler that manages it."""
+class ScalingGroupRegistry:
+    """Keeps the latest status of each scaling group, as reported by the autoscaler that manages it."""
 
     def __init__(self) -> None:
-        self._reports: FIFOCache[str, tuple[AutoscalerStatus, datetime]] = FIFOCache(MAX_POOLS)
+        self._reports: FIFOCache[str, tuple[AutoscalerStatus, datetime]] = FIFOCache(MAX_GROUPS)
 
     def record_report(self, report: AutoscalerStatus, now: datetime) -> None:
         if report.is_leader:
             self._reports[report.leader_lock] = report, now
 
-    def list(self, now: datetime) -> Sequence[WorkerPoolView]:
-        """Return the worker pools sorted by name, except those without a status report in the last hour."""
+    def list(self, now: datetime) -> Sequence[ScalingGroupView]:
+        """Return the scaling groups sorted by name, except those without a status report in the last hour."""
         views = [
-            WorkerPoolView.from_row(report, name=report.pool, silent=now - at > POOL_SILENT_AFTER, last_heartbeat_at=at)
+            ScalingGroupView.from_row(
+                report, name=report.group, silent=now - at > GROUP_SILENT_AFTER, last_heartbeat_at=at
+            )
             for report, at in self._reports.values()
-            if now - at < POOL_EXPIRES_AFTER
+            if now - at < GROUP_EXPIRES_AFTER
         ]
-        return sorted(views, key=lambda pool: (pool.name, pool.host))
+        return sorted(views, key=lambda group: (group.name, group.host))

@@ -38,8 +38,8 @@ from warrener.workflows.planning.run_admission import RunQuotaTracker
 from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
 from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
 from warrener_services.gateway.cluster_status import (
-    AutoscalerPoolRegistry,
     GossipMemberRegistry,
+    ScalingGroupRegistry,
     SchedulerDemandRegistry,
 )
 from warrener_services.gateway.explain.placement import PlacementExplainer
@@ -138,7 +138,7 @@ class GatewayContext:
     name: str
     members: GossipMemberRegistry = field(default_factory=GossipMemberRegistry)
     demands: SchedulerDemandRegistry = field(default_factory=SchedulerDemandRegistry)
-    pools: AutoscalerPoolRegistry = field(default_factory=AutoscalerPoolRegistry)
+    scaling_groups: ScalingGroupRegistry = field(default_factory=ScalingGroupRegistry)
     run_watchers: RunChangeWaiterRegistry = field(default_factory=RunChangeWaiterRegistry)
     live_pages: LivePageRegistry = field(init=False)
     log_followers: int = 0

@@ -151,7 +151,7 @@ async def _consume_status_updates(gateway: GatewayContext) -> None:
             elif isinstance(body, SchedulerDemand):
                 gateway.demands.record_report(body, now)
             elif isinstance(body, AutoscalerStatus):
-                gateway.pools.record_report(body, now)
+                gateway.scaling_groups.record_report(body, now)
 
     async def request_members() -> None:
         # The gossip service replies to a heartbeat request with the full member list.

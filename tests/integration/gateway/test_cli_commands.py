@@ -93,14 +93,14 @@ async def test_workers_command_lists_workers_and_shows_details(
     assert "cannot be combined" in str((await run_cli("workers", "--json", "--watch")).exception)
 
 
-async def test_autoscaler_pools_are_listed_with_reasons(
+async def test_autoscaler_groups_are_listed_with_reasons(
     run_cli: CliInvoker, client: AsyncClient, settings: Settings
 ) -> None:
     assert "No autoscaler has reported" in (await run_cli("workers", "autoscaler")).stdout
     token = AutoscalerStatus(
         autoscaler_id="e",
         host="node1",
-        pool="burst",
+        group="burst",
         leader_lock="burst",
         is_leader=True,
         task_queues=["job"],
@@ -115,7 +115,7 @@ async def test_autoscaler_pools_are_listed_with_reasons(
         error="no room",
     )
     await publish_message(settings, "autoscaler", token)
-    await wait_until(client.list_pools)
+    await wait_until(client.list_scaling_groups)
     text = (await run_cli("workers", "autoscaler")).stdout
     assert all(
         part in text for part in ("0-9", "burst: the backlog is long.", "last action: started", "error: no room")
@@ -123,7 +123,7 @@ async def test_autoscaler_pools_are_listed_with_reasons(
     assert parse_json_output(await run_cli("workers", "autoscaler", "--json"))[0]["desired"] == 3
     assert "is valid" in (await run_cli("workers", "autoscaler", "check", "examples/autoscaler.yaml")).stdout
     assert parse_json_output(await run_cli("workers", "autoscaler", "check", "examples/autoscaler.yaml", "--json"))[
-        "pools"
+        "groups"
     ]
     assert "specify an autoscaler FILE" in str((await run_cli("workers", "autoscaler", "check")).exception)
 

@@ -180,7 +180,7 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
     "autoscaler/1": {
         "autoscaler_id": TEXTS,
         "host": TEXTS,
-        "pool": NAMES,
+        "group": NAMES,
         "leader_lock": TEXTS,
         "is_leader": st.booleans(),
         "task_queues": small_lists(TEXTS, 0),

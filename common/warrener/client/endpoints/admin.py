@@ -20,10 +20,10 @@ from warrener.api.admin import (
     LimitHoldView,
     LimitView,
     RunPlanView,
+    ScalingGroupView,
     SchedulingPolicyView,
     SuspensionView,
     TargetsFileView,
-    WorkerPoolView,
     WorkerView,
 )
 from warrener.api.alerts import (
@@ -316,9 +316,9 @@ class AdminApi(CodePackageApi):
         submission = build_submission(workflow, owner=owner or self._owner, runs=[build_run_request(params, **extra)])
         return await self._send(RunPlanView, replace(submission, path="/plans"))
 
-    async def list_pools(self) -> list[WorkerPoolView]:
-        """List the worker pools that autoscalers manage."""
-        return await self._get(list[WorkerPoolView], "/pools")
+    async def list_scaling_groups(self) -> list[ScalingGroupView]:
+        """List the scaling groups that autoscalers manage."""
+        return await self._get(list[ScalingGroupView], "/scaling-groups")
 
     async def list_dead_letters(
         self, *, limit: int = 100, reason: str | None = None, before: int | None = None

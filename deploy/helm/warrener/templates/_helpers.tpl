@@ -1,5 +1,5 @@
 {{/*
-The prefix of all names. It leaves room for a pool's name within the 52 characters of a StatefulSet's name. Unlike a
+The prefix of all names. It leaves room for a group's name within the 52 characters of a StatefulSet's name. Unlike a
 release's name, a Service's name can neither contain a dot nor start with a digit.
 */}}
 {{- define "warrener.name" -}}
@@ -80,7 +80,7 @@ spec:
 {{- end }}
 {{- end }}
 
-{{/* A pool of workers. It takes `kinds`, and the arguments of "warrener.pod" except for `args` and `keys`. */}}
+{{/* A group of workers. It takes `kinds`, and the arguments of "warrener.pod" except for `args` and `keys`. */}}
 {{- define "warrener.worker" -}}
 {{- $all := .root.Values -}}
 {{- $name := include "warrener.name" .root -}}

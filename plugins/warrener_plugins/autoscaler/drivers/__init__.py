@@ -1,4 +1,4 @@
-"""Drivers that start and stop the workers of a pool. The drivers are independent of each other."""
+"""Drivers that start and stop the workers of a group. The drivers are independent of each other."""
 
 from __future__ import annotations
 
@@ -6,35 +6,35 @@ import os
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
-from warrener_plugins.autoscaler.config import WorkerPoolConfig
-from warrener_plugins.autoscaler.drivers.base import WorkerPoolDriver
-from warrener_plugins.autoscaler.drivers.compose import ComposePoolDriver
-from warrener_plugins.autoscaler.drivers.processes import ProcessPoolDriver, build_worker_argv, build_worker_env
-from warrener_plugins.autoscaler.drivers.scaling_script import ScriptPoolDriver
+from warrener_plugins.autoscaler.config import ScalingGroupConfig
+from warrener_plugins.autoscaler.drivers.base import ScalingGroupDriver
+from warrener_plugins.autoscaler.drivers.compose import ComposeDriver
+from warrener_plugins.autoscaler.drivers.processes import ProcessDriver, build_worker_argv, build_worker_env
+from warrener_plugins.autoscaler.drivers.scaling_script import ScriptDriver
 
 
-def create_driver(name: str, pool: WorkerPoolConfig, settings: Settings) -> WorkerPoolDriver:
-    """Create the driver that a pool's configuration selects.
+def create_driver(name: str, group: ScalingGroupConfig, settings: Settings) -> ScalingGroupDriver:
+    """Create the driver that a group's configuration selects.
 
     Raises:
         InvalidSettingsError: If workers could not start with this configuration.
     """
-    drain_timeout_s = pool.drain_timeout.total_seconds()
-    if pool.compose is not None:
-        return ComposePoolDriver(name, pool.compose, drain_timeout_s=drain_timeout_s)
-    if pool.command is not None:
-        return ScriptPoolDriver(name, pool.command)
-    assert pool.processes is not None
-    slots = pool.slots or settings.slots
-    if not pool.processes.argv and slots < len(pool.serves):
+    drain_timeout_s = group.drain_timeout.total_seconds()
+    if group.compose is not None:
+        return ComposeDriver(name, group.compose, drain_timeout_s=drain_timeout_s)
+    if group.command is not None:
+        return ScriptDriver(name, group.command)
+    assert group.processes is not None
+    slots = group.slots or settings.slots
+    if not group.processes.argv and slots < len(group.serves):
         raise InvalidSettingsError(
-            f"pools.{name}: a worker of {len(pool.serves)} kinds needs one slot per kind, but has {slots}; "
-            f"write slots: {len(pool.serves)} or more"
+            f"groups.{name}: a worker of {len(group.serves)} kinds needs one slot per kind, but has {slots}; "
+            f"write slots: {len(group.serves)} or more"
         )
-    return ProcessPoolDriver(
-        name, pool.processes.argv or build_worker_argv(pool.serves), settings.state / "autoscaler" / name,
-        host=settings.host, environment=build_worker_env(os.environ, settings, pool), drain_timeout_s=drain_timeout_s,
+    return ProcessDriver(
+        name, group.processes.argv or build_worker_argv(group.serves), settings.state / "autoscaler" / name,
+        host=settings.host, environment=build_worker_env(os.environ, settings, group), drain_timeout_s=drain_timeout_s,
     )  # fmt: skip
 
 
-__all__ = ["ComposePoolDriver", "ProcessPoolDriver", "ScriptPoolDriver", "create_driver"]
+__all__ = ["ComposeDriver", "ProcessDriver", "ScriptDriver", "create_driver"]

@@ -1,14 +1,14 @@
-"""The interface of pool drivers, and a helper for running external commands.
+"""The interface of group drivers, and a helper for running external commands.
 
-A driver starts and stops the workers of one pool. Every implementation guarantees the following:
+A driver starts and stops the workers of one group. Every implementation guarantees the following:
 
 * `list_members` returns all members, including those started by a previous autoscaler process. It does not change the
-  size of the pool.
+  size of the group.
 * `scale` brings the number of active members to `count`. A member that has only just started may need a second call.
   Surplus members are drained: they accept no new work, and exit after their last attempt. Until then, they are listed
   as draining.
-* Both methods are idempotent. On failure, they raise `PoolDriverError` with a readable message, and the caller retries
-  later.
+* Both methods are idempotent. On failure, they raise `ScalingDriverError` with a readable message, and the caller
+  retries later.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ from warrener.api.admin import WorkerView
 from warrener.core.errors import UnavailableError
 
 
-class PoolDriverError(UnavailableError):
+class ScalingDriverError(UnavailableError):
     """A driver failed to count, start or stop workers."""
 
 
 @dataclass(frozen=True, slots=True)
-class WorkerPoolMembers:
-    """The worker processes or containers (members) of a pool, as reported by its driver.
+class ScalingGroupMembers:
+    """The worker processes or containers (members) of a group, as reported by its driver.
 
     Attributes:
         active: The names of the members that accept work.
         draining: The names of the members that are finishing their work before they exit.
-        find_member: Returns the name of the member that runs a worker, or `None` if the worker is not in this pool.
-        owns_all_workers: True if the driver cannot identify its own workers. All workers of the pool's task queues then
-            count as members.
+        find_member: Returns the name of the member that runs a worker, or `None` if the worker is not in this group.
+        owns_all_workers: True if the driver cannot identify its own workers. All workers of the group's task queues
+            then count as members.
     """
 
     active: frozenset[str] = frozenset()
@@ -52,8 +52,8 @@ class WorkerPoolMembers:
         return len(self.active)
 
 
-class WorkerPoolDriver(Protocol):
-    """Starts and stops the workers of one pool.
+class ScalingGroupDriver(Protocol):
+    """Starts and stops the workers of one group.
 
     `lock_name` identifies the resource that the driver manages. Two autoscalers must not manage it at the same time.
     """
@@ -61,7 +61,7 @@ class WorkerPoolDriver(Protocol):
     @property
     def lock_name(self) -> str: ...
 
-    async def list_members(self) -> WorkerPoolMembers: ...
+    async def list_members(self) -> ScalingGroupMembers: ...
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:
         """Start workers, or tell some to finish their work and exit, until `count` workers accept work.
@@ -81,8 +81,8 @@ async def run_command(argv: Sequence[str], *, timeout_s: float, directory: Path 
     If the command times out or the caller is cancelled, the command's whole process group is killed.
 
     Raises:
-        PoolDriverError: If the command cannot be started, times out or fails. The error for a failed command includes
-            the last lines of its standard error.
+        ScalingDriverError: If the command cannot be started, times out or fails. The error for a failed command
+            includes the last lines of its standard error.
     """
     command_text = " ".join(argv)[:120]
     try:
@@ -91,20 +91,20 @@ async def run_command(argv: Sequence[str], *, timeout_s: float, directory: Path 
             stderr=asyncio.subprocess.PIPE, start_new_session=True,
         )  # fmt: skip
     except OSError as error:
-        raise PoolDriverError(f"`{command_text}` cannot be run: {error.strerror or error}") from error
+        raise ScalingDriverError(f"`{command_text}` cannot be run: {error.strerror or error}") from error
     done = False
     try:
         async with asyncio.timeout(timeout_s):
             stdout, stderr = await process.communicate()
         done = True
     except TimeoutError:
-        raise PoolDriverError(f"`{command_text}` did not finish within {timeout_s:g} s and was killed") from None
+        raise ScalingDriverError(f"`{command_text}` did not finish within {timeout_s:g} s and was killed") from None
     finally:
         if not done:
             await _kill_process_group(process)
     if process.returncode:
         last_lines = stderr.decode(errors="replace").strip().splitlines()[-3:]
-        raise PoolDriverError(
+        raise ScalingDriverError(
             f"`{command_text}` exited with code {process.returncode}: {' / '.join(last_lines)[:_MAX_STDERR_CHARS]}"
         )
     return stdout.decode(errors="replace")

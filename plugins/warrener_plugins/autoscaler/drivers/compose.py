@@ -13,8 +13,8 @@ from dataclasses import dataclass
 import structlog
 
 from warrener.api.admin import WorkerView
-from warrener_plugins.autoscaler.config import ComposePoolDriverConfig
-from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolMembers, run_command
+from warrener_plugins.autoscaler.config import ComposeDriverConfig
+from warrener_plugins.autoscaler.drivers.base import ScalingDriverError, ScalingGroupMembers, run_command
 
 _COMMAND_TIMEOUT_S = 120.0
 _HOST_NAME_CHARS = 12
@@ -43,19 +43,19 @@ class _DockerContainer:
         return self.id[:_HOST_NAME_CHARS]
 
 
-class ComposePoolDriver:
+class ComposeDriver:
     """Manages the containers of one Compose service. `drain_timeout_s` is how long a container may take to drain."""
 
-    def __init__(self, pool: str, config: ComposePoolDriverConfig, *, drain_timeout_s: float) -> None:
-        self._pool, self._config, self._drain_timeout_s = pool, config, drain_timeout_s
+    def __init__(self, group: str, config: ComposeDriverConfig, *, drain_timeout_s: float) -> None:
+        self._group, self._config, self._drain_timeout_s = group, config, drain_timeout_s
         self._draining: dict[str, tuple[str, float]] = {}
         """Maps the ID of each draining container to its start time and the time at which the drain began."""
 
     @property
     def lock_name(self) -> str:
-        return self._pool
+        return self._group
 
-    async def list_members(self) -> WorkerPoolMembers:
+    async def list_members(self) -> ScalingGroupMembers:
         containers = await self._list_containers()
         await self._remove(
             [container for container in containers if not container.running and self._is_draining(container)]
@@ -70,9 +70,9 @@ class ComposePoolDriver:
         def find_member(worker: WorkerView) -> str | None:
             return worker.host if worker.host in working | leaving else None
 
-        return WorkerPoolMembers(working, leaving, find_member)
+        return ScalingGroupMembers(working, leaving, find_member)
 
-    async def scale(self, count: int, load: Mapping[str, int]) -> None:  # noqa: ARG002 - required by `WorkerPoolDriver`
+    async def scale(self, count: int, load: Mapping[str, int]) -> None:  # noqa: ARG002 - required by `ScalingGroupDriver`
         members = await self.list_members()
         if count > members.count:
             # Compose counts exited containers too. It would restart them, or remove running containers instead of them.
@@ -80,7 +80,7 @@ class ComposePoolDriver:
             total = count + len(members.draining)
             await self._run_compose("up", "-d", "--no-recreate", "--scale", f"{self._config.service}={total}",
                                 self._config.service)  # fmt: skip
-            log.info("scaled up Compose service", pool=self._pool, service=self._config.service, count=total)
+            log.info("scaled up Compose service", group=self._group, service=self._config.service, count=total)
             return
         working = [container for container in await self._list_containers() if container.host in members.active]
         for container in sorted(working, key=lambda container: -container.number)[: members.count - count]:
@@ -88,7 +88,7 @@ class ComposePoolDriver:
             await self._run_docker("update", "--restart=no", container.id)
             await self._run_docker("kill", "--signal=USR1", container.id)
             self._draining[container.id] = container.started, asyncio.get_running_loop().time()
-            log.info("draining container", pool=self._pool, container=container.host, number=container.number)
+            log.info("draining container", group=self._group, container=container.host, number=container.number)
 
     def _is_draining(self, container: _DockerContainer) -> bool:
         """Return whether the container has been sent the drain signal since it last started."""
@@ -102,13 +102,13 @@ class ComposePoolDriver:
         now_s = asyncio.get_running_loop().time()
         for container in leaving:
             if now_s - self._draining[container.id][1] > self._drain_timeout_s:
-                log.warning("drain timed out, stopping container", pool=self._pool, container=container.host)
+                log.warning("drain timed out, stopping container", group=self._group, container=container.host)
                 await self._run_docker("stop", container.id)
 
     async def _list_containers(self) -> list[_DockerContainer]:
         try:
             return await self._inspect_containers()
-        except PoolDriverError:  # A container may have been removed between `ps` and `inspect`.
+        except ScalingDriverError:  # A container may have been removed between `ps` and `inspect`.
             return await self._inspect_containers()
 
     async def _inspect_containers(self) -> list[_DockerContainer]:
@@ -133,6 +133,6 @@ def _parse_container(line: str) -> _DockerContainer:
         name, running, started, number, one_off = line.split()
         return _DockerContainer(name, running == "true", started, int(number), one_off == "true")
     except ValueError as error:
-        raise PoolDriverError(
+        raise ScalingDriverError(
             f"docker inspect printed {line[:80]!r}, which does not describe a Compose container"
         ) from error

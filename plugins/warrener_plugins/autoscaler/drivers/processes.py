@@ -1,11 +1,11 @@
 """A driver that runs workers as local processes.
 
-Each worker has a number and three files in the pool's directory: a lock file that it holds while it runs, a file with
+Each worker has a number and three files in the group's directory: a lock file that it holds while it runs, a file with
 its process ID and start time that it writes itself, and its log. A restarted autoscaler can therefore always find the
 running workers: a held lock means that the worker is alive, and no other process is given its name.
 
 Workers inherit the autoscaler's environment, without its token and the settings that cannot be shared, and with the
-variables from the pool's configuration added.
+variables from the group's configuration added.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ from warrener.fs.safe_io import (
     read_regular_file,
 )
 from warrener.worker.host.drain_signal import DRAIN_SIGNAL
-from warrener_plugins.autoscaler.config import WorkerPoolConfig
-from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolMembers
+from warrener_plugins.autoscaler.config import ScalingGroupConfig
+from warrener_plugins.autoscaler.drivers.base import ScalingDriverError, ScalingGroupMembers
 
 _KILL_AFTER_S = 60.0
 _STARTUP_FAILURE_WINDOW_S = 30.0
@@ -85,12 +85,12 @@ class _SpawnedWorker:
     started_s: float
 
 
-class ProcessPoolDriver:
-    """Manages the worker processes of one pool. Each process gets `environment` plus its own worker name."""
+class ProcessDriver:
+    """Manages the worker processes of one group. Each process gets `environment` plus its own worker name."""
 
     def __init__(
         self,
-        pool: str,
+        group: str,
         argv: Sequence[str],
         directory: Path,
         *,
@@ -98,7 +98,7 @@ class ProcessPoolDriver:
         environment: Mapping[str, str],
         drain_timeout_s: float,
     ) -> None:
-        self._pool, self._argv, self._directory, self._host = pool, list(argv), directory, host
+        self._group, self._argv, self._directory, self._host = group, list(argv), directory, host
         self._environment, self._drain_timeout_s = environment, drain_timeout_s
         self._children: dict[int, _SpawnedWorker] = {}
         self._signalled: set[int] = set()
@@ -107,19 +107,19 @@ class ProcessPoolDriver:
 
     @property
     def lock_name(self) -> str:
-        return f"{self._pool}.{self._host}"
+        return f"{self._group}.{self._host}"
 
-    async def list_members(self) -> WorkerPoolMembers:
+    async def list_members(self) -> ScalingGroupMembers:
         self._reap()
         try:
             numbers = list(self._list_live_numbers())
             leaving = [number for number in numbers if self._get_path(number, "leaving").exists()]
         except OSError as error:
-            raise PoolDriverError(f"the directory {self._directory} cannot be used: {error.strerror}") from error
+            raise ScalingDriverError(f"the directory {self._directory} cannot be used: {error.strerror}") from error
         self._stop_overdue(leaving)
         working = frozenset(self._get_worker_name(number) for number in numbers if number not in leaving)
         gone = frozenset(self._get_worker_name(number) for number in leaving)
-        return WorkerPoolMembers(working, gone, lambda worker: _find_member(worker, working | gone))
+        return ScalingGroupMembers(working, gone, lambda worker: _find_member(worker, working | gone))
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:
         members = await self.list_members()
@@ -131,7 +131,9 @@ class ProcessPoolDriver:
             for name in idlest[: max(0, members.count - count)]:
                 self._drain(numbers[name])
         except OSError as error:
-            raise PoolDriverError(f"{self._argv[0]} cannot be started or stopped: {error.strerror or error}") from error
+            raise ScalingDriverError(
+                f"{self._argv[0]} cannot be started or stopped: {error.strerror or error}"
+            ) from error
 
     # Managing a single process
 
@@ -162,11 +164,11 @@ class ProcessPoolDriver:
         finally:
             os.close(lock)
         self._children[pid] = _SpawnedWorker(number, time.monotonic())
-        log.info("started a worker", pool=self._pool, worker=self._get_worker_name(number), pid=pid)
+        log.info("started a worker", group=self._group, worker=self._get_worker_name(number), pid=pid)
 
     def _drain(self, number: int) -> None:
         if self._send_signal_once(number, "leaving", DRAIN_SIGNAL):
-            log.info("draining worker", pool=self._pool, worker=self._get_worker_name(number))
+            log.info("draining worker", group=self._group, worker=self._get_worker_name(number))
 
     def _stop_overdue(self, leaving: Sequence[int]) -> None:
         """Terminate workers that exceed the drain timeout, and kill those that still do not exit.
@@ -178,13 +180,13 @@ class ProcessPoolDriver:
                 if self._get_signal_age_s(number, "leaving") > self._drain_timeout_s and self._send_signal_once(
                     number, "stopped", signal.SIGTERM
                 ):
-                    log.warning("drain timed out, stopping worker", pool=self._pool,
+                    log.warning("drain timed out, stopping worker", group=self._group,
                                 worker=self._get_worker_name(number))  # fmt: skip
                 if self._get_signal_age_s(number, "stopped") > _KILL_AFTER_S and self._send_signal_once(
                     number, "killed", signal.SIGKILL
                 ):
                     log.warning(
-                        "worker did not stop, killing it", pool=self._pool, worker=self._get_worker_name(number)
+                        "worker did not stop, killing it", group=self._group, worker=self._get_worker_name(number)
                     )
 
     def _send_signal_once(self, number: int, marker: str, signal_number: int) -> bool:
@@ -206,10 +208,10 @@ class ProcessPoolDriver:
             return float("-inf")
 
     def _reap(self) -> None:
-        """Reap the children that have exited. Raise `PoolDriverError` if one failed shortly after starting."""
+        """Reap the children that have exited. Raise `ScalingDriverError` if one failed shortly after starting."""
         failed = [failure for pid in list(self._children) if (failure := self._reap_child(pid)) is not None]
         if failed:
-            raise PoolDriverError(failed[0])
+            raise ScalingDriverError(failed[0])
 
     def _reap_child(self, pid: int) -> str | None:
         """Reap a child if it has exited. Return an error message if it failed shortly after starting."""
@@ -281,7 +283,7 @@ class ProcessPoolDriver:
         return self._directory / f"{number}.{kind}"
 
     def _get_worker_name(self, number: int) -> str:
-        return f"{self._pool}-{_shorten_host_name(self._host)}-{number}"
+        return f"{self._group}-{_shorten_host_name(self._host)}-{number}"
 
 
 def _shorten_host_name(host: str) -> str:
@@ -335,14 +337,14 @@ _DISCOVERED_SETTINGS = ("broker", "store", "gateway")
 """Settings that may have been discovered through gossip if they were not set explicitly."""
 
 
-def build_worker_env(inherited: Mapping[str, str], settings: Settings, pool: WorkerPoolConfig) -> dict[str, str]:
-    """Return the environment for a pool's workers, except for their individual names.
+def build_worker_env(inherited: Mapping[str, str], settings: Settings, group: ScalingGroupConfig) -> dict[str, str]:
+    """Return the environment for a group's workers, except for their individual names.
 
     `settings` are the autoscaler's settings. The workers share its Serf agent, and the addresses that it discovered
     through `WARRENER_JOIN`.
     """
-    assert pool.processes is not None
-    overrides = {"WARRENER_SLOTS": str(pool.slots or settings.slots), "WARRENER_SITE": pool.site or settings.site}
+    assert group.processes is not None
+    overrides = {"WARRENER_SLOTS": str(group.slots or settings.slots), "WARRENER_SITE": group.site or settings.site}
     discovered: dict[str, str] = {}
     if settings.agent or settings.join:
         overrides["WARRENER_GOSSIP"] = settings.gossip
@@ -351,7 +353,7 @@ def build_worker_env(inherited: Mapping[str, str], settings: Settings, pool: Wor
             f"{_PREFIX}{name.upper()}": url for name in _DISCOVERED_SETTINGS if (url := getattr(settings, name))
         }
     passed_on = {name: value for name, value in inherited.items() if name not in _UNSHARED_VARIABLES}
-    return _merge_env(_merge_env(_merge_env(discovered, passed_on), overrides), pool.processes.environment)
+    return _merge_env(_merge_env(_merge_env(discovered, passed_on), overrides), group.processes.environment)
 
 
 def _merge_env(base: Mapping[str, str], overrides: Mapping[str, str]) -> dict[str, str]:

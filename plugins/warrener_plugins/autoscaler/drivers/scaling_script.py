@@ -6,37 +6,41 @@ from collections.abc import Mapping, Sequence
 
 import structlog
 
-from warrener_plugins.autoscaler.config import ScriptPoolDriverConfig
-from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolMembers, run_command
+from warrener_plugins.autoscaler.config import ScriptDriverConfig
+from warrener_plugins.autoscaler.drivers.base import ScalingDriverError, ScalingGroupMembers, run_command
 
 log = structlog.get_logger(__name__)
 
 
-class ScriptPoolDriver:
+class ScriptDriver:
     """Delegates scaling to a user-supplied command, which also decides which workers to stop."""
 
-    def __init__(self, pool: str, config: ScriptPoolDriverConfig) -> None:
-        self._pool, self._config = pool, config
+    def __init__(self, group: str, config: ScriptDriverConfig) -> None:
+        self._group, self._config = group, config
 
     @property
     def lock_name(self) -> str:
-        return self._pool
+        return self._group
 
-    async def list_members(self) -> WorkerPoolMembers:
+    async def list_members(self) -> ScalingGroupMembers:
         count = await self._count_workers()
-        return WorkerPoolMembers(frozenset(f"{self._pool}-{number}" for number in range(count)), owns_all_workers=True)
+        return ScalingGroupMembers(
+            frozenset(f"{self._group}-{number}" for number in range(count)), owns_all_workers=True
+        )
 
-    async def scale(self, count: int, load: Mapping[str, int]) -> None:  # noqa: ARG002 - required by `WorkerPoolDriver`
+    async def scale(self, count: int, load: Mapping[str, int]) -> None:  # noqa: ARG002 - required by `ScalingGroupDriver`
         await self._run(self._config.argv, count)
-        log.info("ran the scaling command", pool=self._pool, count=count)
+        log.info("ran the scaling command", group=self._group, count=count)
 
     async def _count_workers(self) -> int:
         output = await self._run(self._config.count, 0)
         fields = output.split()
         if len(fields) != 1 or not fields[0].isdecimal():
-            raise PoolDriverError(f"`{self._config.count[0]}` printed {output[:80]!r} instead of the number of workers")
+            raise ScalingDriverError(
+                f"`{self._config.count[0]}` printed {output[:80]!r} instead of the number of workers"
+            )
         return int(fields[0])
 
     async def _run(self, argv: Sequence[str], count: int) -> str:
-        args = [arg.replace("{count}", str(count)).replace("{pool}", self._pool) for arg in argv]
+        args = [arg.replace("{count}", str(count)).replace("{group}", self._group) for arg in argv]
         return await run_command(args, timeout_s=self._config.timeout.total_seconds())

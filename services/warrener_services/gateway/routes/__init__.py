@@ -26,7 +26,7 @@ ROUTE_MODULES = {
     "monitoring": r"tasks|stats|overview|queues|host-failures",
     "dead_letters": r"dead-letters",
     "alerts": r"alerts",
-    "cluster_status": r"workers|members|pools|schema|/health",
+    "cluster_status": r"workers|members|scaling-groups|schema|/health",
     "suspensions": r"suspensions",
     "limits": r"limits",
     "config": r"config",

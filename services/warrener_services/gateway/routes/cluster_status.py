@@ -1,4 +1,4 @@
-"""Routes for the installation's workers, hosts, autoscaler pools and health, and for the workflow schema."""
+"""Routes for the installation's workers, hosts, scaling groups and health, and for the workflow schema."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path, Query, Response
 
-from warrener.api.admin import GatewayHealthView, GossipMemberView, WorkerPoolView, WorkerView
+from warrener.api.admin import GatewayHealthView, GossipMemberView, ScalingGroupView, WorkerView
 from warrener.core.errors import NotFoundError, UnavailableError
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import format_name
@@ -67,10 +67,10 @@ async def list_members(gateway: GatewayDep) -> Sequence[GossipMemberView]:
     return gateway.members.list(gateway.clock.now())
 
 
-@router.get("/pools", summary="List autoscaled worker pools")
-async def list_pools(gateway: GatewayDep) -> Sequence[WorkerPoolView]:
-    """List the worker pools that autoscalers manage. A pool is `silent` after 15 seconds without a status report."""
-    return gateway.pools.list(gateway.clock.now())
+@router.get("/scaling-groups", summary="List scaling groups")
+async def list_scaling_groups(gateway: GatewayDep) -> Sequence[ScalingGroupView]:
+    """List the scaling groups that autoscalers manage. A group is `silent` after 15 seconds without a status report."""
+    return gateway.scaling_groups.list(gateway.clock.now())
 
 
 @health_router.get("/health", summary="Check the gateway's health", responses={503: {"model": GatewayHealthView}})

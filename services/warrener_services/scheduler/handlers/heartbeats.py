@@ -103,7 +103,7 @@ def _handle_duplicate_name(
         hosts = " and ".join(duplicate.hosts[instance_id] for instance_id in sorted(duplicate.hosts))
         tick.alert(
             Alert(
-                AlertKind.WORKER_POOL_ERROR,
+                AlertKind.WORKER_FLEET_ERROR,
                 heartbeat.worker,
                 f"two workers are using the name {heartbeat.worker}: on {hosts}",
                 site=heartbeat.site,

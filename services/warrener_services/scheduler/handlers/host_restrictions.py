@@ -56,7 +56,7 @@ def poll_host_restrictions(tick: Tick) -> None:
     for name, duplicate in fleet.duplicates.take_resolved(tick.now):
         if duplicate.is_alerted:
             text = f"the worker name {name} is unique again"
-            tick.alert(Alert(AlertKind.WORKER_POOL_ERROR, name, text, resolved=True))
+            tick.alert(Alert(AlertKind.WORKER_FLEET_ERROR, name, text, resolved=True))
     closed = fleet.apply_restrictions(tick.now)
     if closed:
         _recall_dispatches(tick, closed)
@@ -80,7 +80,7 @@ def _alert_fleet_full(tick: Tick) -> None:
     )
     tick.alert(
         Alert(
-            AlertKind.WORKER_POOL_ERROR,
+            AlertKind.WORKER_FLEET_ERROR,
             "workers",
             text,
             cause=cause,

@@ -80,7 +80,7 @@ def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
         tick.tasks.get_current,
         tick.state.filter_valid_tasks(tick.tx.tasks.list_ready_by_run(run.id, _TASKS_PER_POLL), tick.now),
     )
-    # An autoscaled pool may start its first worker only when a task is ready, so the task itself must also have waited
+    # An autoscaled group may start its first worker only when a task is ready, so the task itself must also have waited
     # for the full timeout.
     cutoff = tick.now if run.id in tick.state.fleet.site_monitor.failing else tick.now - tick.config.site_lost_after
     blocked = (row for row in ready if uses_run_directory(row) and row.ready_at is not None and row.ready_at <= cutoff)

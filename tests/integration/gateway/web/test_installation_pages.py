@@ -23,7 +23,7 @@ from tests.support.page_scenarios import (
 from tests.support.sample_data.server import SampleServer
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer
-from warrener.api.admin import GossipMemberView, WorkerPoolView
+from warrener.api.admin import GossipMemberView, ScalingGroupView
 from warrener.api.links import build_task_path
 from warrener.workflows.loader import parse_yaml
 from warrener_services.gateway.routes import cluster_status
@@ -46,7 +46,7 @@ async def test_new_installation_explains_itself_and_its_example_runs(ui_server: 
     assert len({item.key for item in NAVIGATION}) == len(NAVIGATION)
     for path in ("/workflows", "/datasets", "/datasets/sales", "/alerts", "/dead-letters", "/workers/old", "/queues/x"):
         assert (await fetch(path)).select(".empty p + p"), path
-    for view in ("failures", "members", "pools"):
+    for view in ("failures", "members", "groups"):
         assert (await fetch(f"/workers?view={view}")).select(".empty p + p"), view
     for path in ("/workflows/x", "/workflows/x/start", "/limits/x", "/alerts/1", "/dead-letters/1"):
         await fetch(path, status=404)
@@ -240,17 +240,23 @@ async def test_lists_of_a_large_fleet_are_bounded_and_start_with_problems(
             for n, status in enumerate(statuses)
         ]
 
-    async def list_pools(_: object) -> object:
+    async def list_scaling_groups(_: object) -> object:
         sizes = {"minimum": 0, "maximum": 9, "desired": 3, "running": 2}
         return [
-            WorkerPoolView(name="cloud", host="h0", error="no quota", last_heartbeat_at=real.last_heartbeat_at, **sizes)
+            ScalingGroupView(
+                name="cloud", host="h0", error="no quota", last_heartbeat_at=real.last_heartbeat_at, **sizes
+            )
         ]
 
-    for name, route in (("list_workers", list_fleet), ("list_members", list_members), ("list_pools", list_pools)):
+    for name, route in (
+        ("list_workers", list_fleet),
+        ("list_members", list_members),
+        ("list_scaling_groups", list_scaling_groups),
+    ):
         monkeypatch.setattr(cluster_status, name, route)
     members = list_texts(await ui_server.fetch("/workers?view=members"), "#worker-view .state")
     assert members == ["Failed"] + ["Alive"] * 49
-    assert get_text(await ui_server.fetch("/workers?view=pools"), "#worker-view .fill") == "No quota"
+    assert get_text(await ui_server.fetch("/workers?view=groups"), "#worker-view .fill") == "No quota"
     page = await ui_server.fetch("/workers")
     names = list_texts(page, "#worker-rows [data-row-link]")
     assert (len(names), names[:2]) == (50, ["w09999", "w00000"])

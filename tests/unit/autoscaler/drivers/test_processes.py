@@ -10,11 +10,11 @@ import pytest
 
 from warrener.core.ids import is_valid_name
 from warrener_plugins.autoscaler.drivers import processes
-from warrener_plugins.autoscaler.drivers.processes import ProcessPoolDriver
+from warrener_plugins.autoscaler.drivers.processes import ProcessDriver
 
 
 def get_worker_name(host: str) -> str:
-    driver = ProcessPoolDriver("jobs", ["true"], Path("/nowhere"), host=host, environment={}, drain_timeout_s=1)
+    driver = ProcessDriver("jobs", ["true"], Path("/nowhere"), host=host, environment={}, drain_timeout_s=1)
     return driver._get_worker_name(1)
 
 

@@ -1,4 +1,4 @@
-"""The list of workers with the failures by host, the Serf members and the pools, and a worker's page."""
+"""The list of workers with the failures by host, the Serf members and the groups, and a worker's page."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def show_workers(
     request: Request,
     gateway: GatewayDep,
     *,
-    view: Literal["workers", "failures", "members", "pools"] = "workers",
+    view: Literal["workers", "failures", "members", "groups"] = "workers",
     search: str = "",
     state: str = "",
     offset: Annotated[int, Query(ge=0)] = 0,
@@ -38,7 +38,7 @@ async def show_workers(
     """Show a summary of all workers, and a page of one tab. `search` is part of a name, a host, a queue or a label."""
     workers, text = await cluster_status.list_workers(gateway), search.strip().lower()
     members = [member for member in await cluster_status.list_members(gateway) if not member.is_query_only]
-    pools = await cluster_status.list_pools(gateway)
+    groups = await cluster_status.list_scaling_groups(gateway)
     failures = await monitoring.list_host_failures(gateway, rates=view == "failures")
     matching: Sequence[object]
     rows: Sequence[object] | None = None
@@ -49,7 +49,7 @@ async def show_workers(
         members.sort(key=lambda member: (member.status != "failed", member.name))
         matching = members
     else:
-        matching = failures.hosts if view == "failures" else pools
+        matching = failures.hosts if view == "failures" else groups
     states = Counter[str](worker.state for worker in workers)
     serving = [worker for worker in workers if worker.state in ("up", "draining")]
     return render(
@@ -67,7 +67,7 @@ async def show_workers(
         used_slots=sum(count_used_slots(worker) for worker in serving),
         host_count=len({worker.host for worker in workers if worker.state != "gone"}),
         members=members,
-        pools=pools,
+        groups=groups,
         cause_explanations=CAUSE_EXPLANATIONS,
         failures=failures,
     )

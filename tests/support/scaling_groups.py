@@ -11,9 +11,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from tests.support.waiting import wait_until
-from warrener_plugins.autoscaler.config import ComposePoolDriverConfig
-from warrener_plugins.autoscaler.drivers.compose import ComposePoolDriver
-from warrener_plugins.autoscaler.drivers.processes import ProcessPoolDriver
+from warrener_plugins.autoscaler.config import ComposeDriverConfig
+from warrener_plugins.autoscaler.drivers.compose import ComposeDriver
+from warrener_plugins.autoscaler.drivers.processes import ProcessDriver
 
 WORKER_SCRIPT = """
 import os, signal, sys, time
@@ -31,8 +31,8 @@ while True:
 """
 
 
-class ProcessPoolHarness:
-    """Creates `ProcessPoolDriver` instances for one pool. Each new instance simulates a restart of the autoscaler."""
+class ProcessDriverHarness:
+    """Creates `ProcessDriver` instances for one group. Each new instance simulates a restart of the autoscaler."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -40,35 +40,35 @@ class ProcessPoolHarness:
         self.environment = {**os.environ, "COLOUR": "blue"}
         self.timeout_s = 3600.0
 
-    def make_driver(self) -> ProcessPoolDriver:
-        return ProcessPoolDriver(
-            "pool", self.argv, self.directory / "pool", host="h", environment=self.environment,
+    def make_driver(self) -> ProcessDriver:
+        return ProcessDriver(
+            "group", self.argv, self.directory / "group", host="h", environment=self.environment,
             drain_timeout_s=self.timeout_s,
         )  # fmt: skip
 
     def pids(self) -> dict[int, int]:
-        return {int(path.stem): int(path.read_text().split()[0]) for path in (self.directory / "pool").glob("*.pid")}
+        return {int(path.stem): int(path.read_text().split()[0]) for path in (self.directory / "group").glob("*.pid")}
 
     async def wait_until_up(self, *numbers: int) -> None:
         async def up() -> bool:
-            return all((self.directory / f"pool-h-{number}.up").exists() for number in numbers)
+            return all((self.directory / f"group-h-{number}.up").exists() for number in numbers)
 
         await wait_until(up)
 
 
 @asynccontextmanager
-async def open_process_pool(directory: Path) -> AsyncIterator[ProcessPoolHarness]:
-    """Yield a pool of processes that write to the current directory. Kill the remaining processes on exit."""
-    pool = ProcessPoolHarness(directory)
+async def open_process_harness(directory: Path) -> AsyncIterator[ProcessDriverHarness]:
+    """Yield a group of processes that write to the current directory. Kill the remaining processes on exit."""
+    group = ProcessDriverHarness(directory)
     try:
-        yield pool
+        yield group
     finally:
-        driver = pool.make_driver()
+        driver = group.make_driver()
 
         async def gone() -> bool:
             worker_group = await driver.list_members()
-            for number, pid in pool.pids().items():
-                if f"pool-h-{number}" in worker_group.active | worker_group.draining:
+            for number, pid in group.pids().items():
+                if f"group-h-{number}" in worker_group.active | worker_group.draining:
                     os.kill(pid, signal.SIGKILL)
             return not worker_group.active | worker_group.draining
 
@@ -123,7 +123,7 @@ path.write_text(json.dumps(known))
 """
 
 
-def make_compose_driver(docker: Path, timeout_s: float = 60) -> ComposePoolDriver:
+def make_compose_driver(docker: Path, timeout_s: float = 60) -> ComposeDriver:
     run = (sys.executable, str(docker / "docker.py"))
-    compose_config = ComposePoolDriverConfig(service="job", directory=docker, compose=(*run, "compose"), docker=run)
-    return ComposePoolDriver("jobs", compose_config, drain_timeout_s=timeout_s)
+    compose_config = ComposeDriverConfig(service="job", directory=docker, compose=(*run, "compose"), docker=run)
+    return ComposeDriver("jobs", compose_config, drain_timeout_s=timeout_s)

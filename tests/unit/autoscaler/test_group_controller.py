@@ -1,4 +1,4 @@
-"""Tests for how the pool controller backs off after driver errors, and when it considers an error resolved."""
+"""Tests for how the group controller backs off after driver errors, and when it considers an error resolved."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ import pytest
 from tests.support.worker_harness import LoopClock
 from warrener.broker.memory import MemoryBroker, MemoryBrokerServer
 from warrener.config.settings import Settings
-from warrener_plugins.autoscaler.config import ProcessPoolDriverConfig, WorkerPoolConfig
+from warrener_plugins.autoscaler.config import ProcessDriverConfig, ScalingGroupConfig
 from warrener_plugins.autoscaler.demand_tracker import DemandTracker
-from warrener_plugins.autoscaler.drivers.base import PoolDriverError, WorkerPoolMembers
-from warrener_plugins.autoscaler.service import PoolLeaderLock, _PoolScalingController
+from warrener_plugins.autoscaler.drivers.base import ScalingDriverError, ScalingGroupMembers
+from warrener_plugins.autoscaler.service import GroupLeaderLock, _GroupScalingController
 
 BACKOFF_DELAYS_S = [5, 10, 20, 40, 60]
 
@@ -30,28 +30,28 @@ class FakeDriver:
         self.fails = ""
         self.breaks = False
 
-    async def list_members(self) -> WorkerPoolMembers:
+    async def list_members(self) -> ScalingGroupMembers:
         self.list_count += 1
         if self.breaks:
             raise OverflowError("cannot convert float infinity to integer")
         if self.fails:
-            raise PoolDriverError(self.fails)
-        return WorkerPoolMembers()
+            raise ScalingDriverError(self.fails)
+        return ScalingGroupMembers()
 
     async def scale(self, count: int, load: Mapping[str, int]) -> None:
         raise AssertionError("it is nobody's turn")
 
 
-class PoolTestbed:
-    """A pool controller with a fake driver and a clock that advances in whole seconds."""
+class GroupTestbed:
+    """A group controller with a fake driver and a clock that advances in whole seconds."""
 
     def __init__(self, tmp_path: Path) -> None:
         self.now_s = 0.0
         self.driver = FakeDriver()
-        leader_lock = PoolLeaderLock("jobs", "who", MemoryBroker(MemoryBrokerServer()), lambda: self.now_s, Random(1))
-        self.controller = _PoolScalingController(
+        leader_lock = GroupLeaderLock("jobs", "who", MemoryBroker(MemoryBrokerServer()), lambda: self.now_s, Random(1))
+        self.controller = _GroupScalingController(
             "jobs",
-            WorkerPoolConfig(serves=("job",), maximum=3, processes=ProcessPoolDriverConfig()),
+            ScalingGroupConfig(serves=("job",), maximum=3, processes=ProcessDriverConfig()),
             self.driver,
             Settings(state=tmp_path, host="here"),
             clock=LoopClock(),
@@ -75,11 +75,11 @@ class PoolTestbed:
 
 
 @pytest.fixture
-def testbed(tmp_path: Path) -> PoolTestbed:
-    return PoolTestbed(tmp_path)
+def testbed(tmp_path: Path) -> GroupTestbed:
+    return GroupTestbed(tmp_path)
 
 
-async def test_backoff_grows_after_each_driver_error(testbed: PoolTestbed) -> None:
+async def test_backoff_grows_after_each_driver_error(testbed: GroupTestbed) -> None:
     testbed.driver.fails = "the pond is frozen"
     delays = [later - sooner for sooner, later in pairwise(await testbed.wait(300))]
     assert all(
@@ -89,7 +89,7 @@ async def test_backoff_grows_after_each_driver_error(testbed: PoolTestbed) -> No
     assert len(delays) >= len(BACKOFF_DELAYS_S)
 
 
-async def test_unexpected_exception_is_reported_and_controller_continues(testbed: PoolTestbed) -> None:
+async def test_unexpected_exception_is_reported_and_controller_continues(testbed: GroupTestbed) -> None:
     testbed.driver.breaks = True
     assert len(await testbed.wait(8)) == 2
     assert testbed.error == "cannot convert float infinity to integer"
@@ -98,8 +98,8 @@ async def test_unexpected_exception_is_reported_and_controller_continues(testbed
     assert testbed.error == ""
 
 
-async def test_quickly_recurring_error_counts_as_one_incident(testbed: PoolTestbed) -> None:
-    """Workers that crash on startup are restarted after each backoff, and the pool seems healthy until they crash."""
+async def test_quickly_recurring_error_counts_as_one_incident(testbed: GroupTestbed) -> None:
+    """Workers that crash on startup are restarted after each backoff, and the group seems healthy until they crash."""
     for _ in range(3):
         testbed.driver.fails = "jobs-here-1 ended with 2"
         await testbed.wait(1)
@@ -112,7 +112,7 @@ async def test_quickly_recurring_error_counts_as_one_incident(testbed: PoolTestb
     assert len(await testbed.wait(8)) == 2  # The backoff starts from its first delay again.
 
 
-async def test_error_that_ends_while_alert_is_sent_is_reported_as_resolved(testbed: PoolTestbed) -> None:
+async def test_error_that_ends_while_alert_is_sent_is_reported_as_resolved(testbed: GroupTestbed) -> None:
     testbed.driver.fails = "the pond is frozen"
     await testbed.wait(1)
     alert = testbed.controller.get_pending_alert()
