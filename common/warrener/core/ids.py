@@ -24,7 +24,7 @@ from typing import NamedTuple, NewType
 
 RunId = NewType("RunId", str)
 WorkerName = NewType("WorkerName", str)
-"""A worker's name, which is unique within the installation and matches `[a-z0-9-]{1,64}`."""
+"""A worker's name, which is unique within the installation: `[a-z0-9-]{1,64}`, after `POOL.` in a named pool."""
 InstanceId = NewType("InstanceId", str)
 """The ID of one start of a worker process. Later instances of the same worker sort after earlier ones."""
 

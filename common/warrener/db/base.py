@@ -36,6 +36,7 @@ from warrener.db.queries.limits import LimitQueries
 from warrener.db.queries.logs_and_messages import InboxOutboxQueries, LogAndDeadLetterQueries
 from warrener.db.queries.map_tasks import MapTaskQueries
 from warrener.db.queries.monitoring import MonitoringQueries
+from warrener.db.queries.pools import PoolQueries
 from warrener.db.queries.retention import RunRetentionQueries
 from warrener.db.queries.run_commands import RunCommandQueries
 from warrener.db.queries.run_graphs import RunGraphQueries
@@ -59,6 +60,7 @@ class Transaction:
         self._connection = connection
         self.shards = ShardLeaseQueries(connection)
         self.schedulers = SchedulerHeartbeatQueries(connection)
+        self.pools = PoolQueries(connection)
         self.workers = WorkerQueries(connection)
         self.runs = RunQueries(connection)
         self.packages = CodePackageQueries(connection)

@@ -313,6 +313,7 @@ _TASK_CHANGES = (
     "job_id",
     "node",
     "auto_memory_bytes",
+    "named_pool",
 )
 _WORKER_COLUMNS = ("worker", "instance_id")
 _RESULT_COLUMNS = ("started_at", "finished_at", "output")
@@ -379,7 +380,7 @@ _TASK_EDITS = (
             _FLAG_COLUMNS,
             _WAIT_COLUMNS,
             ("partial_output_dir", "partial_output_host"),
-            ("job_id", "node", "auto_memory_bytes"),
+            ("job_id", "node", "auto_memory_bytes", "named_pool"),
             ("parent",),
         ),
     ),
@@ -401,7 +402,7 @@ _TASK_EDITS = (
             _FLAG_COLUMNS,
             _WAIT_COLUMNS,
             ("partial_output_dir", "partial_output_host"),
-            ("job_id", "node", "auto_memory_bytes"),
+            ("job_id", "node", "auto_memory_bytes", "named_pool"),
             _SPEC_COLUMNS,
         ),
     ),

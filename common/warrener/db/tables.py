@@ -53,6 +53,7 @@ from warrener.db.rows.configuration import ConfigFileRow, SettingRow
 from warrener.db.rows.limits import FairShareUsageRow, LimitHoldRow, RetainedLimitUnitsRow, TokenBucketRow
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
+from warrener.db.rows.pools import PoolRow
 from warrener.db.rows.run_commands import RunAuditEntry
 from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow
@@ -307,6 +308,8 @@ shards = _build_table("shards", ShardLeaseRow, ["shard"], int_type=BigInteger)
 
 schedulers = _build_table("schedulers", SchedulerHeartbeatRow, ["name"], int_type=BigInteger)
 
+pools = _build_table("pools", PoolRow, ["name"])  # `projects` is separated by spaces.
+
 workers = _build_table("workers", WorkerRow, ["name"], disk_free_mib=BigInteger)
 
 workflows = _build_table(
@@ -427,6 +430,7 @@ tasks = Table(
     Column("job_id", Text),  # The batch system's ID for the job of the latest attempt.
     Column("node", Text),  # The node or nodes of that job.
     Column("auto_memory_bytes", BigInteger),  # What `memory: auto` stands for in the latest attempt or its retry.
+    Column("named_pool", Text),  # The worker pool to which the latest attempt was dispatched. NULL means `default`.
     Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
     Column("owner", Text, nullable=False),  # Copied from the run.
     PrimaryKeyConstraint("run", "n"),

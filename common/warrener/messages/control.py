@@ -12,6 +12,7 @@ from pydantic import AfterValidator, Field, StringConstraints
 
 from warrener.core.field_types import MAX_INT32, Count, MessageText, Seconds, ShortString, UtcDatetime
 from warrener.core.ids import MAX_SHARDS
+from warrener.core.pools import split_name
 from warrener.messages.base import MAX_NAMED_ITEMS, MessageBody, MessageModel, NameText, RunIdText, WorkerNameText
 
 DEMAND_TTL_S = 15.0
@@ -106,7 +107,7 @@ class SchedulerDemand(MessageBody):
     kind: Literal["demand/1"] = "demand/1"
     scheduler: NameText
     task_queues: dict[ShortString, QueueDemand] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
-    """The demand by task queue. A queue that is not listed has no demand."""
+    """The demand by task queue, which is `QUEUE@POOL` in a named pool. A queue that is not listed has no demand."""
     used: dict[WorkerNameText, Count] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
     """The number of slots that this scheduler's tasks use or have reserved on each worker."""
     slots: dict[ShortString, Count] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
@@ -116,6 +117,15 @@ class SchedulerDemand(MessageBody):
     reserved: dict[WorkerNameText, PeerWorkerReservationNotice] = Field(
         default_factory=dict, max_length=MAX_NAMED_ITEMS
     )
+
+    def for_pool(self, pool: str) -> SchedulerDemand:
+        """Return the part of the demand that concerns one worker pool, with unqualified task queue names."""
+        names = {key: parts[1] for key in (*self.task_queues, *self.slots) if (parts := split_name(key))[0] == pool}
+        return SchedulerDemand(
+            scheduler=self.scheduler,
+            task_queues={names[key]: demand for key, demand in self.task_queues.items() if key in names},
+            slots={names[key]: slots for key, slots in self.slots.items() if key in names},
+        )
 
 
 class AutoscalerStatus(MessageBody):

@@ -11,6 +11,7 @@ from pydantic import TypeAdapter
 
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName, get_creation_key
 from warrener.core.json_utils import parse_json_object
+from warrener.core.pools import DEFAULT_POOL
 from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
@@ -93,6 +94,7 @@ class TaskRow:
     job_id: str | None = None
     node: str | None = None
     auto_memory_bytes: int | None = None
+    named_pool: str | None = None
     message: str | None = None
     output: str | None = None
     ref: TaskRef = field(init=False, repr=False)
@@ -105,6 +107,11 @@ class TaskRow:
     @property
     def task_queue(self) -> TaskQueue:
         return self.scheduling_key.task_queue
+
+    @property
+    def pool(self) -> str:
+        """The worker pool to which the latest attempt was dispatched."""
+        return self.named_pool or DEFAULT_POOL
 
     @property
     def limits(self) -> tuple[LimitUse, ...]:

@@ -14,6 +14,7 @@ from typing import Literal, NamedTuple
 
 from warrener.core.field_types import CpuLoad
 from warrener.core.ids import InstanceId, RunId, TaskRef, WorkerName
+from warrener.core.pools import get_worker_pool
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue, get_kind_queues
 from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat, HostAttributes
@@ -92,6 +93,11 @@ class WorkerRow(NamedTuple):
             cached=heartbeat.cached,
             last_heartbeat_at=now,
         )
+
+    @property
+    def pool(self) -> str:
+        """The worker's pool."""
+        return get_worker_pool(self.name)
 
     @property
     def task_queues(self) -> tuple[TaskQueue, ...]:

@@ -148,7 +148,8 @@ class SchedulerState:
             tx.write(ChangeSet(epochs=epochs, tasks=TaskChanges(updated=clamped)))
 
     def refresh_policy(self, tx: Transaction) -> None:
-        """Reload the scheduling policy file. If it cannot be parsed, keep the previous one."""
+        """Reload the worker pools and the scheduling policy file. If that cannot be parsed, keep the previous one."""
+        self.fleet.pools = tx.pools.load()
         try:
             self.scheduling = load_active_policy(tx, self.scheduling)
         except ValueError as error:

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from warrener.core.ids import InstanceId, WorkerName
+from warrener.core.pools import DEFAULT_POOL
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
@@ -51,6 +52,7 @@ class WorkerRecord:
     """The slot limit that the worker is applying. `limit` is the one that it should apply."""
     row: WorkerRow
     """The heartbeat in the form in which the `workers` table stores it."""
+    pool: str = DEFAULT_POOL
     limit: WorkerSlotLimit = NO_SLOT_LIMIT
     free: int = 0
     """The number of slots that the worker reported as free, across all task queues and schedulers."""

@@ -14,6 +14,7 @@ from warrener.core.task_kinds import SITE_BOUND_KINDS
 from warrener.core.task_queues import TaskQueue, get_worker_queue
 from warrener.db.base import Transaction
 from warrener.db.rows.alerts import AlertFilter
+from warrener.db.rows.pools import PoolDirectory
 from warrener.db.rows.workers import WorkerRow
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, HEARTBEAT_TTL, Heartbeat
@@ -48,6 +49,8 @@ class WorkerRegistry:
 
     def __init__(self, max_workers: int = DEFAULT_MAX_WORKERS) -> None:
         self.max_workers = max_workers
+        self.pools = PoolDirectory()
+        """The worker pools, as last read from the database."""
         self.rejected_count = 0
         """The number of new workers that were rejected since the last check, because the registry was full."""
         self.is_full_alerted = False
@@ -185,6 +188,7 @@ class WorkerRegistry:
             withheld=row.withheld,
             applied_limit=row.slot_limit,
             row=row,
+            pool=row.pool,
             free=row.free,
             isolates=heartbeat.supports_isolation,
             jobs_outlive_worker=row.detached_jobs,
