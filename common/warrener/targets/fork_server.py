@@ -94,7 +94,9 @@ def run_attempts(worker: _socket.socket) -> None:
             return
         runner.notify_worker(WORKER_FD, report)
         set_process_title(b"runner (idle)")
-        if select.select([WORKER_FD, wakeup], [], [], IDLE_TIMEOUT_S)[0] != [WORKER_FD]:
+        readable = select.select([WORKER_FD, wakeup], [], [], IDLE_TIMEOUT_S)[0]
+        # If a signal and a request arrive before this process is scheduled, `select` reports only the request.
+        if readable != [WORKER_FD] or runner.RECEIVED_SIGNALS - {signal.SIGCHLD}:
             return
 
 

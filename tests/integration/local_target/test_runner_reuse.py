@@ -6,9 +6,11 @@ import asyncio
 import itertools
 import os
 import signal
+import socket
 from pathlib import Path
 from random import Random
 
+import psutil
 import pytest
 
 from tests.support.attempts import get_runner_pid, is_alive, python
@@ -134,6 +136,31 @@ async def test_signalled_idle_runner_is_replaced(target, job, run, number):
     os.kill(get_runner_pid(target, await run(job("true"))), number)
     ended = await wait_for_end(target, await run(job("true")))
     assert (ended.exit_code, ended.error) == (0, None)
+
+
+async def test_signal_that_arrives_together_with_a_job_does_not_stop_the_job(target, job, run, monkeypatch):
+    """The runner shares a core with this process and cannot preempt it, so it wakes up after both have arrived."""
+    cores = os.sched_getaffinity(0)
+    pid = get_runner_pid(target, await run(job("true")))
+    send_fds = socket.send_fds
+
+    def signal_and_send(*args):
+        monkeypatch.setattr(socket, "send_fds", send_fds)
+        os.kill(pid, signal.SIGTERM)
+        return send_fds(*args)
+
+    await wait_until(lambda: psutil.Process(pid).status() == psutil.STATUS_SLEEPING)
+    os.sched_setaffinity(pid, [min(cores)])
+    os.sched_setscheduler(pid, os.SCHED_BATCH, os.sched_param(0))
+    monkeypatch.setattr(socket, "send_fds", signal_and_send)
+    os.sched_setaffinity(0, [min(cores)])
+    try:
+        started = await run(job("true"))
+    finally:
+        os.sched_setaffinity(0, cores)
+    assert socket.send_fds is send_fds
+    assert get_runner_pid(target, started) != pid
+    assert (await wait_for_end(target, started)).exit_code == 0
 
 
 async def test_runners_exit_without_worker_once_they_are_idle(target, job, start, run, tmp_path):
