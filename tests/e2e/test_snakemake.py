@@ -178,6 +178,19 @@ def test_failed_and_rejected_jobs_neither_stop_others_nor_leak_secrets(tmp_path,
     assert [path for path in files if b"correct-horse" in path.read_bytes()] == []
 
 
+def test_jobs_option_can_exceed_the_cores_of_this_machine(tmp_path) -> None:
+    snakefile = """
+        import os
+        os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
+        rule all:
+            input: "a.done", "b.done"
+        rule meet:
+            output: "{name}.done"
+            shell: "touch {wildcards.name}; until [ -e a ] && [ -e b ]; do sleep 0.1; done; touch {output}"
+    """
+    Project(tmp_path, snakefile, WARRENER_CPUS="1").run()
+
+
 @pytest.mark.parametrize("how", ["ctrl-c", "warrener cancel"])
 def test_cancellation_stops_both_sides(tmp_path, gateway, client, how) -> None:
     project = Project(tmp_path, BLOCKING, WARRENER_GATEWAY=gateway)

@@ -104,7 +104,7 @@ class Executor(RemoteExecutor):
         if invocation.envvars_file is not None:
             python = super().get_python_executable()
             argv = [python, "-m", "warrener_plugins.snakemake.envvars", str(invocation.envvars_file), *argv]
-        task = self._call(build_task, argv, rule, invocation.limit_threads(job.threads), dict(job.resources.items()))
+        task = self._call(build_task, argv, rule, invocation.choose_cpus(job.threads), dict(job.resources.items()))
         # This marks the outputs as incomplete, which must happen before the job can start.
         self.report_job_submission(SubmittedJobInfo(job, f"{invocation.run}/{name}", {"name": name, "task": task}))
 

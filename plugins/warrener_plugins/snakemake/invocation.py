@@ -131,10 +131,18 @@ class Invocation:
         """Return the place for a task's job script, which is deleted when the task has ended."""
         return self._state_dir / self._key / f"{task}.sh"
 
-    def limit_threads(self, threads: int) -> int:
-        """Reduce a job's threads to the number of cores if it runs on this machine, as Snakemake does."""
-        is_here = self._connection.state_dir is not None and self._connection.target == LOCAL_TARGET
-        return min(threads, len(os.sched_getaffinity(0))) if is_here else threads
+    def choose_cpus(self, threads: int) -> int | None:
+        """Return the number of cores that a job reserves, or `None` if it needs only a slot.
+
+        On this machine, two rules of Snakemake's local execution apply: threads are reduced to the number of cores, and
+        `--jobs N` runs N single-threaded jobs at once, even on fewer cores. `--jobs unlimited` runs one job per core.
+        """
+        threads, cores = max(threads, 1), len(os.sched_getaffinity(0))
+        if self._connection.state_dir is None or self._connection.target != LOCAL_TARGET:
+            return threads
+        if threads == 1 and cores < (self._options["slots"] or 0) < _MAX_SLOTS:
+            return None
+        return min(threads, cores)
 
     def poll(self, new_tasks: Mapping[str, Json]) -> dict[str, str | None]:
         """Send new tasks, renew the lease and collect results. During an outage, that is left to later calls.

@@ -57,7 +57,7 @@ class TaskNamer:
         return name
 
 
-def build_task(argv: Sequence[str], rule: str, threads: int, resources: Mapping[str, Any]) -> dict[str, Json]:
+def build_task(argv: Sequence[str], rule: str, cpus: int | None, resources: Mapping[str, Any]) -> dict[str, Json]:
     """Return the definition of the task that runs a job.
 
     `disk_mb` is left out. Snakemake guesses it from the inputs, and Warrener would make it a limit on file sizes.
@@ -65,14 +65,15 @@ def build_task(argv: Sequence[str], rule: str, threads: int, resources: Mapping[
     Args:
         argv: The command, which is passed on literally.
         rule: The name of the job's rule or group.
-        threads: The job's threads.
+        cpus: The number of cores to reserve, if any, unless `resources` has `cpus_per_task`.
         resources: The job's resources, with `mem_mb` in megabytes and `runtime` in minutes.
 
     Raises:
         InvalidWorkflowError: If `slurm_extra` is not a list of long options.
     """
     given = {name: value for name, value in resources.items() if value and str(value) != _UNKNOWN}
-    request = {"cpus": max(threads, 1)} | {ours: given[name] for name, ours in _RESOURCES.items() if name in given}
+    request: dict[str, Any] = {"cpus": cpus} if cpus else {}
+    request |= {ours: given[name] for name, ours in _RESOURCES.items() if name in given}
     options: dict[str, Json] = {ours: str(given[name]) for name, ours in _OPTIONS.items() if name in given}
     options |= _parse_slurm_extra(rule, str(given.get("slurm_extra", "")))
     if "mem_mb" in given and options.keys().isdisjoint({"mem-per-cpu", "mem-per-gpu"}):
