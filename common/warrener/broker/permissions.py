@@ -1,0 +1,55 @@
+"""The RabbitMQ permissions that worker pools and services need for the names in `warrener.broker.topology`.
+
+See https://www.rabbitmq.com/docs/access-control#authorisation for the operations that each permission allows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from warrener.core.pools import qualify_name
+
+
+class BrokerPermissions(NamedTuple):
+    """Regular expressions over queue and exchange names, in the order of `rabbitmqctl set_permissions`."""
+
+    configure: str
+    write: str
+    read: str
+
+
+def get_pool_permissions(pool: str) -> BrokerPermissions:
+    """Return the permissions of a worker pool's broker users. `pool` must be a valid pool name.
+
+    A pool may not configure anything. With a queue of its own design, it could have the broker republish a scheduler's
+    message, which would keep the scheduler's `user_id`.
+    """
+    return BrokerPermissions(
+        configure="^$", write=rf"^warrener\.up\.{pool}$", read=rf"^(dispatches|inbox)\.[^@]*{qualify_name(pool, '')}$"
+    )
+
+
+def _build_service_permissions(queues: str, *, publishes_to: str, binds_to: str) -> BrokerPermissions:
+    # Any service may be the first to connect, and then declares the exchanges. Declaring a quorum queue requires write
+    # access to its dead letter exchange.
+    return BrokerPermissions(
+        configure=rf"^({queues}|warrener\.([a-z-]+|up\.default))$",
+        write=rf"^({queues}|warrener\.({publishes_to}|dead-letters))$",
+        read=rf"^({queues}|warrener\.({binds_to}))$",
+    )
+
+
+SERVICE_PERMISSIONS: Mapping[str, BrokerPermissions] = {
+    "scheduler": BrokerPermissions(".*", ".*", ".*"),
+    "gateway": _build_service_permissions(
+        r"(control|events|ingest|subscriptions)\..*",
+        publishes_to="control|events|inbox|reports",
+        binds_to=r"control|events|in|up\..*",
+    ),
+    "gossip": _build_service_permissions(r"control\..*|alerts", publishes_to="control", binds_to="control|reports"),
+    "autoscaler": _build_service_permissions(
+        r"control\..*|alerts", publishes_to="control|reports", binds_to="control|reports"
+    ),
+}
+"""The permissions of each service's broker user. Unlike worker pools, these services are trusted."""
