@@ -85,8 +85,8 @@ async def test_restore_brings_back_neither_sessions_nor_login_codes(settings: Se
 
     await accept(settings, "one")
     async with open_store(settings.store_url) as store:
-        await store.transact(lambda tx: tx.sessions.set(SessionRow("session", NOW, NOW)))
-        await store.transact(lambda tx: tx.sessions.add_code(LoginCodeRow("code", NOW)))
+        await store.transact(lambda tx: tx.sessions.set(SessionRow("session", NOW, NOW, "ada")))
+        await store.transact(lambda tx: tx.sessions.add_code(LoginCodeRow("code", NOW, "ada")))
         assert all(await store.read(find))
     await restore_backup(settings, await create_backup(settings, tmp_path / "backup"))
     async with open_store(settings.store_url) as store:

@@ -23,11 +23,11 @@ from warrener.db.base import Store
 from warrener.db.tables import login_codes, sessions
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import TokenAuthenticator
+from warrener_services.gateway.middleware.auth import BUILT_IN_ADMIN, TokenAuthenticator
 from warrener_services.gateway.middleware.browsers import BrowserAccess, UiAddress
 from warrener_services.gateway.middleware.request_limits import (
     MAX_STREAMS,
-    MAX_STREAMS_PER_SESSION,
+    MAX_STREAMS_PER_USER,
     EventStreamLimiter,
     RejectedRequestLogger,
 )
@@ -172,7 +172,9 @@ async def test_sessions_and_codes_end_with_the_token_that_created_them(fleet: Fl
 
 async def test_session_belongs_to_the_local_user_who_logged_in(fleet: Fleet) -> None:
     manager = SessionManager(fleet.context, [])
-    session = await manager.log_in((await manager.create_login_code(""))[0], SessionBinding(URL, 1000), None)
+    session = await manager.log_in(
+        (await manager.create_login_code(BUILT_IN_ADMIN, ""))[0], SessionBinding(URL, 1000), None
+    )
     assert session is not None
     for user in (1000, 1001, 0, None):
         found = await manager.find(SessionCredentials(session.credentials.secret, SessionBinding(URL, user)))
@@ -189,7 +191,7 @@ async def test_stolen_cookie_does_not_work_at_another_name_of_the_gateway(fleet:
             assert await is_logged_in(gateway, {"Host": host, "Cookie": f"{name}={secret}"}) == (host == login_host)
 
 
-async def test_requests_cost_one_read_in_five_seconds_and_one_write_a_minute(fleet: Fleet) -> None:
+async def test_requests_cost_one_read_in_two_seconds_and_one_write_a_minute(fleet: Fleet) -> None:
     await log_in(gateway := fleet.add_gateway())
     with (
         mock.patch.object(GatewayContext, "read", autospec=True, side_effect=GatewayContext.read) as read,
@@ -198,7 +200,7 @@ async def test_requests_cost_one_read_in_five_seconds_and_one_write_a_minute(fle
         for _ in range(120):
             fleet.now += SECOND
             assert await is_logged_in(gateway, NAVIGATION)
-        assert (read.call_count, write.call_count) == (24, 2)
+        assert (read.call_count, write.call_count) == (60, 2)
         assert not await log_in(gateway, "0" * 32)
         assert write.call_count == 2
 
@@ -223,15 +225,15 @@ async def test_cookie_is_restricted_to_its_installation(fleet: Fleet) -> None:
     assert cookies[1].partition("; ")[2] == "Path=/tools/warrener; Max-Age=43200; HttpOnly; SameSite=Lax; Secure"
 
 
-def test_streams_are_limited_for_each_session_and_in_total() -> None:
+def test_streams_are_limited_for_each_user_and_in_total() -> None:
     limiter = EventStreamLimiter()
     for _ in range(2):  # Closed streams no longer count.
         with ExitStack() as streams:
-            for _ in range(MAX_STREAMS_PER_SESSION):
+            for _ in range(MAX_STREAMS_PER_USER):
                 streams.enter_context(limiter.admit("session"))
-            with pytest.raises(OverloadedError, match="this session"):
+            with pytest.raises(OverloadedError, match="you have"):
                 streams.enter_context(limiter.admit("session"))
-            for _ in range(MAX_STREAMS - MAX_STREAMS_PER_SESSION):
+            for _ in range(MAX_STREAMS - MAX_STREAMS_PER_USER):
                 streams.enter_context(limiter.admit(None))
             with pytest.raises(OverloadedError, match="the gateway"):
                 streams.enter_context(limiter.admit("another session"))

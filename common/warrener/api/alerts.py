@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from warrener.api.base import RequestModel, ResponseDict, ResponseList, ResponseModel
+from warrener.api.base import ActorName, RequestModel, ResponseDict, ResponseList, ResponseModel
 from warrener.api.tasks import ReferenceView
 from warrener.core.field_types import Int64, LongString, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
@@ -91,11 +91,10 @@ class AlertDetailView(AlertView):
 class AckAlertRequest(RequestModel):
     """A request to acknowledge an alert. The note describes the action that is being taken."""
 
-    by: str = Field(
+    by: ActorName = Field(
         min_length=1,
         max_length=200,
         pattern=r"^[^\x00-\x1f\x7f]+$",
-        description="The name of the user who acknowledges the alert.",
     )
     note: str = Field(
         default="",

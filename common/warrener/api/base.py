@@ -5,6 +5,9 @@ Clients ignore unknown fields in responses. The gateway rejects unknown fields i
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Annotated, Self, TypeVar
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
@@ -45,9 +48,30 @@ class RequestModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
 
+_authenticated_user: ContextVar[str | None] = ContextVar("authenticated_user", default=None)
+
+ActorName = Annotated[
+    str,
+    AfterValidator(lambda stated: _authenticated_user.get() or stated),
+    Field(
+        validate_default=True,
+        description="The name that is recorded for the built-in administrator. For a user, it is the user's name.",
+    ),
+]
+"""The name under which a request is recorded. The model replaces it, so no route can see a name that a user made up."""
+
+
+@contextmanager
+def attribute_requests_to(user: str | None) -> Iterator[None]:
+    """Set every `ActorName` that is validated inside the `with` block to an authenticated user, unless that is None."""
+    reset_token = _authenticated_user.set(user)
+    try:
+        yield
+    finally:
+        _authenticated_user.reset(reset_token)
+
+
 class AttributedRequest(RequestModel):
     """The base of requests that are recorded with the name of the user who made them."""
 
-    by: Annotated[str, SanitizeForStorage] = Field(
-        default="somebody", min_length=1, max_length=100, description="The name of the user who makes the request."
-    )
+    by: Annotated[ActorName, SanitizeForStorage] = Field(default="somebody", min_length=1, max_length=100)

@@ -36,6 +36,8 @@ class LoginCodeRequest(RequestModel):
 class LoginUrlView(ResponseModel):
     """A link that logs one browser in to the web UI."""
 
-    url: LongString = Field(description="The link. Whoever opens it first gets full access, so treat it as a secret.")
+    url: LongString = Field(
+        description="The link. Whoever opens it first is logged in as you, so treat it as a secret."
+    )
     base_url: LongString = Field(description="The address of the web UI, without a slash at its end.")
     expires_at: UtcDatetime = Field(description="The time until which the link can be used.")

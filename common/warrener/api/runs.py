@@ -8,6 +8,7 @@ from pydantic import ConfigDict, Field
 
 from warrener.api.base import (
     MAX_PAGE_SIZE,
+    ActorName,
     ReasonText,
     RequestModel,
     ResponseDict,
@@ -35,9 +36,7 @@ class RunCommandRequest(RequestModel):
     """The base of requests that control a run, such as rerun or skip. The run's audit log records name and reason."""
 
     reason: ReasonText = ""
-    name: Annotated[str, SanitizeForStorage] = Field(
-        default="", max_length=100, description="Your name. It is recorded as given, and is not verified."
-    )
+    name: Annotated[ActorName, SanitizeForStorage] = Field(default="", max_length=100)
 
 
 class RerunRequest(RunCommandRequest):

@@ -505,8 +505,9 @@ class GatewaySettings(CommonSettings):
     The default is the value of `WARRENER_LISTEN`.
     """
     token: str = ""
-    """The gateway's bearer token, which must have at least 32 characters. A token is required for TCP.
+    """The token that clients send: a user's API token, or the gateway's own.
 
+    On a gateway it is optional, needs at least 32 characters, and makes its holder the built-in administrator.
     If several tokens are separated by commas, the gateway accepts all of them, and clients send the first.
     """
     trust_network: bool = False

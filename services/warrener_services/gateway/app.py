@@ -43,6 +43,7 @@ from warrener_services.gateway.middleware.request_guard import (
     is_submission,
 )
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
+from warrener_services.gateway.middleware.users import ApiTokenAuthenticator
 from warrener_services.gateway.request_errors import (
     NO_SUCH_ENDPOINT,
     OPENAPI_PATH,
@@ -106,7 +107,7 @@ class _GatewayApp(FastAPI):
             token = {
                 "type": "http",
                 "scheme": "bearer",
-                "description": "The value of WARRENER_TOKEN. It is not required on a Unix socket.",
+                "description": "A user's API token, or the gateway's own. It is not required on a Unix socket.",
             }
             described.setdefault("components", {})["securitySchemes"] = {"token": token}
             described["security"] = [{"token": []}]
@@ -138,6 +139,7 @@ def create_app(
     return RequestGuardMiddleware(
         app,
         tokens=tokens,
+        api_tokens=ApiTokenAuthenticator(gateway),
         rejections=rejections,
         is_public_request=partial(is_public_request, has_public_metrics=has_public_metrics),
         browsers=browsers,

@@ -25,7 +25,7 @@ from warrener.config.settings import Settings
 from warrener.core.errors import ConflictError, InvalidRequestError, InvalidSettingsError
 from warrener.runtime.ui_address import PORT_FILE, find_ui_url, format_socket_url, open_ui_socket
 from warrener_services.gateway.events import subscriptions
-from warrener_services.gateway.middleware import connection_limits, request_guard, request_limits, sessions
+from warrener_services.gateway.middleware import connection_limits, request_limits, users
 from warrener_services.gateway.routes import subscriptions as subscription_routes
 
 
@@ -165,9 +165,9 @@ async def test_streams_outlast_connection_and_request_limits_but_not_their_sessi
 ) -> None:
     monkeypatch.setattr(subscription_routes, "PROPAGATION_DELAY_S", 0)
     monkeypatch.setattr(subscriptions, "_KEEPALIVE_S", 0.2)
-    monkeypatch.setattr(request_guard, "STREAM_CHECK_INTERVAL", timedelta(0))
-    monkeypatch.setattr(sessions, "CACHE_LIFETIME", timedelta(0))
-    monkeypatch.setattr(request_limits, "MAX_STREAMS_PER_SESSION", 6)
+    monkeypatch.setattr(users, "CHECK_INTERVAL_S", 0.05)
+    monkeypatch.setattr(users, "CACHE_LIFETIME", timedelta(0))
+    monkeypatch.setattr(request_limits, "MAX_STREAMS_PER_USER", 6)
     monkeypatch.setitem(request_limits.ConcurrentRequestLimiter.__init__.__kwdefaults__, "requests", 2)
     async with run_gateway(settings) as client, open_session(client) as browser, AsyncExitStack() as stack:
         monkeypatch.setattr(connection_limits, "MAX_UNAUTHENTICATED", 2)

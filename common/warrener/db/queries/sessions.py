@@ -46,6 +46,11 @@ class SessionQueries(BaseQueries):
         """Delete a session, if it exists."""
         self._delete(sessions, sessions.c.digest == digest)
 
+    def delete_for_user(self, user: str) -> None:
+        """Delete the login codes and sessions of a user."""
+        self._delete(login_codes, login_codes.c.user == user)
+        self._delete(sessions, sessions.c.user == user)
+
     def delete_expired(self, now: datetime) -> None:
         """Delete the login codes and sessions that have expired."""
         self._delete(login_codes, login_codes.c.expires_at <= now)

@@ -11,10 +11,12 @@ from datetime import datetime
 
 @dataclass(frozen=True, slots=True)
 class LoginCodeRow:
-    """A one-time login code that has not been used yet."""
+    """A one-time login code that has not been used yet. Its session gets its `user` and `token_id`."""
 
     digest: str
     expires_at: datetime
+    user: str
+    token_id: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,11 +27,15 @@ class SessionRow:
         digest: The keyed hash of the session's cookie.
         expires_at: The end of the session, however active its user is.
         idle_expires_at: The end of the session, unless its user does something before then.
+        user: The user who has logged in.
+        token_id: The API token that created the login code. The session has its restrictions, and ends with it.
     """
 
     digest: str
     expires_at: datetime
     idle_expires_at: datetime
+    user: str
+    token_id: str | None = None
 
     def is_active(self, now: datetime) -> bool:
         """Return whether the session has not expired."""

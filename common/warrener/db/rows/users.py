@@ -21,6 +21,7 @@ class UserRow:
         oidc_issuer: The OIDC provider with which the user logs in.
         oidc_subject: The provider's permanent ID for the user.
         oidc_groups: The user's groups at the last login, as a JSON array.
+        groups_expire_at: The time from which the groups give no roles, until the user logs in again.
     """
 
     name: str
@@ -32,6 +33,7 @@ class UserRow:
     oidc_issuer: str | None = None
     oidc_subject: str | None = None
     oidc_groups: str = "[]"
+    groups_expire_at: datetime | None = None
 
     @property
     def groups(self) -> list[str]:

@@ -1,6 +1,6 @@
 """Authenticate requests with bearer tokens, and describe callers and their roles.
 
-The gateway normally accepts one token. It can accept two while clients migrate from an old token to a new one.
+The gateway may have a token of its own, or two while clients migrate to a new one. For users' tokens, see `users`.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from typing import Any
 
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import DEFAULT_PROJECT
-from warrener.core.users import BUILT_IN_USER, OWNER_SEPARATOR, Role
+from warrener.core.users import BUILT_IN_USER, OWNER_SEPARATOR, Role, is_api_token
 
 MIN_TOKEN_LENGTH = 32
 TOKEN_HINT = "generate one with: openssl rand -hex 32"  # noqa: S105
 TOKEN_SCOPE_KEY = "warrener.token"  # noqa: S105 - the name of an entry
-"""The entry of a request's ASGI scope that holds the result of `TokenAuthenticator.authenticate`."""
+"""The entry of a request's ASGI scope that holds its valid token, an empty string if it needs none, or `None`."""
 CALLER_SCOPE_KEY = "warrener.caller"
 """The entry that holds the request's `ApiCaller`, or `None` if the request is anonymous."""
 CONNECTION_SCOPE_KEY = "warrener.connection"
@@ -40,12 +40,14 @@ class ClientConnection:
 class TokenAuthenticator:
     """Checks requests against the comma-separated tokens in `WARRENER_TOKEN`.
 
-    If no token is configured, every client of the Unix socket is accepted, and no client of a TCP port.
+    If no token is configured, every client of the Unix socket is accepted, and no client of a TCP port. A user's API
+    token in the setting is meant for the clients that share it, and is ignored.
     """
 
     def __init__(self, setting: str) -> None:
         """Parse the setting. Raise `InvalidSettingsError` if a token is short enough to be guessed."""
         given = [token.strip() for token in setting.split(",")] if setting else []
+        given = [token for token in given if not is_api_token(token)]
         if any(len(token) < MIN_TOKEN_LENGTH for token in given):
             raise InvalidSettingsError(
                 f"WARRENER_TOKEN: a gateway token must have at least {MIN_TOKEN_LENGTH} characters, "
@@ -110,6 +112,14 @@ class ApiCaller:
         """Return whether the caller has at least this role in a project."""
         held = self.get_role(project)
         return held is not None and held.includes(role)
+
+    def includes(self, other: ApiCaller) -> bool:
+        """Return whether the caller has all permissions of another caller of the same user."""
+        return (
+            self.is_admin >= other.is_admin
+            and self.can_impersonate >= other.can_impersonate
+            and all(self.has_role(project, role) for project, role in other.roles.items())
+        )
 
     def owns(self, owner: str) -> bool:
         """Return whether the runs of an owner count as the caller's own."""

@@ -1,6 +1,6 @@
 """Open the gateway's listening socket, and protect it against idle and slow connections.
 
-The gateway listens either on a Unix socket that only its owner may use, or on TCP with a token. TCP is restricted to
+The gateway listens either on a Unix socket that only its owner may use, or on TCP with tokens. TCP is restricted to
 the loopback interface unless the settings declare the network to be trusted.
 
 Every open connection uses a file descriptor, and descriptors are limited. A client therefore has only a few seconds to
@@ -195,7 +195,7 @@ _SETTING = "WARRENER_LISTEN"
 
 
 @contextmanager
-def open_listen_socket(url: str, *, token: str, trust_network: bool = False) -> Iterator[socket.socket]:
+def open_listen_socket(url: str, *, trust_network: bool = False) -> Iterator[socket.socket]:
     """Yield a listening socket. Raise `InvalidSettingsError`, with advice, if the address is unusable or unsafe."""
     if url.startswith("unix:"):
         path = Path(url.removeprefix("unix:").replace("//", "/"))
@@ -203,11 +203,6 @@ def open_listen_socket(url: str, *, token: str, trust_network: bool = False) -> 
             yield sock
         return
     parse_http_address(url, setting=_SETTING)
-    if not token:
-        raise InvalidSettingsError(
-            f"{_SETTING}: {url} needs a token, because other users can connect to it; set WARRENER_TOKEN, "
-            "for example to the output of: openssl rand -hex 32"
-        )
     family, address = resolve_bind_address(url, setting=_SETTING)
     if not trust_network and not is_loopback(address[0]):
         raise InvalidSettingsError(

@@ -13,20 +13,26 @@ from __future__ import annotations
 import asyncio
 import json
 import math
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, MutableMapping
 from contextlib import ExitStack
-from datetime import timedelta
+from dataclasses import replace
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
+from warrener.api.base import attribute_requests_to
 from warrener.api.links import API_PREFIX
 from warrener.core.errors import OverloadedError, UnavailableError
+from warrener.core.ids import is_project_name
+from warrener.core.users import PROJECT_HEADER, is_api_token
 from warrener.workflows.spec.triggers import MAX_EVENT_BYTES
 from warrener_services.gateway.middleware.auth import (
     BUILT_IN_ADMIN,
     CALLER_SCOPE_KEY,
     CONNECTION_SCOPE_KEY,
     TOKEN_SCOPE_KEY,
+    ApiCaller,
     TokenAuthenticator,
     get_header,
 )
@@ -45,9 +51,16 @@ from warrener_services.gateway.middleware.request_limits import (
     ConcurrentRequestLimiter,
     EventStreamLimiter,
     RejectedRequestLogger,
+    create_user_limiter,
 )
 from warrener_services.gateway.middleware.response_headers import Header, add_security_headers
 from warrener_services.gateway.middleware.sessions import Session, SessionManager
+from warrener_services.gateway.middleware.users import (
+    ApiTokenAuthenticator,
+    PermissionsLostError,
+    confirm_permissions,
+    watch_permissions,
+)
 
 Scope = MutableMapping[str, Any]
 AsgiMessage = MutableMapping[str, Any]
@@ -61,8 +74,7 @@ MAX_SUBMISSION_BYTES = 65 * 1024 * 1024
 BODY_TIMEOUT_S = 10.0
 MIN_BODY_BYTES_PER_S = 64 * 1024
 """The minimum upload rate. Each time this many bytes arrive, the body's timeout is extended by one second."""
-STREAM_CHECK_INTERVAL = timedelta(seconds=30)
-"""How often the session of an open event stream is checked."""
+_PROJECT_HEADER = PROJECT_HEADER.lower().encode()
 _CLOSE_HEADER = (b"connection", b"close")
 """The header that closes the connection. A client that is still sending could then lose the response.
 
@@ -74,9 +86,13 @@ _EVENT_STREAM = "text/event-stream"
 _MAX_ANONYMOUS_REQUESTS = 64
 _REQUEST_TIMEOUT_STATUS = 408
 # The linter mistakes this error message for a hard-coded token.
-_NO_TOKEN = "the token is missing or invalid; set WARRENER_TOKEN to the token that the gateway was started with"  # noqa: S105
+_NO_TOKEN = (
+    "the token is missing or invalid, or has expired; run `warrener login`, or set WARRENER_TOKEN to a valid token"  # noqa: S105
+)
 _NO_SESSION = "you are not logged in, or your session has ended; run `warrener ui` to log in"
-_NO_DATABASE = "the gateway cannot check your session, because its database is unavailable; retry in a moment"
+_NO_DATABASE = "the gateway cannot check your credentials, because its database is unavailable; retry in a moment"
+_PERMISSIONS_LOST = "your permissions have changed during the request, or could not be checked; repeat the request"
+_INVALID_PROJECT = "the selected project is not a valid name; check --project, WARRENER_PROJECT and warrener.toml"
 _UNKNOWN_HOST = (
     "the gateway does not accept this host name from browsers; use localhost or an IP address, or set "
     "WARRENER_PUBLIC_URL to the address in your browser. A proxy must pass on the browser's Host header"
@@ -112,6 +128,7 @@ class RequestGuardMiddleware:
         *,
         tokens: TokenAuthenticator,
         rejections: RejectedRequestLogger,
+        api_tokens: ApiTokenAuthenticator | None = None,
         is_public_request: Callable[[Scope], bool] = lambda _scope: False,
         browsers: BrowserAccess | None = None,
         is_login_request: Callable[[Scope], bool] = lambda _scope: False,
@@ -120,8 +137,9 @@ class RequestGuardMiddleware:
 
         Args:
             app: The application.
-            tokens: Checks bearer tokens.
+            tokens: Checks the gateway's own tokens.
             rejections: Logs rejected requests.
+            api_tokens: Checks the tokens of users. By default, none is valid.
             is_public_request: Returns whether a request for the REST API needs neither a token nor a session.
             browsers: The addresses and sessions of browsers. By default, browsers cannot log in.
             is_login_request: Returns whether a request for the UI is one that a browser needs in order to log in.
@@ -130,6 +148,8 @@ class RequestGuardMiddleware:
         self._is_public_request, self._is_login_request = is_public_request, is_login_request
         self._browsers = browsers or BrowserAccess(UiAddress(), sessions=None)
         self._admission, self._streams = ConcurrentRequestLimiter(), EventStreamLimiter()
+        self._api_tokens = api_tokens
+        self._user_admission: dict[str, ConcurrentRequestLimiter] = defaultdict(create_user_limiter)
         self._anonymous_admission = ConcurrentRequestLimiter(
             requests=_MAX_ANONYMOUS_REQUESTS, size_bytes=_MAX_ANONYMOUS_REQUESTS * MAX_EVENT_BYTES
         )
@@ -145,10 +165,9 @@ class RequestGuardMiddleware:
         send_response = _add_security_headers(send, is_ui=is_ui_request(scope))
         try:
             is_authenticated = await self._authenticate(scope)
-            scope[CALLER_SCOPE_KEY] = BUILT_IN_ADMIN if is_authenticated else None
             with ExitStack() as stack:
                 body = await self._admit(scope, receive, stack, is_authenticated=is_authenticated)
-                await self._app(scope, replay_body(body, receive), self._end_stream_with_session(scope, send_response))
+                await self._call_app(scope, replay_body(body, receive), send_response)
         except _RequestRejectedError as rejection:
             if rejection.reason:
                 self._rejections.record(rejection.reason, _get_client_address(scope))
@@ -160,8 +179,8 @@ class RequestGuardMiddleware:
 
     async def _authenticate(self, scope: Scope) -> bool:
         """Return whether a request is authenticated. Raise `_RequestRejectedError` if it is not, but has to be."""
-        scope[TOKEN_SCOPE_KEY] = self._tokens.authenticate(scope)
-        if scope[TOKEN_SCOPE_KEY] is None:
+        scope[TOKEN_SCOPE_KEY] = scope[CALLER_SCOPE_KEY] = None
+        if not await self._authenticate_token(scope):
             if self._is_open_route(scope):
                 return False
             # A client with a wrong token does not fall back to a cookie. Other schemes may belong to a proxy.
@@ -171,7 +190,26 @@ class RequestGuardMiddleware:
                 return False
         if (connection := scope.get(CONNECTION_SCOPE_KEY)) is not None:
             connection.mark_authenticated()
+        if project := get_header(scope, _PROJECT_HEADER):
+            if not is_project_name(project):
+                raise _RequestRejectedError(422, "", _INVALID_PROJECT)
+            scope[CALLER_SCOPE_KEY] = replace(scope[CALLER_SCOPE_KEY], selected_project=project)
         return True
+
+    async def _authenticate_token(self, scope: Scope) -> bool:
+        """Return whether a request has a valid token or needs none, and if so, put its caller into the scope."""
+        scheme, _, token = get_header(scope, b"authorization").partition(" ")
+        if scheme.lower() != "bearer" or not is_api_token(token):
+            if (accepted := self._tokens.authenticate(scope)) is not None:
+                scope[TOKEN_SCOPE_KEY], scope[CALLER_SCOPE_KEY] = accepted, BUILT_IN_ADMIN
+        elif self._api_tokens is not None:
+            try:
+                if (caller := await self._api_tokens.authenticate(token)) is not None:
+                    scope[TOKEN_SCOPE_KEY], scope[CALLER_SCOPE_KEY] = token, caller
+            except UnavailableError:  # Its message may name the database, and this client is still anonymous.
+                if not self._is_open_route(scope):
+                    raise _RequestRejectedError(503, "", _NO_DATABASE, *_RETRY_HEADERS) from None
+        return scope[CALLER_SCOPE_KEY] is not None
 
     def _is_open_route(self, scope: Scope) -> bool:
         if get_route_path(scope) == "/health" and scope["method"] == "GET":
@@ -205,29 +243,57 @@ class RequestGuardMiddleware:
             if is_unsafe or is_navigation(scope):
                 await sessions.record_activity(session)
         scope[SESSION_SCOPE_KEY], scope[CSRF_TOKEN_SCOPE_KEY] = session, session.credentials.create_csrf_token()
+        scope[CALLER_SCOPE_KEY] = session.caller
         return True
 
     async def _admit(self, scope: Scope, receive: Receive, stack: ExitStack, *, is_authenticated: bool) -> bytes:
         """Count a request against its limits until `stack` is closed, and return its body."""
         if is_authenticated and is_event_stream_request(scope):
             session: Session | None = scope[SESSION_SCOPE_KEY]
-            stack.enter_context(self._streams.admit(session and session.row.digest))
+            stack.enter_context(self._streams.admit(_get_user(scope) or (session and session.row.digest)))
             return b""
         if is_authenticated or not _get_declared_size(scope):
             return await self._read_admitted_body(scope, receive, stack)
         return await self._read_anonymous_body(scope, receive, stack)
 
-    def _end_stream_with_session(self, scope: Scope, send: Send) -> Send:
-        if scope[SESSION_SCOPE_KEY] is None or self._browsers.sessions is None:
-            return send
-        return _SessionStreamSender(send, self._browsers.sessions, scope[SESSION_SCOPE_KEY])
+    async def _call_app(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Call the application, for as long as the caller keeps the permissions with which the request has arrived."""
+        caller, user = scope[CALLER_SCOPE_KEY], _get_user(scope)
+        if user is None and scope[SESSION_SCOPE_KEY] is None:
+            await self._app(scope, receive, send)
+            return
+        look_up, response = partial(self._look_up_caller, scope), _TrackedResponse(send)
+        try:
+            with attribute_requests_to(user):
+                if _get_declared_size(scope):  # A client can take minutes to send a body.
+                    await confirm_permissions(caller, look_up)
+                if scope["method"] == "GET" or get_route_path(scope) == _RESULTS_PATH:
+                    async with watch_permissions(caller, look_up):
+                        await self._app(scope, receive, response)
+                else:  # A change that has begun is completed.
+                    await self._app(scope, receive, response)
+        except PermissionsLostError as error:
+            if response.has_started:
+                await response.abort()
+            elif error.is_revoked:
+                raise _build_login_error(scope) from None
+            else:
+                raise _RequestRejectedError(503, "", _PERMISSIONS_LOST, *_RETRY_HEADERS) from None
+
+    async def _look_up_caller(self, scope: Scope) -> ApiCaller | None:
+        if scope[SESSION_SCOPE_KEY] is not None and self._browsers.sessions is not None:
+            session = await self._browsers.sessions.find(scope[SESSION_SCOPE_KEY].credentials)
+            return None if session is None else session.caller
+        return None if self._api_tokens is None else await self._api_tokens.authenticate(scope[TOKEN_SCOPE_KEY])
 
     async def _read_admitted_body(self, scope: Scope, receive: Receive, stack: ExitStack) -> bytes:
         """Read a request's whole body, after checking that it is not too large and the gateway is not overloaded."""
         size_bytes, submission, max_bytes = _get_declared_size(scope), is_submission(scope), _get_max_body_bytes(scope)
         if size_bytes > max_bytes:
             raise _build_too_large_error(scope, max_bytes)
-        stack.enter_context(self._admission.admit(submission=submission, size_bytes=min(size_bytes, MAX_BODY_BYTES)))
+        user = _get_user(scope)
+        for limiter in [self._admission] if user is None else [self._user_admission[user], self._admission]:
+            stack.enter_context(limiter.admit(submission=submission, size_bytes=min(size_bytes, MAX_BODY_BYTES)))
         return await self._read_body(scope, receive, stack, max_bytes) if size_bytes else b""
 
     async def _read_anonymous_body(self, scope: Scope, receive: Receive, stack: ExitStack) -> bytes:
@@ -252,37 +318,31 @@ class RequestGuardMiddleware:
         return bytes(body)
 
 
-class _SessionStreamSender:
-    """An ASGI `send` function that ends an event stream once its session has ended. Other responses pass through.
+class _TrackedResponse:
+    """An ASGI `send` function whose response can be ended after its route has been cancelled."""
 
-    The session is checked before an event is sent, so a route needs no check of its own. When the response is complete,
-    the server tells the route that the client has disconnected.
-    """
-
-    def __init__(self, send: Send, sessions: SessionManager, session: Session) -> None:
-        self._send, self._sessions, self._credentials = send, sessions, session.credentials
-        self._checked_at = session.read_at
-        self._is_stream = self._has_ended = False
+    def __init__(self, send: Send) -> None:
+        self._send = send
+        self.has_started = self._is_open_stream = False
 
     async def __call__(self, event: AsgiMessage) -> None:
         if event["type"] == "http.response.start":
-            self._is_stream = get_header(event, b"content-type").startswith(_EVENT_STREAM)
-        elif self._is_stream and not await self._is_authorized() and not self._has_ended:
-            self._has_ended = True
-            await self._send({"type": "http.response.body"})
-        if not self._has_ended:
-            await self._send(event)
+            self.has_started = True
+            self._is_open_stream = get_header(event, b"content-type").startswith(_EVENT_STREAM)
+        elif not event.get("more_body"):
+            self._is_open_stream = False
+        await self._send(event)
 
-    async def _is_authorized(self) -> bool:
-        if self._sessions.now() - self._checked_at < STREAM_CHECK_INTERVAL:
-            return True
-        try:
-            session = await self._sessions.find(self._credentials)
-        except (UnavailableError, OverloadedError):
-            return False
-        if session is not None:
-            self._checked_at = session.read_at
-        return session is not None
+    async def abort(self) -> None:
+        """End an event stream. A download must not look complete, so the server is left to close its connection."""
+        if self._is_open_stream:
+            await self._send({"type": "http.response.body"})
+
+
+def _get_user(scope: Scope) -> str | None:
+    """Return the name of a request's user, or `None` for an anonymous client or the built-in administrator."""
+    caller: ApiCaller | None = scope[CALLER_SCOPE_KEY]
+    return None if caller is None or caller.is_built_in else caller.user
 
 
 def _is_from_browser(scope: Scope) -> bool:

@@ -23,7 +23,7 @@ MAX_REQUESTS = 500
 """The maximum number of concurrent requests, including long polls."""
 MAX_STREAMS = 256
 """The maximum number of open event streams. They last for hours, so they do not count as requests."""
-MAX_STREAMS_PER_SESSION = 64
+MAX_STREAMS_PER_USER = 64
 MAX_SUBMISSIONS = 64
 MAX_TOTAL_BODY_BYTES = 8 * 1024 * 1024
 MAX_CONNECTIONS = 900
@@ -43,7 +43,9 @@ class ConcurrentRequestLimiter:
         requests: int = MAX_REQUESTS,
         submissions: int = MAX_SUBMISSIONS,
         size_bytes: int = MAX_TOTAL_BODY_BYTES,
+        problem: str = "the gateway is overloaded",
     ) -> None:
+        self._problem = problem
         self._limits = {"requests": requests, "submissions": submissions, "bytes of request bodies": size_bytes}
         self._in_use = dict.fromkeys(self._limits, 0)
         self._has_large_request = False
@@ -55,7 +57,7 @@ class ConcurrentRequestLimiter:
         for resource, maximum in self._limits.items():
             if demand[resource] and self._in_use[resource] + demand[resource] > maximum:
                 raise OverloadedError(
-                    f"the gateway is overloaded (limit: {maximum:,} {resource} in progress); the request was "
+                    f"{self._problem} (limit: {maximum:,} {resource} in progress); the request was "
                     f"not processed. Retry in {_RETRY_AFTER_S:g} s, or submit many runs of a workflow in one request",
                     retry_after_s=_RETRY_AFTER_S,
                 )
@@ -85,6 +87,16 @@ class ConcurrentRequestLimiter:
             self._in_use[resource] += sign * amount
 
 
+def create_user_limiter() -> ConcurrentRequestLimiter:
+    """Return the limiter for the requests of one user, who may occupy half of the gateway."""
+    return ConcurrentRequestLimiter(
+        requests=MAX_REQUESTS // 2,
+        submissions=MAX_SUBMISSIONS // 2,
+        size_bytes=MAX_TOTAL_BODY_BYTES // 2,
+        problem="you have too many concurrent requests",
+    )
+
+
 class EventStreamLimiter:
     """Counts the open event streams and rejects those that exceed the limits."""
 
@@ -92,15 +104,15 @@ class EventStreamLimiter:
         self._open: Counter[Hashable] = Counter()
 
     @contextmanager
-    def admit(self, session: Hashable | None) -> Iterator[None]:
+    def admit(self, user: Hashable | None) -> Iterator[None]:
         """Count a stream as open inside the `with` block. Raise `OverloadedError` if there are too many.
 
         Args:
-            session: Identifies the browser's session. It is `None` for other clients, which have only the total limit.
+            user: Identifies the user, or a browser of the built-in administrator. `None` has only the total limit.
         """
-        if session is not None and self._open[session] >= MAX_STREAMS_PER_SESSION:
+        if user is not None and self._open[user] >= MAX_STREAMS_PER_USER:
             raise OverloadedError(
-                f"this session has too many open event streams (limit: {MAX_STREAMS_PER_SESSION}); close some tabs",
+                f"you have too many open event streams (limit: {MAX_STREAMS_PER_USER}); close some tabs",
                 retry_after_s=_RETRY_STREAM_AFTER_S,
             )
         if self._open.total() >= MAX_STREAMS:
@@ -109,13 +121,13 @@ class EventStreamLimiter:
                 f"{_RETRY_STREAM_AFTER_S:g} s",
                 retry_after_s=_RETRY_STREAM_AFTER_S,
             )
-        self._open[session] += 1
+        self._open[user] += 1
         try:
             yield
         finally:
-            self._open[session] -= 1
-            if not self._open[session]:
-                del self._open[session]
+            self._open[user] -= 1
+            if not self._open[user]:
+                del self._open[user]
 
 
 _LOG_INTERVAL_S = 10.0

@@ -1,12 +1,12 @@
 """One-time login codes, browser sessions and their CSRF tokens.
 
-A client that has the gateway's token, or may use its Unix socket, creates a login code. A browser exchanges the code
-for a session. Both are database rows, so they work with every gateway and survive restarts.
+A client that has a token, or may use the Unix socket, creates a login code. A browser exchanges the code for a session
+of the same user. Both are database rows, so they work with every gateway and survive restarts.
 
 The key of a row is an HMAC of the secret that the browser holds. More inputs restrict where the secret works:
 
-* The HMAC's key is the token with which the code was created. When that token is no longer accepted, no gateway can
-  find the code or its session.
+* For the built-in administrator, the HMAC's key is the gateway's token with which the code was created. When that token
+  is no longer accepted, no gateway can find the code or its session. The rows of users name their API token instead.
 * A code's HMAC covers the address of the gateway's port for browsers. If another user has taken that port, an old link
   hands its code to that user, who must not be able to use it at the port to which the gateway has moved.
 * A session's HMAC covers the local user who owns the browser's connection, if that is known. Browsers send a cookie to
@@ -30,18 +30,19 @@ from warrener.core.errors import UnavailableError
 from warrener.db.base import Transaction
 from warrener.db.rows.sessions import LoginCodeRow, SessionRow
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.middleware.auth import ApiCaller
 from warrener_services.gateway.middleware.request_limits import ConcurrentRequestLimiter
+from warrener_services.gateway.middleware.users import MAX_UNKNOWN_LOOKUPS, is_fresh, load_caller
 
 LOGIN_CODE_LIFETIME = timedelta(hours=24)
 """How long an unused code is valid. A user may start a run in the evening, and open its link the next morning."""
 SESSION_LIFETIME = timedelta(hours=12)
 SESSION_IDLE_TIMEOUT = timedelta(hours=2)
-CACHE_LIFETIME = timedelta(seconds=5)
-"""How long a gateway relies on a session that it has read. A logout at another gateway takes this long to apply."""
+_USER_KEY = "user"
+"""The key of the HMACs in the rows of users. It is too short to be a token of the gateway."""
 _EXTEND_INTERVAL = timedelta(minutes=1)
 """The minimum time between two writes of a session's idle end."""
 _MAX_CACHED_SESSIONS = 1000
-_MAX_UNKNOWN_LOOKUPS = 64
 _CSRF_BYTES = 16
 _CSRF_SEED = slice(32, None)
 
@@ -110,6 +111,7 @@ class Session:
     credentials: SessionCredentials
     row: SessionRow
     read_at: datetime
+    caller: ApiCaller
 
 
 class SessionManager:
@@ -123,21 +125,22 @@ class SessionManager:
             tokens: The tokens that it accepts. A gateway on a Unix socket may have none.
             link_address: The address in its login links, if that is its own port for browsers, which may change.
         """
-        self._gateway, self._tokens, self._link_address = gateway, tokens or [""], link_address
+        self._gateway, self._tokens, self._link_address = gateway, [*(tokens or [""]), _USER_KEY], link_address
         self._cache: LRUCache[SessionCredentials, Session] = LRUCache(_MAX_CACHED_SESSIONS)
-        self._unknown_lookups = ConcurrentRequestLimiter(requests=_MAX_UNKNOWN_LOOKUPS)
+        self._unknown_lookups = ConcurrentRequestLimiter(requests=MAX_UNKNOWN_LOOKUPS)
 
     def now(self) -> datetime:
         """Return the time by which sessions expire."""
         return self._gateway.clock.now()
 
-    async def create_login_code(self, token: str) -> tuple[str, datetime]:
-        """Return a new login code and its expiry time, for a client that has presented `token`.
+    async def create_login_code(self, caller: ApiCaller, token: str) -> tuple[str, datetime]:
+        """Return a new login code and its expiry time, for a caller who has presented `token`.
 
-        This also deletes the rows that have expired. No row is added without a new code, so they cannot accumulate.
+        This also deletes the rows that have expired.
         """
         code, now = secrets.token_hex(16), self.now()
-        row = LoginCodeRow(self._compute_code_digest(token, code), now + LOGIN_CODE_LIFETIME)
+        digest = self._compute_code_digest(token if caller.is_built_in else _USER_KEY, code)
+        row = LoginCodeRow(digest, now + LOGIN_CODE_LIFETIME, caller.user, caller.token_id)
 
         def write(tx: Transaction) -> None:
             tx.sessions.delete_expired(now)
@@ -164,21 +167,36 @@ class SessionManager:
         found = await self._gateway.read(lambda tx: tx.sessions.find_code(tokens))
         if found is None or found.expires_at <= now:
             return None
-        credentials = SessionCredentials.generate(binding, current.credentials if current else None)
-        digest = credentials.compute_digest(tokens[found.digest])
-        row = SessionRow(digest, now + SESSION_LIFETIME, now + SESSION_IDLE_TIMEOUT)
+        return await self._start(found.user, tokens[found.digest], binding, current, found)
 
-        def exchange(tx: Transaction) -> bool:
-            if not tx.sessions.delete_code(found.digest):
-                return False
-            if current is not None:
-                tx.sessions.delete(current.row.digest)
-            tx.sessions.set(row)
-            return True
+    async def start(self, user: str, binding: SessionBinding, current: Session | None) -> Session | None:
+        """Start a session like `log_in`, for a user whose identity is proven. Return `None` for a disabled user."""
+        return await self._start(user, _USER_KEY, binding, current, None)
 
-        if not await self._gateway.write(exchange):
+    async def _start(
+        self, user: str, key: str, binding: SessionBinding, current: Session | None, code: LoginCodeRow | None
+    ) -> Session | None:
+        now, token_id = self.now(), None if code is None else code.token_id
+        # The open tabs of another user must not act for this one.
+        previous = current.credentials if current is not None and current.row.user == user else None
+        credentials = SessionCredentials.generate(binding, previous)
+        digest = credentials.compute_digest(key)
+        row = SessionRow(digest, now + SESSION_LIFETIME, now + SESSION_IDLE_TIMEOUT, user, token_id)
+
+        def write(tx: Transaction) -> ApiCaller | None:
+            if code is None:
+                tx.sessions.delete_expired(now)
+            elif not tx.sessions.delete_code(code.digest):
+                return None
+            if (caller := load_caller(tx, user, token_id, now)) is not None:
+                if current is not None:
+                    tx.sessions.delete(current.row.digest)
+                tx.sessions.set(row)
+            return caller
+
+        if (caller := await self._gateway.write(write)) is None:
             return None
-        session = self._cache[credentials] = Session(credentials, row, now)
+        session = self._cache[credentials] = Session(credentials, row, now, caller)
         return session
 
     async def find(self, credentials: SessionCredentials) -> Session | None:
@@ -188,16 +206,23 @@ class SessionManager:
             OverloadedError: If too many requests with unknown credentials are waiting for the database.
         """
         now, cached = self.now(), self._cache.get(credentials)
-        if cached is not None and now - cached.read_at < CACHE_LIFETIME and cached.row.is_active(now):
+        if cached is not None and is_fresh(cached.read_at, now) and cached.row.is_active(now):
             return cached
         digests = [credentials.compute_digest(token) for token in self._tokens]
+
+        def read(tx: Transaction) -> Session | None:
+            if (row := tx.sessions.find(digests)) is None or not row.is_active(now):
+                return None
+            caller = load_caller(tx, row.user, row.token_id, now)
+            return None if caller is None else Session(credentials, row, now, caller)
+
         # Anybody can send a cookie. A flood of invented ones must not lock out the sessions that are in use.
         with nullcontext() if cached else self._unknown_lookups.admit(submission=False, size_bytes=0):
-            row = await self._gateway.read(lambda tx: tx.sessions.find(digests))
-        if row is None or not row.is_active(now):
+            session = await self._gateway.read(read)
+        if session is None:
             self._cache.pop(credentials, None)
-            return None
-        session = self._cache[credentials] = Session(credentials, row, now)
+        else:
+            self._cache[credentials] = session
         return session
 
     async def record_activity(self, session: Session) -> None:

@@ -10,13 +10,13 @@ from warrener.api.login import LoginCodeRequest, LoginUrlView
 from warrener.core.errors import ConflictError
 from warrener_services.gateway.middleware.auth import TOKEN_SCOPE_KEY
 from warrener_services.gateway.middleware.browsers import BROWSER_ACCESS_SCOPE_KEY, BrowserAccess, build_login_path
-from warrener_services.gateway.routes.dependencies import create_router
+from warrener_services.gateway.routes.dependencies import CallerDep, create_router
 
 router = create_router(tags=["installation"])
 
 
 @router.post("/login-codes", summary="Create a link that logs a browser in", status_code=HTTPStatus.CREATED)
-async def create_login_url(body: LoginCodeRequest, request: Request) -> LoginUrlView:
+async def create_login_url(body: LoginCodeRequest, request: Request, caller: CallerDep) -> LoginUrlView:
     """Create a one-time login code for the web UI, and return a link that contains it.
 
     The code is valid for 24 hours. Status 409 means that the gateway does not serve the UI. A browser's session cannot
@@ -35,7 +35,7 @@ async def create_login_url(body: LoginCodeRequest, request: Request) -> LoginUrl
             "the gateway does not know its address for browsers; set WARRENER_PUBLIC_URL on the gateway to that "
             "address, such as https://warrener.example.org"
         )
-    code, expires_at = await browsers.sessions.create_login_code(token)
+    code, expires_at = await browsers.sessions.create_login_code(caller, token)
     # Browsers do not send the fragment to servers, so the code appears in no proxy's log.
     url = f"{base_url}{build_login_path(body.path)}#code={code}"
     return LoginUrlView(url=url, base_url=base_url, expires_at=expires_at)

@@ -1,0 +1,147 @@
+"""Find the user behind an API token, and end the responses of callers who have lost their permissions.
+
+A gateway relies on a token or a session that it has read for `CACHE_LIFETIME`, so requests cost no database round trip.
+While a response is open, its credential is looked up again every `CHECK_INTERVAL_S`. A revocation therefore reaches
+every gateway within the sum of the two, without any message that could be lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, nullcontext
+from datetime import datetime, timedelta
+from weakref import WeakValueDictionary
+
+from cachetools import LRUCache
+
+from warrener.core.errors import UnavailableError
+from warrener.core.users import BUILT_IN_USER, Role, hash_token
+from warrener.db.base import Transaction
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.middleware.auth import BUILT_IN_ADMIN, ApiCaller
+from warrener_services.gateway.middleware.request_limits import ConcurrentRequestLimiter
+
+CACHE_LIFETIME = timedelta(seconds=2)
+CHECK_INTERVAL_S = 1.0
+MAX_UNKNOWN_LOOKUPS = 64
+"""The maximum number of unknown credentials that wait for the database. A flood must not lock out those in use."""
+_CHECK_TIMEOUT_S = 10.0
+_MAX_CACHED_TOKENS = 10_000
+
+CallerLookup = Callable[[], Awaitable[ApiCaller | None]]
+"""Returns the caller that a request's credential authenticates now, or `None` if it is no longer valid."""
+
+
+def load_caller(tx: Transaction, user_name: str, token_id: str | None, now: datetime) -> ApiCaller | None:
+    """Return a user's permissions with a token, or `None` if the user is disabled or the token is no longer valid."""
+    if user_name == BUILT_IN_USER:
+        return BUILT_IN_ADMIN
+    if (user := tx.users.get(user_name)) is None or user.is_disabled:
+        return None
+    project = None
+    if token_id is not None:
+        if (token := tx.tokens.get(token_id)) is None or token.expires_at <= now:
+            return None
+        project = token.limited_to
+    roles = tx.projects.get_roles(user, now)
+    if project is not None:
+        role = Role.MAINTAINER if user.is_admin else roles.get(project)
+        roles = {} if role is None else {project: role}
+    return ApiCaller(
+        user.name,
+        is_admin=user.is_admin and project is None,
+        is_service_account=user.is_service_account,
+        can_impersonate=user.can_impersonate,
+        roles=roles,
+        limited_to=project,
+        token_id=token_id,
+    )
+
+
+def is_fresh(read_at: datetime, now: datetime) -> bool:
+    """Return whether a credential that was read at some time can be relied on. The clock may have been set back."""
+    return read_at <= now < read_at + CACHE_LIFETIME
+
+
+class ApiTokenAuthenticator:
+    """Looks up API tokens in the database, with a cache."""
+
+    def __init__(self, gateway: GatewayContext) -> None:
+        self._gateway = gateway
+        self._cache: LRUCache[str, tuple[datetime, ApiCaller]] = LRUCache(_MAX_CACHED_TOKENS)
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._unknown_lookups = ConcurrentRequestLimiter(requests=MAX_UNKNOWN_LOOKUPS)
+
+    async def authenticate(self, token: str) -> ApiCaller | None:
+        """Return the caller who has a token, or `None` if the token is unknown, expired or revoked.
+
+        Raises:
+            UnavailableError: If the database is unavailable, or too many unknown tokens are waiting for it.
+        """
+        digest = hash_token(token)
+        async with self._locks.setdefault(digest, asyncio.Lock()):  # Concurrent requests share one lookup.
+            now, cached = self._gateway.clock.now(), self._cache.get(digest)
+            if cached is not None and is_fresh(cached[0], now):
+                return cached[1]
+
+            def read(tx: Transaction) -> ApiCaller | None:
+                row = tx.tokens.find_by_digest(digest)
+                return None if row is None else load_caller(tx, row.user, row.id, now)
+
+            with nullcontext() if cached else self._unknown_lookups.admit(submission=False, size_bytes=0):
+                caller = await self._gateway.read(read)
+            if caller is None:
+                self._cache.pop(digest, None)
+            else:
+                self._cache[digest] = now, caller
+            return caller
+
+
+class PermissionsLostError(Exception):
+    """The permissions with which a request was accepted can no longer be confirmed.
+
+    Attributes:
+        is_revoked: Whether the credential itself is no longer valid. Otherwise, a new request may succeed.
+    """
+
+    def __init__(self, *, is_revoked: bool) -> None:
+        self.is_revoked = is_revoked
+
+
+async def confirm_permissions(caller: ApiCaller, look_up: CallerLookup) -> None:
+    """Raise `PermissionsLostError` unless a credential still has all permissions of `caller`."""
+    try:
+        async with asyncio.timeout(_CHECK_TIMEOUT_S):
+            current = await look_up()
+    except (UnavailableError, TimeoutError):
+        raise PermissionsLostError(is_revoked=False) from None
+    if current is None or not current.includes(caller):
+        raise PermissionsLostError(is_revoked=current is None)
+
+
+@asynccontextmanager
+async def watch_permissions(caller: ApiCaller, look_up: CallerLookup) -> AsyncIterator[None]:
+    """Cancel the `async with` block, and raise `PermissionsLostError`, as soon as `confirm_permissions` fails."""
+    deadline = asyncio.timeout(None)
+
+    async def watch() -> Exception:
+        try:
+            while True:
+                await asyncio.sleep(CHECK_INTERVAL_S)
+                await confirm_permissions(caller, look_up)
+        except Exception as error:  # noqa: BLE001 - the parent raises it
+            deadline.reschedule(0)
+            return error
+
+    watcher = asyncio.create_task(watch())  # A task group would wrap the block's own exceptions.
+    try:
+        async with deadline:
+            yield
+    except TimeoutError:
+        if deadline.expired():
+            raise watcher.result() from None
+        raise
+    finally:
+        watcher.cancel()
+        await asyncio.wait([watcher])
