@@ -232,6 +232,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     plan = blocking(_CombinedClientApi.plan)
     list_scaling_groups = blocking(_CombinedClientApi.list_scaling_groups)
     list_dead_letters = blocking(_CombinedClientApi.list_dead_letters)
+    list_audit_events = blocking(_CombinedClientApi.list_audit_events)
     list_dead_letter_reasons = blocking(_CombinedClientApi.list_dead_letter_reasons)
     get_dead_letter = blocking(_CombinedClientApi.get_dead_letter)
     replay_dead_letter = blocking(_CombinedClientApi.replay_dead_letter)

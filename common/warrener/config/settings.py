@@ -632,6 +632,8 @@ class SchedulerSettings(CommonSettings):
     """
     dead_letter_retention: PositiveDuration = timedelta(days=90)
     """How long dead letters and stale reports are kept. A longer period makes the database larger."""
+    audit_retention: Retention = timedelta(days=365)
+    """How long the events of the audit log are kept, or `forever`. A longer period makes the database larger."""
 
     @field_validator("dispatch_timeout")
     @classmethod

@@ -30,6 +30,7 @@ from warrener.core.ids import RunId
 from warrener.db.change_writer import increment_change_number, write_to_postgresql, write_to_sqlite
 from warrener.db.changes import ChangeSet
 from warrener.db.queries.alerts import AlertQueries, EmailAddressQueries, NotificationQueries, OverdueWorkQueries
+from warrener.db.queries.audit import AuditEventQueries
 from warrener.db.queries.configuration import ConfigFileQueries, SettingQueries
 from warrener.db.queries.events import EventQueries
 from warrener.db.queries.limits import LimitQueries
@@ -76,6 +77,7 @@ class Transaction:
         self.targets = ConfigFileQueries(connection, targets)
         self.scheduling = ConfigFileQueries(connection, scheduling)
         self.alerts = AlertQueries(connection)
+        self.audit = AuditEventQueries(connection)
         self.notifications = NotificationQueries(connection)
         self.email_addresses = EmailAddressQueries(connection)
         self.overdue = OverdueWorkQueries(connection)

@@ -49,6 +49,7 @@ from warrener.core.ids import DEFAULT_PROJECT, RANDOM_PREFIX_LENGTH
 from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME
 from warrener.db.rows import events
 from warrener.db.rows.alerts import EmailAddressRow, NotificationRow
+from warrener.db.rows.audit import AuditEventRow
 from warrener.db.rows.configuration import ConfigFileRow, SettingRow
 from warrener.db.rows.limits import FairShareUsageRow, LimitHoldRow, RetainedLimitUnitsRow, TokenBucketRow
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
@@ -598,6 +599,15 @@ run_commands = Table(
 
 audit_entries = _build_table(
     "audit_entries", RunAuditEntry, ["id"], _build_id_column(), Index("audit_entries_run", "run")
+)
+
+audit_events = _build_table(
+    "audit_events",
+    AuditEventRow,
+    ["id"],
+    Index("audit_events_at", "at"),
+    Index("audit_events_project", "project", "id"),
+    Index("audit_events_user", "user", "id"),
 )
 
 logs = _build_table("logs", LogChunkRow, ["run", "n", "attempt", "stream", "start"])

@@ -4,6 +4,7 @@ CORE_COMMANDS = {
     "admin": "admin:admin",
     "admin.alerts": "alerts:alerts",
     "admin.archive": "archive:archive",
+    "admin.audit": "audit:audit",
     "admin.backup": "backup:backup",
     "admin.circuits": "circuits:circuits",
     "admin.clean": "clean:clean",

@@ -37,6 +37,7 @@ from warrener.runtime.readiness import notify_ready
 from warrener.workflows.planning.run_admission import RunQuotaTracker
 from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
 from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
+from warrener_services.gateway.audit import AuditWriter
 from warrener_services.gateway.cluster_status import (
     GossipMemberRegistry,
     ScalingGroupRegistry,
@@ -151,6 +152,7 @@ class GatewayContext:
     apply_config: Callable[[Mapping[str, str]], None] = field(default=lambda _: None)
     """Applies the live configuration to this process, whose other services may have no Serf agent to receive it."""
     submission_writer: SubmissionWriter = field(init=False)
+    audit: AuditWriter = field(init=False)
     graphs: RunGraphReader = field(init=False)
     store_health: TtlCache[bool] = field(
         default_factory=lambda: TtlCache(lambda is_available: 0.1 + 0.9 * is_available)
@@ -195,6 +197,7 @@ class GatewayContext:
 
     def __post_init__(self) -> None:
         self.submission_writer = SubmissionWriter(self.store)
+        self.audit = AuditWriter(lambda rows: self.write(lambda tx: tx.audit.add(rows)), self.clock.now)
         self.live_pages = LivePageRegistry(self.run_watchers)
         self.graphs = RunGraphReader(self.store)
 

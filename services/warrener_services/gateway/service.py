@@ -33,6 +33,7 @@ from warrener.runtime.metrics import export_metrics
 from warrener.workflows.spec.triggers import MAX_SOURCES
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.middleware.audit import AuditMiddleware
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.browsers import BrowserAccess
 from warrener_services.gateway.middleware.connection_limits import HttpConnectionTracker
@@ -64,7 +65,7 @@ async def serve(
         browsers=browsers,
         has_public_metrics=gateway.metrics.access == "public",
     )
-    app = RequestMetricsMiddleware(app, gateway.metrics)
+    app = RequestMetricsMiddleware(AuditMiddleware(app, gateway.audit), gateway.metrics)
     server = _UvicornServer(_build_server_config(app, connections, stop_timeout))
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(connections.enforce_timeouts())
@@ -77,7 +78,8 @@ async def serve(
         if gateway.local_server is not None:  # Browsers may be waiting already, and the database is a local file.
             await gateway.is_open.wait()
         with export_metrics(gateway.metrics.collect):
-            await _serve_until_cancelled(gateway, server, sockets)
+            async with gateway.audit.start():
+                await _serve_until_cancelled(gateway, server, sockets)
 
 
 async def _serve_until_cancelled(

@@ -22,6 +22,7 @@ from warrener.scheduling.limits import check_limit_uses
 from warrener.workflows.planning.run_admission import get_concurrency_rejection
 from warrener.workflows.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
 from warrener.workflows.worker_matching import WorkerMatchingBudget, build_planned_candidate, explain_no_match
+from warrener_services.gateway.audit import add_audit_project
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.directory_checks import find_unreachable_directory
 from warrener_services.gateway.notify_checks import check_recipients
@@ -85,6 +86,8 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
         lambda maximum: gateway.read(lambda tx: tx.runs.count_accepted(maximum)),
     )
     submitted = await gateway.submission_writer.add(submission)
+    for row, run in zip(submission.rows, submitted.runs, strict=True):
+        add_audit_project(row.project, [run.id])
     new = {row.shard for row, run in zip(submission.rows, submitted.runs, strict=True) if run.new}
     if new:
         gateway.wake(new, is_urgent=any(row.priority == MAX_PRIORITY for row in submission.rows))

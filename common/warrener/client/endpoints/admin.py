@@ -34,6 +34,7 @@ from warrener.api.alerts import (
     DeadLetterView,
     EmailAddressView,
 )
+from warrener.api.audit import AuditEventView
 from warrener.api.login import LoginUrlView
 from warrener.api.overview import HostFailureList, OverviewView, QueueView
 from warrener.client.endpoints.code_packages import CodePackageApi
@@ -347,6 +348,36 @@ class AdminApi(CodePackageApi):
     async def delete_dead_letter(self, dead_letter_id: int) -> DeadLetterView:
         """Delete a dead letter permanently."""
         return await self._delete(DeadLetterView, build_path("dead-letters", dead_letter_id))
+
+    async def list_audit_events(
+        self,
+        *,
+        project: str | None = None,
+        user: str | None = None,
+        search: str | None = None,
+        rejected_only: bool = False,
+        since: datetime | None = None,
+        until: datetime | None = None,
+        before: int | None = None,
+        limit: int = 50,
+    ) -> list[AuditEventView]:
+        """List the requests that changed something or tried to, newest first.
+
+        Args:
+            project: List only this project's events. The default is all events that the caller may read.
+            user: List only this user's requests.
+            search: List only requests with this text in their path or detail, such as the ID of a run.
+            rejected_only: Whether to list only requests that got a status of 400 or higher.
+            since: The earliest time, with a time zone.
+            until: List only events from before this time.
+            before: List only events with an ID lower than this.
+            limit: The maximum number of events.
+        """
+        return await self._get(
+            list[AuditEventView], "/audit-events", project=project, user=user, search=search,
+            rejected_only=rejected_only, since=since and since.isoformat(), until=until and until.isoformat(),
+            before=before, limit=limit,
+        )  # fmt: skip
 
     async def list_alerts(
         self,

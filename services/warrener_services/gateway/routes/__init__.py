@@ -26,6 +26,7 @@ ROUTE_MODULES = {
     "monitoring": r"tasks|stats|overview|queues|host-failures",
     "dead_letters": r"dead-letters",
     "alerts": r"alerts",
+    "audit": r"audit-events",
     "cluster_status": r"workers|members|scaling-groups|schema|/health",
     "suspensions": r"suspensions",
     "limits": r"limits",

@@ -61,12 +61,14 @@ class RetentionPolicy:
         archive: Where expired runs are written. None deletes them without a copy.
         dead_letter_retention: How long dead letters and stale reports are kept.
         archive_retention: How long archive files are kept. None keeps them forever.
+        audit_retention: How long audit events are kept. None keeps them forever.
     """
 
     run_retention: timedelta | None = None
     archive: ArchiveWriter | None = None
     dead_letter_retention: timedelta = timedelta(days=90)
     archive_retention: timedelta | None = None
+    audit_retention: timedelta | None = None
 
     @classmethod
     def from_settings(
@@ -89,6 +91,7 @@ class RetentionPolicy:
             archive if effective.old_runs == "archive" else None,
             effective.dead_letter_retention,
             effective.archive_retention,
+            settings.audit_retention,  # It is not configurable through the API, so that no caller can erase the log.
         )
 
 
@@ -129,6 +132,8 @@ class RetentionCleaner:
                 self._store.transact(lambda tx: tx.packages.delete_unused(now - _UNUSED_PACKAGE_RETENTION))
             ):
                 pass
+            if self._policy.audit_retention is not None:
+                await self._purge_audit_events(now - self._policy.audit_retention)
         if self._policy.run_retention is not None:
             for shard, epoch in epochs.items():
                 while number := await _run_throttled(self._purge_batch(shard, epoch, now - self._policy.run_retention)):
@@ -155,6 +160,10 @@ class RetentionCleaner:
         for _ in range(_MAX_COMPACTION_STEPS):
             if not await _run_throttled(self._store.transact(compact)):
                 return
+
+    async def _purge_audit_events(self, before: datetime) -> None:
+        while await _run_throttled(self._store.transact(lambda tx: tx.audit.delete_expired(before, PURGE_BATCH_ROWS))):
+            pass
 
     async def _load_policy(self) -> RetentionPolicy:
         return self._get_policy(get_setting_values(await self._store.read(lambda tx: tx.configuration.list_all())))

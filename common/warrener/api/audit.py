@@ -1,0 +1,40 @@
+"""The REST API's model of the installation's audit log."""
+
+from __future__ import annotations
+
+from pydantic import Field
+
+from warrener.api.base import ResponseDict, ResponseList, ResponseModel
+from warrener.core.field_types import Count, LongString, SequenceNumber, UtcDatetime
+
+_MAX_LISTED_VALUES = 3
+
+
+class AuditEventView(ResponseModel):
+    """A request to change something, and the status of the gateway's response."""
+
+    id: SequenceNumber
+    at: UtcDatetime
+    user: LongString = Field(description="The authenticated user. It is empty if there was none.")
+    token_id: LongString = Field(description="The ID of the API token that was sent or started the session, if any.")
+    address: LongString = Field(description="The IP address of the client or its proxy. Empty for the Unix socket.")
+    project: LongString = Field(description="The project that the request concerned, if any.")
+    method: LongString = Field(description="The HTTP method. It is empty for requests that were only counted.")
+    path: LongString
+    status: Count = Field(description="The HTTP status of the response.")
+    detail: ResponseDict[ResponseList[LongString]] = Field(
+        description="The values of request fields such as `role` and `owner`, and the IDs of the affected `runs`."
+    )
+    requests: Count = Field(description="The number of requests that the event stands for.")
+
+    def format_request(self) -> str:
+        """Return the method and the path, or the number of requests that were only counted."""
+        return f"{self.method} {self.path}" if self.method else f"{self.requests:,} more, not recorded individually"
+
+    def format_detail(self) -> str:
+        """Return the detail as `name=value` pairs, with only the first few values of each name."""
+        return " ".join(
+            f"{name}={','.join(values[:_MAX_LISTED_VALUES])}"
+            + (f" (+{len(values) - _MAX_LISTED_VALUES:,})" if len(values) > _MAX_LISTED_VALUES else "")
+            for name, values in self.detail.items()
+        )

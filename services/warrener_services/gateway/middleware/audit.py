@@ -1,0 +1,134 @@
+"""The middleware that records every request which may change something. It wraps the guard, to see its rejections.
+
+Headers, queries and responses are never recorded, because they may hold secrets. Of a body, only the fields in
+`_RECORDED_FIELDS` are.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Awaitable, Iterator
+from http import HTTPStatus
+
+from warrener.api.links import API_PREFIX
+from warrener.core.control_characters import strip_control_characters
+from warrener.core.field_types import sanitize_for_storage
+from warrener.core.json_utils import dump_json
+from warrener.core.redaction import REDACTED, redact_for_sharing
+from warrener.db.rows.audit import AuditEventRow
+from warrener_services.gateway.audit import AuditedRequest, AuditWriter, audited_request
+from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY, ApiCaller
+from warrener_services.gateway.middleware.browsers import LOGIN_PATH, get_route_path
+from warrener_services.gateway.middleware.request_guard import (
+    MAX_BODY_BYTES,
+    AsgiApp,
+    AsgiMessage,
+    Receive,
+    Scope,
+    Send,
+)
+
+_SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
+_READ_ONLY_POSTS = frozenset(
+    f"{API_PREFIX}/{path}" for path in ("runs/results", "runs/completions", "plans", "dry-runs")
+)
+_OIDC_CALLBACK_PATH = f"{LOGIN_PATH}/oidc/callback"
+"""The only path at which a GET request changes something: it logs a browser in."""
+_CALLBACK_TOKEN = re.compile(rf"(?:^|(?<={API_PREFIX}))/callbacks/.+", re.DOTALL)
+_PAYLOAD_PATHS = (f"{API_PREFIX}/hooks/", f"{API_PREFIX}/callbacks/")
+"""The paths whose bodies are data of other systems, in which any field may be a secret."""
+_RECORDED_FIELDS = (
+    "name", "user", "owner", "role", "project", "projects", "dataset", "task", "tasks", "dry_run",
+    "is_admin", "is_service_account", "can_impersonate", "is_disabled", "oidc_subject", "requires_containers",
+)  # fmt: skip
+_MAX_TEXT_CHARS = 200
+_MAX_VALUES = 20
+
+
+class AuditMiddleware:
+    """ASGI middleware that records a request when its response begins, or when it ends without a response."""
+
+    def __init__(self, app: AsgiApp, writer: AuditWriter) -> None:
+        self._app, self._writer = app, writer
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        is_safe = scope["method"] in _SAFE_METHODS and not scope["path"].endswith(_OIDC_CALLBACK_PATH)
+        request = None if is_safe else AuditedRequest()
+        # The next request of a connection can inherit this context, so every request sets the variable.
+        audited_request.set(request)
+        if request is None:
+            await self._app(scope, receive, send)
+            return
+        body, is_recorded = bytearray(), False
+
+        def record(status: int) -> None:
+            nonlocal is_recorded
+            if not is_recorded and get_route_path(scope) not in _READ_ONLY_POSTS:
+                is_recorded = True
+                self._record(scope, request, body, status)
+
+        async def receive_and_copy() -> AsgiMessage:
+            message = await receive()
+            if len(body) <= MAX_BODY_BYTES:
+                body.extend(message.get("body", b""))
+            return message
+
+        def record_and_send(message: AsgiMessage) -> Awaitable[None]:
+            if message["type"] == "http.response.start":
+                record(int(message["status"]))
+            return send(message)
+
+        try:
+            await self._app(scope, receive_and_copy, record_and_send)
+        finally:
+            record(HTTPStatus.INTERNAL_SERVER_ERROR.value)
+
+    def _record(self, scope: Scope, request: AuditedRequest, body: bytearray, status: int) -> None:
+        caller: ApiCaller | None = None if request.user else scope.get(CALLER_SCOPE_KEY)
+        user, token_id = (request.user, "") if caller is None else (caller.user, caller.token_id or "")
+        address = scope["client"][0] if scope.get("client") else ""
+
+        def build_events() -> Iterator[AuditEventRow]:
+            path = get_route_path(scope)
+            fields = {} if caller is None or path.startswith(_PAYLOAD_PATHS) else _read_fields(body)
+            path = _clean_text(_CALLBACK_TOKEN.sub(f"/callbacks/{REDACTED}", path))
+            method = _clean_text(scope["method"])
+            # Each project gets its own event, so that its maintainers do not see the runs of the others.
+            for project, runs in (request.runs or {"": []}).items():
+                unnamed = [run for run in dict.fromkeys(runs) if run not in path]
+                detail = dump_json(fields | {"runs": unnamed} if unnamed else fields)
+                yield AuditEventRow(
+                    self._writer.now(), user, token_id, address, _clean_text(project), method, path, status, detail
+                )
+
+        self._writer.record(user, address, status, build_events)
+
+
+def _read_fields(body: bytearray) -> dict[str, list[str]]:
+    """Return the names and flags in the recorded fields of a JSON body, as text."""
+    try:
+        content = json.loads(body) if 0 < len(body) <= MAX_BODY_BYTES else None
+    except (ValueError, RecursionError):
+        return {}
+    if not isinstance(content, dict):
+        return {}
+    fields = {}
+    for name in _RECORDED_FIELDS:
+        given = content.get(name)
+        values = given[:_MAX_VALUES] if isinstance(given, list) else [given]
+        # pydantic also accepts 0 and 1 as flags.
+        texts = [value if isinstance(value, str) else json.dumps(value) for value in values if _is_scalar(value)]
+        if texts:
+            fields[name] = [*map(_clean_text, texts)]
+    return fields
+
+
+def _is_scalar(value: object) -> bool:
+    return isinstance(value, str | int | float) and value != ""
+
+
+def _clean_text(text: str) -> str:
+    """Return a client's text as one short line that can be stored and printed, without what looks like a secret."""
+    printable = strip_control_characters(sanitize_for_storage(text[: 10 * _MAX_TEXT_CHARS]))
+    return " ".join(redact_for_sharing(printable).split())[:_MAX_TEXT_CHARS]

@@ -1,0 +1,61 @@
+"""The audit log of a real gateway."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import httpx
+
+from tests.support.gateway import TOKEN, WORKFLOW, make_http_client, make_settings, run_gateway
+from tests.support.users import bearer
+from tests.support.waiting import wait_until
+from warrener.client.async_client import AsyncClient
+from warrener.config.settings import Settings
+from warrener.db.base import Store
+from warrener.db.rows.audit import AuditEventFilter
+from warrener_services.gateway.app import build_openapi_document
+
+CANARY = "canary-7f3a9c"
+READ_ONLY = {"/api/v1/runs/results", "/api/v1/runs/completions", "/api/v1/plans", "/api/v1/dry-runs"}
+EVERYTHING = AuditEventFilter(None, 1000)
+
+
+async def test_every_changing_route_is_recorded_without_secrets(tmp_path: Path) -> None:
+    settings, expected = make_settings(tmp_path, token=TOKEN), []
+    body = {"value": CANARY, "token": CANARY, "params": {"name": CANARY}, "name": {"nested": CANARY}}
+    async with run_gateway(settings) as client, make_http_client(settings) as http:
+        for template, operations in build_openapi_document()["paths"].items():
+            path = re.sub(r"\{\w+\}", "x", template.replace("{token}", CANARY))
+            for method in operations.keys() - {"get"}:
+                for token, user in ((TOKEN, "local"), (CANARY, "")):
+                    response = await http.request(method, f"{path}?key={CANARY}", json=body, headers=bearer(token))
+                    if path not in READ_ONLY:
+                        expected.append((user, method.upper(), path.replace(CANARY, "***"), response.status_code))
+        await client.list_runs()
+        events = await client.list_audit_events(limit=1000)
+    assert len(expected) > 100
+    assert [(event.user, event.method, event.path, event.status) for event in reversed(events)] == expected
+    assert not [event for event in events if CANARY in event.model_dump_json()]
+
+
+async def test_hostile_text_is_stored_short_and_printable(client: AsyncClient, raw: httpx.AsyncClient) -> None:
+    headers = {"Content-Type": "application/json"}
+    await raw.post("/api/v1/%00%1b[2J%0a" + "x" * 5000, content=rb'{"name": "\ud800\u0000\n"}', headers=headers)
+    await raw.post("/api/v1/runs", content=b"[" * 100_000, headers=headers)
+    events = await client.list_audit_events()
+    assert len(events) == 2
+    for event in events:
+        text = event.format_request() + event.format_detail()
+        assert text.isprintable()
+        assert len(text) < 300
+
+
+async def test_events_are_written_in_the_background_and_at_shutdown(settings: Settings, store: Store) -> None:
+    async with run_gateway(settings) as client:
+        await client.submit(WORKFLOW)
+        await wait_until(lambda: store.read(lambda tx: tx.audit.find(EVERYTHING)), bool)
+        run = await client.submit(WORKFLOW)
+    last, _ = await store.read(lambda tx: tx.audit.find(EVERYTHING))
+    assert (last.project, last.status) == ("default", 202)
+    assert run.id in last.detail
