@@ -25,6 +25,7 @@ from typing import Protocol, TypeVar
 
 from sqlalchemy import Connection
 
+from warrener.db.queries.base import BaseQueries
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.ids import RunId
 from warrener.db.change_writer import increment_change_number, write_to_postgresql, write_to_sqlite
@@ -91,6 +92,17 @@ class Transaction:
         self.schedules = ScheduleQueries(connection)
         self.occurrences = ScheduleOccurrenceQueries(connection)
         self.events = EventQueries(connection)
+
+    def limit_to_projects(self, projects: frozenset[str]) -> None:
+        """Hide the objects of all other projects from the queries that look them up or list them for a user.
+
+        This covers runs, archived runs, backfills, alerts, and the lists and statistics of tasks across runs. Rows that
+        are reached through one of these, such as a run's tasks and logs, need no check of their own. The counts behind
+        quotas and shared capacity still include all projects.
+        """
+        for queries in vars(self).values():
+            if isinstance(queries, BaseQueries):
+                queries.visible_projects = projects
 
     def write(self, changes: ChangeSet) -> None:
         """Write a change set as part of this transaction.

@@ -224,7 +224,7 @@ def _build_filter_index(column: str) -> Index:
 
 
 def build_filter_key(value: ColumnElement[str]) -> ColumnElement[str]:
-    """Return a column or a creation key in the form in which the indexes `runs_workflow` and `runs_owner` have it.
+    """Return a column or a creation key in the form in which `runs_workflow` and similar indexes have it.
 
     Appending an empty string leaves the planner no choice. A query with these expressions cannot use `runs_created`,
     in which a search for an absent value would read every run, and no other query uses these indexes by accident.
@@ -361,6 +361,7 @@ runs = _build_table(
     _build_partial_index("runs_cancelled", IS_CANCELLED, "finished_at", "id"),
     _build_filter_index("workflow"),
     _build_filter_index("owner"),
+    _build_filter_index("project"),
     _build_partial_index("runs_open", text("finished_at IS NULL"), "accepted_at", "id"),
     _build_partial_index("runs_with_site", text("finished_at IS NULL AND site IS NOT NULL"), "shard"),
     priority=SmallInteger,

@@ -77,7 +77,7 @@ class AlertMessage(MessageBody):
     """The severity, or `None` for the default severity of the alert's kind."""
     site: str = Field(default="", max_length=200)
     owner: str = Field(default="", max_length=200)
-    project: NameText = DEFAULT_PROJECT
+    project: NameText | Literal[""] = ""
     cause: str = Field(default="", max_length=4_000)
     suggested_command: str = Field(default="", max_length=4_000)
     excerpt: str = Field(default="", max_length=16_384)

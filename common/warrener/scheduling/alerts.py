@@ -200,7 +200,7 @@ class Alert:
         suggested_command: A command with which to investigate.
         excerpt: The end of the task's log.
         resolved: Whether this alert closes the incident.
-        project: The affected project.
+        project: The project whose members may see the alert. If it is empty, only administrators may.
     """
 
     kind: str
@@ -213,7 +213,7 @@ class Alert:
     suggested_command: str = ""
     excerpt: str = ""
     resolved: bool = False
-    project: str = DEFAULT_PROJECT
+    project: str = ""
 
     def __post_init__(self) -> None:
         set_field = object.__setattr__

@@ -49,7 +49,7 @@ class AlertQueries(BaseQueries):
         self._connection.execute(build_upsert(alerts, self._dialect, keep_existing=True), row)
 
     def list(self, criteria: AlertFilter) -> Sequence[AlertRow]:
-        query = select(alerts).where(alerts.c.resolved == false())
+        query = self._filter_visible(select(alerts), alerts.c.project).where(alerts.c.resolved == false())
         if criteria.open:
             query = query.where(alerts.c.resolved_at.is_(None), alerts.c.acked_at.is_(None))
         if criteria.kinds:
@@ -69,6 +69,7 @@ class AlertQueries(BaseQueries):
         query = select(alerts.c.kind, alerts.c.severity, func.count()).where(
             alerts.c.resolved == false(), alerts.c.resolved_at.is_(None), alerts.c.acked_at.is_(None)
         )
+        query = self._filter_visible(query, alerts.c.project)
         rows = self._connection.execute(query.group_by(alerts.c.kind, alerts.c.severity))
         return [(kind, severity, number) for kind, severity, number in rows]
 
@@ -77,6 +78,7 @@ class AlertQueries(BaseQueries):
         if not ids:
             return []
         query = select(alerts).where(alerts.c.id.in_(sorted(ids))).order_by(alerts.c.id)
+        query = self._filter_visible(query, alerts.c.project)
         return [_to_alert_row(row) for row in self._connection.execute(query)]
 
     def ack(self, alert_id: int, by: str, note: str, at: datetime) -> None:

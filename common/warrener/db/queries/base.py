@@ -53,8 +53,22 @@ LIMIT_PARAMETER = bindparam("limit", type_=Integer())
 class BaseQueries:
     """A group of queries that run on the connection of one transaction."""
 
+    visible_projects: frozenset[str] | None = None
+    """The projects to which lookups and lists are limited, or `None` for all. See `Transaction.limit_to_projects`."""
+
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
+
+    def is_visible(self, project: str) -> bool:
+        """Return whether the objects of a project may be shown to the user for whom this transaction runs."""
+        return self.visible_projects is None or project in self.visible_projects
+
+    def _filter_visible(self, query: Select[Any], project: ColumnElement[str]) -> Select[Any]:
+        """Limit a query to the rows whose `project` is visible."""
+        if self.visible_projects is None:
+            return query
+        # No index has this expression, so the query keeps using the index for which it was written.
+        return query.where(literal_column("''", Text).concat(project).in_(sorted(self.visible_projects)))
 
     @property
     def _dialect(self) -> str:

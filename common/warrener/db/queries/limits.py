@@ -96,6 +96,7 @@ class LimitQueries(BaseQueries):
         order = (since,) if in_flight else map(text, TASK_SORT_COLUMNS)
         query = select(tasks.c.run, tasks.c.name, since).where(IS_IN_FLIGHT if in_flight else IS_READY)
         query = query.where(self._is_in(tasks.c.scheduling_key, map(encode_scheduling_key, keys)))
+        query = self._filter_visible(query, tasks.c.project)
         return self._fetch_all(TaskUsingLimit, query.order_by(*order).limit(limit))
 
     def list_retained(self, shards: Collection[int] | None = None) -> Sequence[RetainedLimitUnitsRow]:

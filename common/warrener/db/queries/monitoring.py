@@ -93,6 +93,7 @@ MAX_EXAMINED_RUNS = 5_000
 """The maximum number of finished runs, and of unfinished runs, whose tasks one query examines."""
 MAX_EXAMINED_TASKS = 100_000
 """The number of tasks after which a query examines no further runs."""
+_MAX_RUNS_FOR_NAMES = 50_000
 _SLICE_SIZE = 5_000
 _MIN_SHARD_SHARE = 8
 _MICROSECOND = timedelta(microseconds=1)
@@ -110,6 +111,9 @@ _SELECT_LATER_SUCCESS = (
     .where(runs.c.parent.is_(None), runs.c.state == RunState.SUCCEEDED, runs.c.finished_at > bindparam("finished_at"))
     .order_by(runs.c.accepted_at.desc())
     .limit(1)
+)
+_SELECT_ENDED = select(runs.c.finished_at).where(
+    runs.c.finished_at >= bindparam("since"), runs.c.finished_at < bindparam("until")
 )
 _SELECT_RECENT_RUNS = (
     select_fields(runs, RecentRun)
@@ -211,6 +215,7 @@ class MonitoringQueries(BaseQueries):
         share = max(_MIN_SHARD_SHARE, size // max(1, len(self._shards)))
         last_of_share = build_select_finished(since, until, before).with_only_columns(runs.c.finished_at)
         last_of_share = last_of_share.where(runs.c.shard == shards.c.shard).offset(share).limit(1)
+        last_of_share = self._filter_visible(last_of_share, runs.c.project)
         slice_start = self._connection.scalar(select(func.max(last_of_share.scalar_subquery())).select_from(shards))
         return build_select_finished(slice_start or since, until, before).where(runs.c.shard.in_(self._shards))
 
@@ -220,7 +225,7 @@ class MonitoringQueries(BaseQueries):
 
     def _list_positions(self, query: Select[Any], as_of: datetime | None = None) -> list[RunEndPosition]:
         """Return the positions for a query of times and IDs. With `as_of`, they are those of unfinished runs."""
-        rows = self._connection.execute(query).all()
+        rows = self._connection.execute(self._filter_visible(query, runs.c.project)).all()
         return [RunEndPosition(as_of is not None, at, run, as_of or NO_RUN_END) for at, run in rows]
 
     def _add_sizes(self, positions: Sequence[RunEndPosition]) -> list[RunCandidate]:
@@ -370,7 +375,7 @@ class MonitoringQueries(BaseQueries):
     def count_finished_runs(self, since: datetime, until: datetime, limit: int) -> dict[RunState, int] | None:
         """Count the runs that ended in a time range by state, or return `None` if there are more than `limit`."""
         bound = {"since": since, "until": until, "limit": limit + 1}
-        total, failed, cancelled = self._connection.execute(_build_count_finished(self._shards), bound).one()
+        total, failed, cancelled = self._connection.execute(self._count_finished_query, bound).one()
         counts = {
             RunState.SUCCEEDED: total - failed - cancelled,
             RunState.FAILED: failed,
@@ -378,14 +383,29 @@ class MonitoringQueries(BaseQueries):
         }
         return counts if total <= limit else None
 
+    @cached_property
+    def _count_finished_query(self) -> Select[Any]:
+        return _build_count_finished(self._filter_visible(_SELECT_ENDED, runs.c.project), self._shards)
+
     def count_unfinished_by_workflow(self) -> Counter[str]:
         """Count the unfinished runs of each workflow."""
         # OFFSET keeps the database from merging the queries, and then reading all runs in the order of their workflows.
-        unfinished = select(runs.c.workflow).where(runs.c.finished_at.is_(None)).offset(0).subquery()
+        query = select(runs.c.workflow).where(runs.c.finished_at.is_(None)).offset(0)
+        unfinished = self._filter_visible(query, runs.c.project).subquery()
         return Counter(self._fetch_dict(select(unfinished.c.workflow, func.count()).group_by(unfinished.c.workflow)))
 
     def list_workflow_names(self, limit: int) -> Sequence[str]:
-        """Return the names of the workflows that have runs. It needs one index lookup per workflow, not per run."""
+        """Return the names of the workflows that have runs. It needs one index lookup per workflow, not per run.
+
+        No index has the workflows of a project, so a limited transaction examines each project's latest runs instead.
+        """
+        if self.visible_projects is not None:
+            latest = select(runs.c.workflow).order_by(build_filter_key(build_creation_key(runs.c.id)).desc())
+            names = set[str]()
+            for project in self.visible_projects:
+                rows = latest.where(build_filter_key(runs.c.project) == project).limit(_MAX_RUNS_FOR_NAMES).subquery()
+                names.update(self._connection.scalars(select(rows).distinct()))
+            return sorted(names, key=str)[:limit]
         found = select(func.min(runs.c.workflow).label("name")).cte("found", recursive=True)
         following = select(func.min(runs.c.workflow)).where(runs.c.workflow > found.c.name).scalar_subquery()
         found = found.union_all(select(following).where(found.c.name.is_not(None)))
@@ -393,22 +413,21 @@ class MonitoringQueries(BaseQueries):
 
     def list_recent_runs(self, workflow: str, limit: int) -> Sequence[RecentRun]:
         """Return the newest runs of a workflow."""
-        return self._fetch_all(RecentRun, _SELECT_RECENT_RUNS, {"workflow": workflow, "limit": limit})
+        query = self._filter_visible(_SELECT_RECENT_RUNS, runs.c.project)
+        return self._fetch_all(RecentRun, query, {"workflow": workflow, "limit": limit})
 
     def count_ready(self) -> Sequence[ReadyTaskCount]:
-        """Count the ready tasks by shard and scheduling key. This reads only the index `tasks_ready`."""
+        """Count the ready tasks by shard and scheduling key. For all projects, this reads only `tasks_ready`."""
         group = tasks.c.shard, tasks.c.scheduling_key
-        rows = self._connection.execute(
-            select(*group, func.count(), func.min(tasks.c.ready_at)).where(IS_READY).group_by(*group)
-        )
+        query = select(*group, func.count(), func.min(tasks.c.ready_at)).where(IS_READY).group_by(*group)
+        rows = self._connection.execute(self._filter_visible(query, tasks.c.project))
         return [ReadyTaskCount(shard, decode_scheduling_key(key), *rest) for shard, key, *rest in rows]
 
     def count_in_flight(self) -> Sequence[tuple[SchedulingKey, str, int]]:
         """Return the numbers of the tasks in flight by scheduling key and state. A pair can occur several times."""
         group = tasks.c.scheduling_key, tasks.c.state
-        rows = self._connection.execute(
-            select(*group, func.count()).where(IS_IN_FLIGHT).group_by(tasks.c.shard, *group)
-        )
+        query = select(*group, func.count()).where(IS_IN_FLIGHT).group_by(tasks.c.shard, *group)
+        rows = self._connection.execute(self._filter_visible(query, tasks.c.project))
         return [(decode_scheduling_key(key), state, number) for key, state, number in rows]
 
     def list_failed_attempts(self, since: datetime, limit: int) -> Sequence[FailedAttempt]:
@@ -426,6 +445,8 @@ class MonitoringQueries(BaseQueries):
         )
         final = select(*tasks.c["run", "workflow", "name", "worker", "finished_at", "cause"], _shorten(tasks.c.message))
         final = final.where(IS_FAILED, tasks.c.finished_at >= since, tasks.c.worker.is_not(None))
+        earlier = self._filter_visible(earlier, select(tasks.c.project).where(*is_same_task).scalar_subquery())
+        final = self._filter_visible(final, tasks.c.project)
         found = [
             *self._fetch_all(FailedAttempt, earlier.order_by(attempts.c.ended_at.desc()).limit(limit)),
             *self._fetch_all(FailedAttempt, final.order_by(tasks.c.finished_at.desc()).limit(limit)),
@@ -494,6 +515,7 @@ class MonitoringQueries(BaseQueries):
             .order_by((end - type_coerce(since, BigInteger)).desc().nulls_last(), tasks.c.run, tasks.c.n)
             .limit(limit)
         )
+        query = self._filter_visible(query, tasks.c.project)
         scopes: list[tuple[Collection[TaskState], Any]] = [(IN_FLIGHT_STATES.intersection(states), IS_IN_FLIGHT)]
         is_complete = True
         for group, list_runs in (
@@ -559,7 +581,7 @@ class MonitoringQueries(BaseQueries):
         else:
             finished = []
             for query in build_select_by_workflow(workflow):
-                rows = self._connection.execute(query).all()
+                rows = self._connection.execute(self._filter_visible(query, runs.c.project)).all()
                 matching = [row for row in rows if row.finished_at and (since is None or row.finished_at >= since)]
                 finished += [RunCandidate(RunEndPosition(False, at, run), number) for at, run, number in matching]
                 # If the oldest run that was read ended before `since`, then so have practically all older ones.
@@ -617,11 +639,8 @@ def _build_select_failed_tasks(dialect: str) -> tuple[Select[Any], SqlRowListPar
 
 
 @lru_cache
-def _build_count_finished(all_shards: tuple[int, ...]) -> Select[Any]:
-    """Return a query for the numbers of all, failed and cancelled runs that ended from `:since` to `:until`."""
-    ended = select(runs.c.finished_at).where(
-        runs.c.finished_at >= bindparam("since"), runs.c.finished_at < bindparam("until")
-    )
+def _build_count_finished(ended: Select[Any], all_shards: tuple[int, ...]) -> Select[Any]:
+    """Return a query for the numbers of all, failed and cancelled runs among those that `ended` selects."""
     conditions = build_shard_condition(runs.c.shard, all_shards), IS_FAILED, IS_CANCELLED
     parts = (ended.where(condition).limit(LIMIT_PARAMETER).subquery() for condition in conditions)
     return select(*(select(func.count()).select_from(part).scalar_subquery() for part in parts))

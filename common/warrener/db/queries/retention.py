@@ -182,7 +182,8 @@ class RunRetentionQueries(BaseQueries):
     def get_outcome(self, run: RunId) -> RunOutcomeRow | None:
         """Return the outcome of a deleted top-level run, if it is still known."""
         query = select(run_outcomes).where(run_outcomes.c.run == run, run_outcomes.c.state.is_not(None))
-        return self._fetch_first(RunOutcomeRow, query)
+        row = self._fetch_first(RunOutcomeRow, query)
+        return row if row is not None and self.is_visible(row.workflow.partition("/")[0]) else None
 
     def _trim_outcomes(self, workflow: str) -> None:
         """Keep only the newest `MAX_OUTCOMES` recorded outcomes of a workflow's deleted runs.

@@ -1,7 +1,7 @@
 """SQL queries for runs, workflow definitions and code packages.
 
 A search for runs has two steps. It reads the next candidates from one index, and then checks the other criteria on
-them. The candidates are the runs of a tag, a workflow or an owner, whichever has the fewest, or the runs in the order
+them. The candidates are the runs of a tag, workflow, owner or project, whichever has the fewest, or the runs in order
 of their creation or their end. An index on parameters and outputs, or on each combination of criteria, would slow down
 every run. A search therefore checks a bounded number of candidates, and returns a cursor for the next search.
 
@@ -99,15 +99,24 @@ _CREATED = build_creation_key(runs.c.id)
 
 
 class _CandidateIndex(NamedTuple):
-    """A range of an index that lists runs by age: a query for their IDs, and the expression by which it is sorted."""
+    """A range of an index that lists runs by age: a query for their IDs, and the expression by which it is sorted.
+
+    With `projects`, it stands for one range of the index `runs_project` for each of them.
+    """
 
     ids: Select[Any]
     created: ColumnElement[str]
+    projects: Collection[str] = ()
 
     def select_newest(self, limit: int, before: str | None = None) -> Select[Any]:
         """Return a query for the IDs of the newest runs that are older than the run `before`."""
         query = self.ids.order_by(self.created.desc()).limit(limit)
-        return query if before is None else query.where(self.created < get_creation_key(before))
+        query = query if before is None else query.where(self.created < get_creation_key(before))
+        if not self.projects:
+            return query
+        ranges = (query.where(build_filter_key(runs.c.project) == name).subquery() for name in sorted(self.projects))
+        merged = union_all(*(select(part) for part in ranges)).subquery()
+        return select(merged.c.id).order_by(build_creation_key(merged.c.id).desc()).limit(limit)
 
     def select_entries(self, limit: int) -> Select[Any]:
         """Return a query with a row for each of the newest runs. Unlike their IDs, it needs only the index."""
@@ -308,7 +317,7 @@ class RunQueries(BaseQueries):
     def count_unfinished_by_state(self) -> dict[str, int]:
         """Return the number of unfinished runs in each state."""
         query = select(runs.c.state, func.count()).where(runs.c.finished_at.is_(None))
-        return self._fetch_dict(query.group_by(runs.c.state))
+        return self._fetch_dict(self._filter_visible(query, runs.c.project).group_by(runs.c.state))
 
     def count_unfinished_by_owner(self) -> dict[str, int]:
         """Count each owner's unfinished runs, except child runs and restarts that are waiting for the quota."""
@@ -321,13 +330,16 @@ class RunQueries(BaseQueries):
             return {}
         query, bound = _build_select_by_ids(self._dialect)
         rows = self._fetch_all(_to_run_row, query, bound.bind_values(ids))
-        return {run.id: run for run in rows}
+        return {run.id: run for run in rows if self.is_visible(run.project)}
 
     def list_completions(self, ids: Collection[RunId]) -> Sequence[RunCompletionRow]:
         """Return whether and how each run has ended, as `RunView.is_finished` would. Unknown IDs are left out."""
         query, bound = _build_select_completions(self._dialect)
         found = []
-        for run, stored, is_reopening, output_chars in self._connection.execute(query, bound.bind_values(ids)).all():
+        rows = self._connection.execute(query, bound.bind_values(ids)).all()
+        for run, project, stored, is_reopening, output_chars in rows:
+            if not self.is_visible(project):
+                continue
             state = stored if stored in _RUN_STATES else self.load([run])[run].state  # This infers a corrupt state.
             final_state = state if state in FINAL_RUN_STATES and not is_reopening else None
             found.append(RunCompletionRow(run, final_state, output_chars if state == RunState.SUCCEEDED else None))
@@ -373,13 +385,15 @@ class RunQueries(BaseQueries):
     def find_by_prefix(self, prefix: str, limit: int = 3) -> Sequence[RunRow]:
         """Return up to `limit` runs whose ID starts with the prefix, sorted by ID."""
         bound = {"first": prefix.ljust(16, "0"), "last": prefix.ljust(16, "z"), "limit": limit}
-        return self._fetch_all(_to_run_row, _SELECT_BY_ID_RANGE, bound)
+        return self._fetch_all(_to_run_row, self._filter_visible(_SELECT_BY_ID_RANGE, runs.c.project), bound)
 
-    def get_latest_top_level(self) -> RunRow | None:
-        """Return the newest run that is not a child run, or `None` if there is none."""
-        return self._fetch_first(
-            _to_run_row, select(*_COLUMNS).where(runs.c.parent.is_(None)).order_by(_CREATED.desc())
-        )
+    def get_latest_top_level(self, owner: str | None = None) -> RunRow | None:
+        """Return the newest run of `owner`, or of anyone, that is not a child run. Return `None` if there is none."""
+        query = self._filter_visible(select(*_COLUMNS).where(runs.c.parent.is_(None)), runs.c.project)
+        if owner is None:
+            return self._fetch_first(_to_run_row, query.order_by(_CREATED.desc()))
+        query = query.where(build_filter_key(runs.c.owner) == owner)
+        return self._fetch_first(_to_run_row, query.order_by(build_filter_key(_CREATED).desc()))
 
     def list_annotations(self, run: RunId) -> Sequence[RunTagOrNoteRow]:
         """Return a run's note, followed by its tags."""
@@ -395,7 +409,9 @@ class RunQueries(BaseQueries):
         """
         if criteria.before is not None and not criteria.is_by_end_time and not is_run_id(criteria.before):
             raise InvalidRequestError("before: this cursor belongs to a list with other filters; repeat those filters")
-        if not criteria.has_conditions:
+        if self.visible_projects == frozenset():
+            return [], None
+        if not criteria.has_conditions and self.visible_projects is None:
             rows = self.list(criteria)
             return rows, rows[-1].id if len(rows) == criteria.limit else None
         index = self._choose_index(criteria)
@@ -416,12 +432,20 @@ class RunQueries(BaseQueries):
         For a search by end time, a range is chosen only if it is so short that all of its runs can be sorted.
         """
         indexes = _list_candidate_indexes(criteria)
+        if self.visible_projects is not None:
+            indexes.append(_CandidateIndex(select(runs.c.id), build_filter_key(_CREATED), self.visible_projects))
         if not indexes or (len(indexes) == 1 and not criteria.is_by_end_time):
             return next(iter(indexes), _ALL_RUNS)
         sizes = [self._count(index.select_entries(MAX_SEARCHED_RUNS)) for index in indexes]
         if criteria.is_by_end_time and min(sizes) == MAX_SEARCHED_RUNS:
             return _ALL_RUNS
-        return indexes[sizes.index(min(sizes))]
+        index = indexes[sizes.index(min(sizes))]
+        if self.visible_projects is None or index.projects:
+            return index
+        # All candidates must be visible, because the last one becomes the cursor.
+        candidate = runs.alias("candidate")
+        project = select(candidate.c.project).where(candidate.c.id == index.ids.selected_columns.id).scalar_subquery()
+        return index._replace(ids=self._filter_visible(index.ids, project))
 
     def _scan(self, criteria: RunFilter, index: _CandidateIndex, size: int) -> tuple[Sequence[RunId], str | None]:
         """Check the next `size` candidates. Return the IDs of the matches, and the cursor for the next scan."""
@@ -456,6 +480,7 @@ class RunQueries(BaseQueries):
         """Return the next candidates that are within the time range, latest end first."""
         before = None if criteria.before is None else self._get_end_position(criteria.before)
         since, until, monitoring = criteria.since, criteria.until, MonitoringQueries(self._connection)
+        monitoring.visible_projects = self.visible_projects
         if index is _ALL_RUNS:
             found = monitoring.iter_by_end_time(criteria.states, since, until, before, size)
             return [*islice(found, size)]
@@ -484,7 +509,7 @@ class RunQueries(BaseQueries):
 
     def list(self, criteria: RunFilter) -> Sequence[RunRow]:
         """Return the newest runs with the given states, owner and workflow. Unlike `search`, it may read all runs."""
-        return self._fetch_all(_to_run_row, _build_select_filtered(criteria))
+        return self._fetch_all(_to_run_row, self._filter_visible(_build_select_filtered(criteria), runs.c.project))
 
 
 def _build_select_filtered(criteria: RunFilter) -> Select[Any]:
@@ -573,6 +598,7 @@ def _build_select_completions(dialect: str) -> tuple[Select[Any], SqlRowListPara
     length = length.where(tasks.c.run == runs.c.id, ~IS_REPLACED)
     query = select(
         runs.c.id,
+        runs.c.project,
         runs.c.state,
         is_reopening,
         case((runs.c.state.not_in(other_states), length.scalar_subquery())),

@@ -392,7 +392,8 @@ class ScheduleQueries(BaseQueries):
         return self._fetch_all(_to_backfill_row, query.order_by(*order))
 
     def get_backfill(self, backfill_id: str) -> BackfillRow | None:
-        return self._fetch_first(_to_backfill_row, _select_backfills(backfills).where(backfills.c.id == backfill_id))
+        row = self._fetch_first(_to_backfill_row, _select_backfills(backfills).where(backfills.c.id == backfill_id))
+        return row if row is not None and self.is_visible(row.deployed.project) else None
 
     def add_backfill(self, row: BackfillRow) -> None:
         values = _get_values(row, _BACKFILL_COLUMNS) | _get_values(row.deployed, ("schedule", "version"))

@@ -15,7 +15,7 @@ from functools import cache, cached_property
 from warrener.api.admin import FairShareView, LimitView, WorkerView
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.core.field_types import MAX_DURATION_S
-from warrener.core.ids import TaskRef, WorkerName
+from warrener.core.ids import RunId, TaskRef, WorkerName
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
@@ -266,8 +266,13 @@ class PlacementExplainer:
                 if len(ahead) == 1
                 else f"{len(ahead)} ready tasks are ahead of it, starting with"
             )
-            message = f" {count} {ahead[0][1]} of run {ahead[0][0]}."
+            message = f" {count} {self._describe_task(*ahead[0])}."
         return message + (f" {share}." if (share := self.describe_fair_share(task.task_queue, run)) else "")
+
+    def _describe_task(self, run: RunId, name: str) -> str:
+        """Name a competing task, unless the caller may not see it."""
+        is_visible = self.tx.runs.visible_projects is None or self.tx.runs.load([run])
+        return f"{name} of run {run}" if is_visible else "a task of another project"
 
     def _list_competing_queues(self, task: TaskRow) -> list[SchedulingKey]:
         """Return the keys of the queues of ready tasks that may compete with this task for the same workers."""
@@ -383,7 +388,7 @@ class PlacementExplainer:
                 yield f"capacity on {worker} is reserved for it, and it will start {by}"
                 return
             holder = next((row.name for row in self.tx.tasks.load([TaskRef(item.run, item.n)]).values()), "a task")
-            yield f"capacity on {worker} is reserved for {holder} of run {item.run}, which will start {by}"
+            yield f"capacity on {worker} is reserved for {self._describe_task(item.run, holder)}, which will start {by}"
         for name, reserve in self.policy.reserves.get(task.task_queue, {}).items():
             if name != policy.task_class and not reserve.lend:
                 yield f"class {name} has reserved {reserve.slots[task.task_queue]} of the slots at each site"

@@ -47,7 +47,9 @@ def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
     uses = {
         item.key: use for item in tx.limits.count_limited_tasks() for use in item.key.limits if use.name == view.name
     }
-    retained = [item for item in tx.limits.list_retained() if item.name == view.name][:_MAX_LISTED_TASKS]
+    retained = [item for item in tx.limits.list_retained() if item.name == view.name]
+    visible = tx.runs.load({item.run for item in retained})
+    retained = [item for item in retained if item.run in visible][:_MAX_LISTED_TASKS]
     names = {ref: row.name for ref, row in tx.tasks.load([TaskRef(item.run, item.n) for item in retained]).items()}
     holders = [TaskUsingLimit(item.run, names.get(TaskRef(item.run, item.n), ""), item.at) for item in retained]
     holders += tx.limits.list_tasks(

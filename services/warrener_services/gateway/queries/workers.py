@@ -48,9 +48,10 @@ def has_live_leader(shard: ShardLeaseRow, now: datetime) -> bool:
 
 
 def add_worker_tasks(tx: Transaction, workers: Sequence[WorkerView]) -> list[WorkerView]:
-    """Return the views of workers with the tasks that occupy their slots."""
+    """Return the views of workers with the visible tasks that occupy their slots."""
     by_worker = defaultdict[str | None, list[WorkerTaskView]](list)
-    rows = tx.tasks.list_by_workers([worker.name for worker in workers])
+    in_flight = tx.tasks.list_by_workers([worker.name for worker in workers])
+    rows = [row for row in in_flight if tx.tasks.is_visible(row.project)]
     for row in sorted(rows, key=lambda row: (row.started_at or row.dispatched_at or NEVER, row.ref)):
         by_worker[row.worker].append(
             WorkerTaskView.from_row(row, task=row.name, since=row.started_at or row.dispatched_at)
