@@ -25,13 +25,13 @@ from typing import Protocol, TypeVar
 
 from sqlalchemy import Connection
 
-from warrener.db.queries.base import BaseQueries
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.ids import RunId
 from warrener.db.change_writer import increment_change_number, write_to_postgresql, write_to_sqlite
 from warrener.db.changes import ChangeSet
 from warrener.db.queries.alerts import AlertQueries, EmailAddressQueries, NotificationQueries, OverdueWorkQueries
 from warrener.db.queries.audit import AuditEventQueries
+from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.configuration import ConfigFileQueries, SettingQueries
 from warrener.db.queries.events import EventQueries
 from warrener.db.queries.limits import LimitQueries

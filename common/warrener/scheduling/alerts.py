@@ -21,7 +21,6 @@ from types import MappingProxyType
 
 from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.errors import FailureCause
-from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json, dump_json_unicode
 from warrener.core.redaction import redact_param, redact_secrets
 

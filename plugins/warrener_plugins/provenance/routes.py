@@ -11,14 +11,16 @@ from fastapi.responses import JSONResponse
 from warrener_plugins.provenance.collector import RunProvenance
 from warrener_plugins.provenance.prov_json import build_prov_json
 from warrener_plugins.provenance.ro_crate import build_ro_crate
+from warrener_services.gateway.permissions import VIEW_OBJECT
 from warrener_services.gateway.queries.runs import find_run
-from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam
+from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, requires
 
 router = APIRouter(tags=["runs"])
 _FormatParam = Annotated[Literal["ro-crate", "prov-json"], Query(alias="format")]
 
 
 @router.get("/runs/{run}/provenance", summary="Export the provenance of a run")
+@requires(VIEW_OBJECT)
 async def get_provenance(run: RunIdParam, gateway: GatewayDep, form: _FormatParam = "ro-crate") -> JSONResponse:
     """Return a run's provenance as `ro-crate-metadata.json` or as PROV-JSON.
 

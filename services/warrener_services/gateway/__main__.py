@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from warrener.runtime.gc_tuning import begin_service_imports
+from warrener_services.gateway.app import list_route_permissions
 
 if __name__ == "__main__":
     begin_service_imports()
@@ -49,6 +50,10 @@ async def run(
     local_server: LocalServer | None = None,
 ) -> None:
     """Run the gateway until cancelled. With `read_full_log` or `probe_cache`, it does not ask a worker for these."""
+    if not (settings.has_memory_broker and settings.listen_url.startswith("unix:")):
+        # This refuses to start if a route has no permission. An embedded server must start quickly, so it checks each
+        # module of routes only when it loads that module.
+        list_route_permissions()
     rng = SystemRandom()
     name = f"gateway-{settings.host}-{new_token(rng)[:6]}"
     tokens = TokenAuthenticator(settings.token)

@@ -26,7 +26,7 @@ from starlette.routing import Match
 
 from warrener.api.links import API_PREFIX
 from warrener.api.runs import PollResultsRequest, RunResult, SubmitRequest
-from warrener.core.errors import WarrenerError
+from warrener.core.errors import InvalidSettingsError, WarrenerError
 from warrener.plugins import PluginError, PluginGroup
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
@@ -44,6 +44,14 @@ from warrener_services.gateway.middleware.request_guard import (
 )
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
 from warrener_services.gateway.middleware.users import ApiTokenAuthenticator
+from warrener_services.gateway.permissions import (
+    ANY_USER,
+    PUBLIC,
+    ROUTE_PERMISSIONS,
+    UNRESTRICTED,
+    Permission,
+    current_access,
+)
 from warrener_services.gateway.request_errors import (
     NO_SUCH_ENDPOINT,
     OPENAPI_PATH,
@@ -52,7 +60,7 @@ from warrener_services.gateway.request_errors import (
     parse_body,
 )
 from warrener_services.gateway.routes import ROUTE_MODULES, find_route_modules, load_routers
-from warrener_services.gateway.routes.dependencies import GATEWAY_SCOPE_KEY, get_caller
+from warrener_services.gateway.routes.dependencies import GATEWAY_SCOPE_KEY, authorize, grant_access, list_permissions
 from warrener_services.gateway.routes.runs import ListRunsRequest, poll_results
 from warrener_services.gateway.submission_admission import accept_submission
 
@@ -73,7 +81,7 @@ the response has status 202 and the field `pending`. The command is stored in th
 """
 
 ROUTERS = PluginGroup("warrener.routes", "router", APIRouter)
-"""The routers of plug-ins. They are served under the API prefix, with the same authentication as all other routes."""
+"""The routers of plug-ins. They are served under the API prefix, and declare their permissions with `requires`."""
 
 
 class ErrorResponse(BaseModel):
@@ -85,8 +93,8 @@ class ErrorResponse(BaseModel):
 _ERROR_DESCRIPTIONS = {
     400: "The body is not valid JSON, or the request is not valid HTTP.",
     401: "The bearer token is missing or invalid (TCP connections only).",
-    403: "A browser's session may not make this request, or the request did not come from the web UI.",
-    404: "The resource does not exist.",
+    403: "The caller's role does not allow this request, or a browser's request did not come from the web UI.",
+    404: "The resource does not exist, or belongs to a project of which the caller is not a member.",
     408: "The body did not arrive in time. The request was not processed.",
     409: "The resource's current state does not allow this request.",
     413: "The body is too large.",
@@ -132,8 +140,14 @@ def create_app(
     browsers: BrowserAccess | None = None,
     has_public_metrics: bool = False,
 ) -> AsgiApp:
-    """Create the ASGI application, wrapped in the request guard middleware."""
-    app: AsgiApp = _FastPathMiddleware(partial(_route_request, [*_load_plugin_routers()]), gateway)
+    """Create the ASGI application, wrapped in the request guard middleware.
+
+    Raises:
+        InvalidSettingsError: If a plug-in's route has no permission.
+    """
+    plugin_routers = [*_load_plugin_routers()]
+    list_permissions(plugin_routers, are_plugins=True)
+    app: AsgiApp = _FastPathMiddleware(partial(_route_request, plugin_routers), gateway)
     if gateway.local_server is not None:
         app = BrowserActionMiddleware(app, gateway, gateway.local_server)
     return RequestGuardMiddleware(
@@ -145,6 +159,32 @@ def create_app(
         browsers=browsers,
         is_login_request=_is_login_request,
     )
+
+
+def list_route_permissions() -> dict[str, Permission]:
+    """Load all routes and pages, and return their permissions by method and path.
+
+    Raises:
+        InvalidSettingsError: If a route has no permission.
+    """
+    from warrener_services.gateway.web.app import WEB_ROUTERS
+
+    return {
+        **list_permissions(_load_plugin_routers(), are_plugins=True),
+        **list_permissions([*_load_checked_routers(_ALL_MODULES), *WEB_ROUTERS]),
+        f"GET {OPENAPI_PATH}": ANY_USER,  # FastAPI adds this route itself.
+    }
+
+
+def _load_checked_routers(modules: tuple[str, ...]) -> list[APIRouter]:
+    """Return the routers of some modules. Raise `InvalidSettingsError` unless they enforce their permissions."""
+    routers = load_routers(modules)
+    for router in routers:
+        is_enforced = any(item.dependency is authorize for item in router.dependencies)
+        for name, permission in list_permissions([router]).items():
+            if permission != PUBLIC and not is_enforced:
+                raise InvalidSettingsError(f"the route {name} does not check its permission; use create_router()")
+    return routers
 
 
 def build_openapi_document() -> dict[str, Any]:
@@ -182,14 +222,14 @@ def _build_app(plugin_routers: Sequence[APIRouter], modules: tuple[str, ...] = _
         responses=errors if modules == _ALL_MODULES else None,
         generate_unique_id_function=lambda route: route.name,
     )
-    for router in load_routers(modules):
+    for router in _load_checked_routers(modules):
         if modules == _ALL_MODULES:  # This prepares each route again, with the additions for the OpenAPI document.
             app.include_router(router)
         else:
             app.router.routes.extend(router.routes)
     # These must come last. Otherwise they could receive the requests for a public route, which have no token.
     for router in plugin_routers:
-        app.include_router(router, prefix=API_PREFIX, dependencies=[Depends(get_caller)])
+        app.include_router(router, prefix=API_PREFIX, dependencies=[Depends(authorize)])
     app.router.default = _serve_web_ui
     app.add_exception_handler(WarrenerError, _handle_error)
     app.add_exception_handler(RequestValidationError, _handle_validation_error)
@@ -232,6 +272,14 @@ class _FastPathMiddleware:
         self._app, self._gateway = app, gateway
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        # A request can inherit the context of an earlier one on the same connection.
+        previous = current_access.set(UNRESTRICTED)
+        try:
+            await self._dispatch(scope, receive, send)
+        finally:
+            current_access.reset(previous)
+
+    async def _dispatch(self, scope: Scope, receive: Receive, send: Send) -> None:
         if not is_fast_path_request(scope):
             scope[GATEWAY_SCOPE_KEY] = self._gateway
             await self._app(scope, receive, send)
@@ -243,7 +291,7 @@ class _FastPathMiddleware:
         await response(scope, cast("Any", receive), cast("Any", send))
 
     async def _handle(self, scope: Scope, body: bytes) -> Response:
-        caller = await get_caller(Request(scope))
+        caller = grant_access(Request(scope), ROUTE_PERMISSIONS[f"POST {get_route_path(scope)}"]).caller
         if is_submission(scope):
             submitted = await accept_submission(self._gateway, caller.project, body)
             return Response(submitted.model_dump_json(), 202, media_type="application/json")

@@ -106,7 +106,7 @@ async def create_backfill(gateway: GatewayContext, name: str, request: BackfillR
 
 def get_backfill_status(tx: Transaction, backfill: str) -> BackfillView:
     """Return a backfill's progress. Raise `NotFoundError` if it does not exist."""
-    row = _get_backfill_row(tx, backfill)
+    row = get_backfill_row(tx, backfill)
     return build_backfill_view(row, tx.occurrences.count_backfill_states(row))
 
 
@@ -117,7 +117,7 @@ def set_backfill_state(tx: Transaction, backfill: str, desired_state: BackfillDe
         NotFoundError: If the backfill does not exist.
         ConflictError: If the backfill has already finished or been cancelled.
     """
-    row = _get_backfill_row(tx, backfill)
+    row = get_backfill_row(tx, backfill)
     if row.desired_state == desired_state == "cancelled":
         return
     if row.finished_at is not None or row.desired_state == "cancelled":
@@ -128,7 +128,8 @@ def set_backfill_state(tx: Transaction, backfill: str, desired_state: BackfillDe
     request_schedule_refresh(tx, get_deployment(tx, row.deployed.schedule))
 
 
-def _get_backfill_row(tx: Transaction, backfill: str) -> BackfillRow:
+def get_backfill_row(tx: Transaction, backfill: str) -> BackfillRow:
+    """Return a backfill. Raise `NotFoundError` if it does not exist."""
     if (row := tx.schedules.get_backfill(backfill)) is None:
         raise NotFoundError(
             f"there is no backfill '{format_name(backfill)}'; `warrener workflows show WORKFLOW` lists them"

@@ -47,6 +47,7 @@ from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.live_pages import LivePageRegistry
 from warrener_services.gateway.long_polling import RunChangeWaiterRegistry, wait_for_event
 from warrener_services.gateway.metrics import GatewayMetrics
+from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.run_graphs.reader import RunGraphReader
 from warrener_services.gateway.submissions.validation import TargetsAndSchedulingPolicy
 from warrener_services.gateway.submissions.writer import RunBacklogLimiter, SubmissionWriter
@@ -123,6 +124,21 @@ _WAKE_INTERVAL_S = 0.005
 """The minimum time between wakeups. A scheduler starts many runs in one tick almost as cheaply as one."""
 _WAKE_BATCHING_S = 0.05
 """The time between wakeups while runs keep arriving and no client waits for them."""
+
+
+def _limit_to_visible_projects(work: Callable[[Transaction], T]) -> Callable[[Transaction], T]:
+    access = current_access.get()
+
+    def run(tx: Transaction) -> T:
+        if (projects := access.visible_projects) is not None:
+            tx.limit_to_projects(projects)
+        previous = current_access.set(access)  # The store may call this function in another thread.
+        try:
+            return work(tx)
+        finally:
+            current_access.reset(previous)
+
+    return run
 
 
 @dataclass(slots=True)
@@ -267,12 +283,14 @@ class GatewayContext:
         self._targets_cache = TtlCache(lambda _active: 1.0)
 
     async def read(self, work: Callable[[Transaction], T]) -> T:
+        """Run `work` on a snapshot that is limited to the projects which the current request may see."""
         self.get_shard_count()
-        return await self.store.read(work)
+        return await self.store.read(_limit_to_visible_projects(work))
 
     async def write(self, work: Callable[[Transaction], T]) -> T:
+        """Run `work` in a transaction that is limited like that of `read`."""
         self.get_shard_count()
-        return await self.store.transact(work)
+        return await self.store.transact(_limit_to_visible_projects(work))
 
     async def write_journal(self, work: Callable[[EventJournal], T]) -> T:
         """Run `work` with the event journal locked, then wake the event processor.

@@ -26,6 +26,7 @@ from warrener_services.gateway.audit import add_audit_project
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.directory_checks import find_unreachable_directory
 from warrener_services.gateway.notify_checks import check_recipients
+from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.workers import build_placement_nodes
 from warrener_services.gateway.submissions.validation import (
     SerializedError,
@@ -185,6 +186,8 @@ async def validate_submission(gateway: GatewayContext, project: str, body: bytes
     Raises:
         MalformedRequestError: If the body does not match the API schema.
         InvalidWorkflowError: If the workflow or a run is invalid. The error lists every problem.
+        NotFoundError: If the caller is not a member of a run's project.
+        ForbiddenError: If the caller may not submit to a run's project.
     """
     now, shards, files = gateway.clock.now(), gateway.get_shard_count(), await gateway.get_admin_files()
     run_check, submission = partial(parse_submission, body, now, shards, project, files), None
@@ -192,7 +195,10 @@ async def validate_submission(gateway: GatewayContext, project: str, body: bytes
     if len(body) <= _MAX_INLINE_BYTES and b"&" not in body:
         submission = _validate_with_cpu_limit(run_check, CpuTimeLimit(gateway.cpu_clock, _INLINE_CPU_LIMIT_S))
     submission = submission or await asyncio.to_thread(_validate_in_thread, body, run_check, gateway.cpu_clock)
-    return submission or await _validate_in_subprocess(body, now, shards, project, files)
+    submission = submission or await _validate_in_subprocess(body, now, shards, project, files)
+    for named_project in sorted({row.project for row in submission.rows}):
+        current_access.get().check(named_project)
+    return submission
 
 
 def _validate_in_thread(

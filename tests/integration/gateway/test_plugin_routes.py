@@ -8,12 +8,15 @@ from fastapi import APIRouter
 from tests.support.gateway import make_http_client, run_gateway
 from tests.support.plugins import register_documented_plugin, register_plugin
 from warrener.config.settings import Settings
+from warrener_services.gateway.permissions import ADMIN
+from warrener_services.gateway.routes.dependencies import requires
 
 TOKEN = "t" * 32
 catch_all = APIRouter()
 
 
 @catch_all.post("/{path:path}")
+@requires(ADMIN)
 async def get_secret(path: str) -> str:
     return "secret"
 

@@ -387,12 +387,13 @@ class RunQueries(BaseQueries):
         bound = {"first": prefix.ljust(16, "0"), "last": prefix.ljust(16, "z"), "limit": limit}
         return self._fetch_all(_to_run_row, self._filter_visible(_SELECT_BY_ID_RANGE, runs.c.project), bound)
 
-    def get_latest_top_level(self, owner: str | None = None) -> RunRow | None:
-        """Return the newest run of `owner`, or of anyone, that is not a child run. Return `None` if there is none."""
+    def get_latest_top_level(self, owner: str | None = None, project: str | None = None) -> RunRow | None:
+        """Return the newest run that is not a child run, optionally of one owner or project, if there is one."""
         query = self._filter_visible(select(*_COLUMNS).where(runs.c.parent.is_(None)), runs.c.project)
-        if owner is None:
+        if owner is None and project is None:
             return self._fetch_first(_to_run_row, query.order_by(_CREATED.desc()))
-        query = query.where(build_filter_key(runs.c.owner) == owner)
+        for column, value in ((runs.c.owner, owner), (runs.c.project, project)):
+            query = query if value is None else query.where(build_filter_key(column) == value)
         return self._fetch_first(_to_run_row, query.order_by(build_filter_key(_CREATED).desc()))
 
     def list_annotations(self, run: RunId) -> Sequence[RunTagOrNoteRow]:

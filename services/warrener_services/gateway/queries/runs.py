@@ -58,6 +58,7 @@ from warrener.scheduling.alerts import summarize_params
 from warrener.scheduling.wait_state import CHECKING_CACHE
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener.workflows.spec.params import parse_params
+from warrener_services.gateway.permissions import current_access
 
 R = TypeVar("R")
 V = TypeVar("V")
@@ -86,16 +87,21 @@ _task_numbers_lock = threading.Lock()  # SQLite's transactions run in threads.
 def find_run(tx: Transaction, name: str) -> RunRow:
     """Return the run that a name refers to: an ID, a unique prefix of an ID, or `last`.
 
-    `last` is the most recently submitted top-level run of any owner.
+    `last` is the caller's most recently submitted top-level run, in the selected project if there is one. For the
+    built-in administrator and for service accounts, who submit under other names, it is that of any owner.
 
     Raises:
         NotFoundError: If no run matches.
         ConflictError: If the prefix is ambiguous.
     """
     if name == LAST_RUN_NAME:
-        latest = tx.runs.get_latest_top_level()
-        if latest is None:
-            raise NotFoundError("there is no last run, because the database has no runs")
+        access = current_access.get()
+        caller, project = access.caller, access.selected_project
+        owner = None if caller.is_built_in or caller.is_service_account else caller.user
+        if (latest := tx.runs.get_latest_top_level(owner, project)) is None:
+            holder = "the database" if caller.is_built_in else caller.user
+            where = f" in the project {project}" if project else ""
+            raise NotFoundError(f"there is no last run, because {holder} has no runs{where}")
         return latest
     prefix = name.lower()
     if not _RUN_ID_PREFIX.fullmatch(prefix):

@@ -83,7 +83,7 @@ async def get_alert(alert_id: AlertIdParam, gateway: GatewayDep) -> AlertDetailV
     """Return an alert with its log excerpt. A test alert also includes the outcomes of its notifications."""
 
     def read(tx: Transaction) -> AlertDetailView:
-        row = _get_alert_row(tx, alert_id)
+        row = get_alert_row(tx, alert_id)
         is_test = row.alert.kind == AlertKind.TEST
         return _build_alert_detail(row, tx.notifications.list_by_group(f"test:{row.alert.subject}") if is_test else [])
 
@@ -96,18 +96,19 @@ async def ack_alert(alert_id: AlertIdParam, request: AckAlertRequest, gateway: G
     now = gateway.clock.now()
 
     def write(tx: Transaction) -> AlertView:
-        row = _get_alert_row(tx, alert_id)
+        row = get_alert_row(tx, alert_id)
         if row.acked_at is not None:
             raise ConflictError(
                 f"alert {alert_id} was already acknowledged by {row.acked_by}: {row.note or 'without a note'}"
             )
         tx.alerts.ack(alert_id, request.by, request.note, now)
-        return build_alert_view(_get_alert_row(tx, alert_id))
+        return build_alert_view(get_alert_row(tx, alert_id))
 
     return await gateway.write(write)
 
 
-def _get_alert_row(tx: Transaction, alert_id: int) -> AlertRow:
+def get_alert_row(tx: Transaction, alert_id: int) -> AlertRow:
+    """Return an alert. Raise `NotFoundError` if it does not exist."""
     rows = tx.alerts.load([alert_id])
     if not rows or rows[0].alert.resolved:
         raise NotFoundError(f"there is no alert {alert_id}; `warrener admin alerts list` lists them")

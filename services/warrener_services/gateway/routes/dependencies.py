@@ -1,19 +1,38 @@
-"""FastAPI dependencies and path parameters that several routes share."""
+"""FastAPI dependencies and path parameters that several routes share, including the permission check of all routes."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Annotated
+import re
+from collections.abc import Callable, Iterable, Sequence
+from typing import Annotated, Any, TypeVar
 
 from fastapi import APIRouter, Depends, Path, Request
+from fastapi.routing import APIRoute
 
 from warrener.api.links import API_PREFIX
+from warrener.core.errors import InvalidRequestError, InvalidSettingsError
+from warrener.core.ids import is_valid_name
+from warrener.core.users import Role
+from warrener.core.validation_messages import format_name
+from warrener.db.base import Transaction
 from warrener.messages.base import ProjectText
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY, ApiCaller
+from warrener_services.gateway.permissions import (
+    PUBLIC,
+    ROUTE_PERMISSIONS,
+    Permission,
+    RequestAccess,
+    RoleScope,
+    current_access,
+)
+from warrener_services.gateway.queries.runs import find_run
 
 GATEWAY_SCOPE_KEY = "warrener.gateway"
 """The entry of a request's ASGI scope that holds the gateway which has received it."""
+_PERMISSION_ATTRIBUTE = "warrener_permission"
+
+F = TypeVar("F", bound=Callable[..., Any])
 
 
 async def _get_gateway(request: Request) -> GatewayContext:
@@ -28,22 +47,106 @@ async def get_caller(request: Request) -> ApiCaller:
     return caller
 
 
+def requires(permission: Permission) -> Callable[[F], F]:
+    """Return a decorator that declares the permission of a plug-in's route, which has no row in the table."""
+
+    def declare(endpoint: F) -> F:
+        setattr(endpoint, _PERMISSION_ATTRIBUTE, permission)
+        return endpoint
+
+    return declare
+
+
+def list_permissions(routers: Iterable[APIRouter], *, are_plugins: bool = False) -> dict[str, Permission]:
+    """Return the permissions of all routes of some routers, by method and path.
+
+    Raises:
+        InvalidSettingsError: If a route has no permission, or is of a kind that `authorize` cannot protect.
+    """
+    found = {}
+    for route in (route for router in routers for route in router.routes):
+        if not isinstance(route, APIRoute):
+            raise InvalidSettingsError(
+                f"the gateway cannot check permissions for {route!r}; add only FastAPI path operations to a router"
+            )
+        for method in sorted(route.methods or ()):
+            name = f"{method} {API_PREFIX if are_plugins else ''}{route.path_format}"
+            declared = getattr(route.endpoint, _PERMISSION_ATTRIBUTE, None)
+            permission = declared if are_plugins else ROUTE_PERMISSIONS.get(name)
+            if permission is None or (are_plugins and permission == PUBLIC):
+                hint = "declare one other than PUBLIC with @requires" if are_plugins else "add it to ROUTE_PERMISSIONS"
+                raise InvalidSettingsError(f"the route {name} of {route.endpoint.__module__} has no permission; {hint}")
+            found[name] = permission
+    return found
+
+
+async def authorize(request: Request) -> None:
+    """Check that the caller may use the request's route, and limit the request's transactions to their projects.
+
+    Raises:
+        NotFoundError: If the request names a project or an object that the caller may not see.
+        ForbiddenError: If the caller's role is too low.
+    """
+    route: APIRoute = request.scope["route"]
+    name, gateway = f"{request.method} {route.path_format}", await _get_gateway(request)
+    permission: Permission = getattr(route.endpoint, _PERMISSION_ATTRIBUTE, None) or ROUTE_PERMISSIONS[name]
+    if permission == PUBLIC or (name == "GET /metrics" and gateway.metrics.access == "public"):
+        return
+    access = grant_access(request, permission)
+    # To read an object, it is enough that the limited transaction finds it.
+    if permission.scope is RoleScope.OBJECT and permission.role is not Role.VIEWER and not access.caller.is_admin:
+        access.check(*await gateway.read(lambda tx: _find_object(tx, request.path_params)))
+
+
+def grant_access(request: Request, permission: Permission) -> RequestAccess:
+    """Do the part of `authorize` that needs no database, and return the request's access."""
+    caller: ApiCaller = request.scope[CALLER_SCOPE_KEY]
+    queried = request.query_params.get("project") if request.scope["query_string"] else None
+    selected = request.path_params.get("project") or queried or caller.selected_project
+    if selected is not None and not is_valid_name(selected):
+        raise InvalidRequestError(f"project: {format_name(selected)!r} is not a valid name; use only a-z, 0-9 and -")
+    access = RequestAccess(caller, permission, selected)
+    current_access.set(access)
+    access.check_route()
+    return access
+
+
+def _find_object(tx: Transaction, path_params: dict[str, Any]) -> tuple[str, str | None]:
+    """Return the project of the run, backfill or alert in a request's path, and the owner of a run."""
+    if "run" in path_params:
+        run = find_run(tx, path_params["run"])
+        path_params["run"] = run.id  # By the time the route runs, `last` or a prefix could mean another run.
+        return run.project, run.owner
+    if "backfill" in path_params:
+        from warrener_services.gateway.backfills import get_backfill_row
+
+        return get_backfill_row(tx, format_name(path_params["backfill"])).deployed.project, None
+    from warrener_services.gateway.routes.alerts import get_alert_row
+
+    if not re.fullmatch(r"[0-9]{1,18}", alert_id := path_params["alert_id"]):
+        raise InvalidRequestError("alert_id: expected the number of an alert")
+    return get_alert_row(tx, int(alert_id)).alert.project, None
+
+
 def create_router(prefix: str = "", tags: Sequence[str] = ()) -> APIRouter:
     """Create a router for authenticated routes under the API prefix."""
-    return APIRouter(prefix=API_PREFIX + prefix, tags=[*tags], dependencies=[Depends(get_caller)])
+    return APIRouter(prefix=API_PREFIX + prefix, tags=[*tags], dependencies=[Depends(authorize)])
 
 
 CallerDep = Annotated[ApiCaller, Depends(get_caller)]
 GatewayDep = Annotated[GatewayContext, Depends(_get_gateway)]
 RunIdParam = Annotated[
     str,
-    Path(description="The run's ID, a unique prefix of it, or `last` for the most recently submitted top-level run."),
+    Path(description="The run's ID, a unique prefix of it, or `last` for the caller's latest top-level run."),
 ]
 TaskNameParam = Annotated[str, Path(description="The task's name.")]
 
 
-async def _get_project(caller: CallerDep, project: ProjectText | None = None) -> str:
-    return project or caller.project
+async def _get_project(project: ProjectText | None = None) -> str:
+    access = current_access.get()
+    access.check(project := project or access.project)
+    return project
 
 
 ProjectDep = Annotated[str, Depends(_get_project)]
+"""The project that the request selects, in which the caller has the route's role."""

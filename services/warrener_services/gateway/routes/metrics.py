@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter, Response
+from fastapi import APIRouter, Depends, Response
 
 from warrener.core.errors import NotFoundError
 from warrener.runtime.metrics import CONTENT_TYPE, scrape_metrics
-from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, authorize
 
-router = APIRouter()
+router = APIRouter(dependencies=[Depends(authorize)])
 
 
 @router.get("/metrics", include_in_schema=False)

@@ -13,6 +13,7 @@ from warrener.api.overview import HostFailureList, OverviewView, QueueView
 from warrener.api.tasks import StatsView, TimedTaskList
 from warrener.core.field_types import SanitizeForStorage, UtcDatetime
 from warrener.core.task_states import TaskState
+from warrener.messages.base import ProjectText
 from warrener_services.gateway.explain.queues import list_queue_views
 from warrener_services.gateway.queries.monitoring import build_stats, build_timed_task_list
 from warrener_services.gateway.queries.overview import build_host_failures, build_overview
@@ -31,6 +32,7 @@ _SinceParam = Annotated[
 class ListAllTasksRequest(RequestModel):
     """The filters for listing the tasks of all runs."""
 
+    project: ProjectText | None = Field(default=None, description="Only this project's tasks.")
     state: list[TaskState] = Field(default=[TaskState.RUNNING], description="Only tasks in one of these states.")
     workflow: Annotated[str, SanitizeForStorage] | None = Field(default=None, description="Only this workflow's tasks.")
     limit: int = Field(default=100, ge=1, le=MAX_PAGE_SIZE)
@@ -39,6 +41,7 @@ class ListAllTasksRequest(RequestModel):
 class StatsRequest(RequestModel):
     """The filters for the statistics of tasks."""
 
+    project: ProjectText | None = Field(default=None, description="Only this project's tasks.")
     workflow: Annotated[str, SanitizeForStorage] | None = Field(default=None, description="Only this workflow's tasks.")
     since: UtcDatetime | None = Field(default=None, description="Only tasks that ended at or after this time.")
 

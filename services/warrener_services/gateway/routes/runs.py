@@ -25,7 +25,7 @@ from warrener.api.runs import (
     SubmitResponse,
 )
 from warrener.api.tasks import DependencyPage, DependencyView, RunExplanationView
-from warrener.core.errors import ConflictError
+from warrener.core.errors import ConflictError, ForbiddenError
 from warrener.core.field_types import MAX_RESPONSE_ITEMS, SanitizeForStorage, UtcDatetime
 from warrener.core.ids import RunId, get_run_shard, is_run_id
 from warrener.core.json_utils import Json, dump_json, parse_json_object
@@ -37,13 +37,14 @@ from warrener.db.rows.monitoring import RunEndPosition
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand, get_operator_cancel_detail
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.maintenance.run_status import load_run_statuses
-from warrener.messages.base import MAX_TAGS, TagText
+from warrener.messages.base import MAX_TAGS, ProjectText, TagText
 from warrener.messages.control import RunCompletionStatus
 from warrener.scheduling.joins import ON_SUCCEEDED, EdgeCondition
 from warrener.workflows.spec.params import parse_params
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import add_wait_reasons, build_run_explanation
 from warrener_services.gateway.explain.tasks import MAX_EXPLAINED
+from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import (
     add_progress,
     build_archived_run_view,
@@ -102,6 +103,7 @@ def _validate_cursor(text: str) -> str:
 class ListRunsRequest(RequestModel):
     """The filters for listing runs."""
 
+    project: ProjectText | None = Field(default=None, description="Only runs of this project.")
     state: list[RunState] = Field(default=[], description="Only runs in one of these states.")
     owner: Annotated[str, SanitizeForStorage] | None = Field(default=None, description="Only runs of this owner.")
     workflow: Annotated[str, SanitizeForStorage] | None = Field(default=None, description="Only runs of this workflow.")
@@ -373,9 +375,16 @@ async def _submit_bulk_command(
     actor = format_actor(request.name)
     create_explainer = await gateway.get_explainer_factory() if request.dry_run else None
 
+    def find_problem(tx: Transaction, run: RunRow) -> str:
+        try:
+            current_access.get().check(run.project, run.owner)
+        except ForbiddenError as error:
+            return f"run {run.id}: {error}"
+        return check(tx, run)
+
     def work(tx: Transaction) -> list[BulkCommandResult]:
         rows = tx.runs.load(ids)
-        problems = {run: check(tx, rows[run]) if run in rows else format_run_not_found(run) for run in ids}
+        problems = {run: find_problem(tx, rows[run]) if run in rows else format_run_not_found(run) for run in ids}
         if create_explainer is not None:
             found = [rows[run] for run in ids if run in rows]
             page = RunPage(runs=add_progress(tx, found, build_listed_run_views(tx, found)))

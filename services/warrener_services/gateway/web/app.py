@@ -18,7 +18,7 @@ from warrener_services.gateway.request_errors import (
     build_request_error,
     describe_error,
 )
-from warrener_services.gateway.routes.dependencies import get_caller
+from warrener_services.gateway.routes.dependencies import authorize, list_permissions
 from warrener_services.gateway.web import live, login, static_files
 from warrener_services.gateway.web.pages import alerts, datasets, overview, queues, run, runs, task, workers, workflows
 from warrener_services.gateway.web.rendering import render_error
@@ -34,18 +34,18 @@ _PAGE_ROUTERS: Sequence[APIRouter] = (
     queues.router,
     alerts.router,
 )
+# The public routes come first, so that no other route can receive a request that the guard has exempted.
+WEB_ROUTERS = (login.public_router, static_files.router, login.router, live.router, *_PAGE_ROUTERS)
 
 
 @cache
 def get_web_app() -> FastAPI:
     """Return the application that serves the pages. It has no state, because each request carries its gateway."""
     app = FastAPI(openapi_url=None, redirect_slashes=False)
-    # The public routes come first, so that no other route can receive a request that the guard has exempted.
-    app.include_router(login.public_router)
-    app.include_router(static_files.router)
-    app.include_router(login.router, dependencies=[Depends(get_caller)])
-    for router in (live.router, *_PAGE_ROUTERS):
-        app.include_router(router, dependencies=[Depends(get_caller)])
+    list_permissions(WEB_ROUTERS)
+    for router in WEB_ROUTERS:
+        # The request guard decides which static files need a login.
+        app.include_router(router, dependencies=[] if router is static_files.router else [Depends(authorize)])
     app.add_exception_handler(WarrenerError, _handle_error)
     app.add_exception_handler(RequestValidationError, _handle_validation_error)
     app.add_exception_handler(HTTPException, _handle_http_error)

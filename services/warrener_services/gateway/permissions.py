@@ -1,0 +1,334 @@
+"""The table of the role that each route and page requires, and the rules that apply it to a caller.
+
+Authorization has two layers, and a route needs no code of its own for either:
+
+1. Before a route runs, `routes.dependencies.authorize` checks the caller's role against the route's row. A route
+   without a row is never served.
+2. That check stores a `RequestAccess` in a context variable. `GatewayContext.read` and `write` then limit each
+   transaction to the caller's projects, so another project's object is not found, exactly like one that does not exist.
+
+Only a project or a run that is named in a request's body is unknown to the first layer. The functions that validate
+submissions and bulk commands pass those to `RequestAccess.check`.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import NamedTuple
+
+from warrener.core.errors import ForbiddenError, NotFoundError
+from warrener.core.users import Role
+from warrener.core.validation_messages import format_name
+from warrener_services.gateway.middleware.auth import BUILT_IN_ADMIN, ApiCaller
+
+
+class RoleScope(Enum):
+    """Where a caller must have the role that a route requires."""
+
+    PUBLIC = auto()  # The route needs no login. It verifies its own signature or token, if any.
+    INSTALLATION = auto()
+    PROJECT = auto()  # In the project that the request selects, or else in the caller's default project.
+    OBJECT = auto()  # In the project of the run, backfill or alert that the request names.
+    BODY = auto()  # In the project of each run in the request's body.
+    LIST = auto()  # In the project that the request selects, or else in any project.
+    SHARED = auto()  # In any project. The route shows resources that projects share.
+
+
+class Permission(NamedTuple):
+    """The lowest role that may use a route, and where the caller must have it. `None` admits users without a role."""
+
+    role: Role | None
+    scope: RoleScope
+
+
+PUBLIC = Permission(None, RoleScope.PUBLIC)
+ANY_USER = Permission(None, RoleScope.INSTALLATION)
+ADMIN = Permission(Role.ADMIN, RoleScope.INSTALLATION)
+VIEW_PROJECT = Permission(Role.VIEWER, RoleScope.PROJECT)
+USE_PROJECT = Permission(Role.SUBMITTER, RoleScope.PROJECT)
+MAINTAIN_PROJECT = Permission(Role.MAINTAINER, RoleScope.PROJECT)
+VIEW_OBJECT = Permission(Role.VIEWER, RoleScope.OBJECT)
+CHANGE_RUN = Permission(Role.SUBMITTER, RoleScope.OBJECT)
+MAINTAIN_OBJECT = Permission(Role.MAINTAINER, RoleScope.OBJECT)
+SUBMIT = Permission(Role.SUBMITTER, RoleScope.BODY)
+VIEW_LIST = Permission(Role.VIEWER, RoleScope.LIST)
+SUBMIT_LIST = Permission(Role.SUBMITTER, RoleScope.LIST)
+MAINTAIN_LIST = Permission(Role.MAINTAINER, RoleScope.LIST)
+VIEW_SHARED = Permission(Role.VIEWER, RoleScope.SHARED)
+
+ROUTE_PERMISSIONS: dict[str, Permission] = {
+    # Runs
+    "POST /api/v1/runs": SUBMIT,
+    "POST /api/v1/plans": SUBMIT,
+    "POST /api/v1/dry-runs": SUBMIT,
+    "POST /api/v1/runs/cancel": SUBMIT,
+    "POST /api/v1/runs/rerun": SUBMIT,
+    "GET /api/v1/runs": VIEW_LIST,
+    "GET /api/v1/tasks": VIEW_LIST,
+    "GET /api/v1/stats": VIEW_LIST,
+    "GET /api/v1/overview": VIEW_LIST,
+    "POST /api/v1/runs/completions": VIEW_OBJECT,
+    "POST /api/v1/runs/results": VIEW_OBJECT,
+    "GET /api/v1/archived-runs/{run}": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/params": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/outputs": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/dependencies": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/explanation": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/graph": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/timeline": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/resources": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/rescue": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/files/{path}": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/file-pages": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/tasks": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/tasks/{name}": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/tasks/{name}/dependencies": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/tasks/{name}/output": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/tasks/{name}/explanation": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/tasks/{name}/logs": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/tasks/{name}/logs/full": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/tasks/{name}/logs/combined": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/tasks/{name}/logs/text": VIEW_OBJECT,
+    "POST /api/v1/runs/{run}/cancel": CHANGE_RUN,
+    "POST /api/v1/runs/{run}/rerun": CHANGE_RUN,
+    "POST /api/v1/runs/{run}/skip": CHANGE_RUN,
+    "POST /api/v1/runs/{run}/pause": CHANGE_RUN,
+    "POST /api/v1/runs/{run}/resume": CHANGE_RUN,
+    "POST /api/v1/runs/{run}/throttle": CHANGE_RUN,
+    "POST /api/v1/runs/{run}/approve": CHANGE_RUN,
+    "POST /api/v1/runs/{run}/change": CHANGE_RUN,
+    "POST /api/v1/runs/{run}/add": CHANGE_RUN,
+    "POST /api/v1/runs/{run}/drive": CHANGE_RUN,
+    # Workflows, schedules and code
+    "GET /api/v1/workflows": VIEW_PROJECT,
+    "GET /api/v1/workflows/{name}": VIEW_PROJECT,
+    "GET /api/v1/schedules": VIEW_PROJECT,
+    "GET /api/v1/schedules/{workflow}": VIEW_PROJECT,
+    "GET /api/v1/schedules/{workflow}/occurrences": VIEW_PROJECT,
+    "POST /api/v1/workflows/{name}/runs": USE_PROJECT,
+    "POST /api/v1/schedules/{workflow}/trigger": USE_PROJECT,
+    "POST /api/v1/schedules": MAINTAIN_PROJECT,
+    "POST /api/v1/schedules/{workflow}/pause": MAINTAIN_PROJECT,
+    "POST /api/v1/schedules/{workflow}/resume": MAINTAIN_PROJECT,
+    "POST /api/v1/schedules/{workflow}/remove": MAINTAIN_PROJECT,
+    "POST /api/v1/schedules/{workflow}/backfills": MAINTAIN_PROJECT,
+    "POST /api/v1/schedule-labels/{label}/pause": MAINTAIN_PROJECT,
+    "POST /api/v1/schedule-labels/{label}/resume": MAINTAIN_PROJECT,
+    "GET /api/v1/backfills/{backfill}": VIEW_OBJECT,
+    "POST /api/v1/backfills/{backfill}/pause": MAINTAIN_OBJECT,
+    "POST /api/v1/backfills/{backfill}/resume": MAINTAIN_OBJECT,
+    "POST /api/v1/backfills/{backfill}/cancel": MAINTAIN_OBJECT,
+    "PUT /api/v1/code-packages/{digest}": USE_PROJECT,
+    "POST /api/v1/code-packages/{digest}/chunks": USE_PROJECT,
+    "GET /api/v1/code-packages/{digest}/chunks/{n}": PUBLIC,
+    "GET /api/v1/code-packages/{digest}/run-values": PUBLIC,
+    # Datasets, events and the cache
+    "GET /api/v1/datasets": VIEW_PROJECT,
+    "GET /api/v1/dataset": VIEW_PROJECT,
+    "GET /api/v1/cache": VIEW_PROJECT,
+    "GET /api/v1/cache/entries": VIEW_PROJECT,
+    "GET /api/v1/consumers/{consumer_type}": VIEW_PROJECT,
+    "GET /api/v1/consumers/{consumer_type}/{name}/deliveries": VIEW_PROJECT,
+    "GET /api/v1/subscriptions": VIEW_PROJECT,
+    "GET /api/v1/subscriptions/{name}/events": VIEW_PROJECT,
+    "GET /api/v1/subscriptions/{name}/stream": VIEW_PROJECT,
+    "POST /api/v1/announcements": USE_PROJECT,
+    "POST /api/v1/checks": USE_PROJECT,
+    "POST /api/v1/signals": USE_PROJECT,
+    "POST /api/v1/sources/{source}/events": USE_PROJECT,
+    "POST /api/v1/sources/{source}/batches": USE_PROJECT,
+    "POST /api/v1/retractions": MAINTAIN_PROJECT,
+    "POST /api/v1/cache/invalidations": MAINTAIN_PROJECT,
+    "POST /api/v1/sources": MAINTAIN_PROJECT,
+    "POST /api/v1/sources/{source}/remove": MAINTAIN_PROJECT,
+    "POST /api/v1/consumers/{consumer_type}/{name}/pause": MAINTAIN_PROJECT,
+    "POST /api/v1/consumers/{consumer_type}/{name}/resume": MAINTAIN_PROJECT,
+    "POST /api/v1/consumers/{consumer_type}/{name}/replay": MAINTAIN_PROJECT,
+    "POST /api/v1/consumers/{consumer_type}/{name}/discard": MAINTAIN_PROJECT,
+    "POST /api/v1/subscriptions/{name}": MAINTAIN_PROJECT,
+    "POST /api/v1/subscriptions/{name}/remove": MAINTAIN_PROJECT,
+    "POST /api/v1/hooks/{source}": PUBLIC,
+    "POST /api/v1/callbacks/{token}": PUBLIC,
+    # Alerts
+    "GET /api/v1/alerts": VIEW_SHARED,
+    "GET /api/v1/alerts/{alert_id}": VIEW_OBJECT,
+    "POST /api/v1/alerts/{alert_id}/ack": MAINTAIN_OBJECT,
+    "POST /api/v1/alerts/test": ADMIN,
+    # Workers and scheduling
+    "GET /api/v1/workers": VIEW_SHARED,
+    "GET /api/v1/workers/{name}": VIEW_SHARED,
+    "GET /api/v1/queues": VIEW_SHARED,
+    "GET /api/v1/host-failures": VIEW_SHARED,
+    "GET /api/v1/limits": VIEW_SHARED,
+    "GET /api/v1/limits/{name}": VIEW_SHARED,
+    "GET /api/v1/targets": VIEW_SHARED,
+    "GET /api/v1/scheduling-policy": VIEW_SHARED,
+    "GET /api/v1/suspensions": VIEW_SHARED,
+    "GET /api/v1/circuits": VIEW_SHARED,
+    "GET /api/v1/members": ADMIN,
+    "GET /api/v1/scaling-groups": ADMIN,
+    "PUT /api/v1/targets": ADMIN,
+    "PUT /api/v1/scheduling-policy": ADMIN,
+    "PUT /api/v1/limits/{name}": ADMIN,
+    "PUT /api/v1/limits/{name}/holds/{hold}": ADMIN,
+    "PUT /api/v1/suspensions/{scope}/{name}": ADMIN,
+    "DELETE /api/v1/limits/{name}": ADMIN,
+    "DELETE /api/v1/limits/{name}/holds/{hold}": ADMIN,
+    "DELETE /api/v1/suspensions/{scope}/{name}": ADMIN,
+    "POST /api/v1/circuits/{name}/open": ADMIN,
+    "POST /api/v1/circuits/{name}/close": ADMIN,
+    # The installation
+    "GET /health": PUBLIC,
+    "GET /api/v1/openapi.json": ANY_USER,
+    "GET /api/v1/schema": ANY_USER,
+    "GET /api/v1/audit-events": MAINTAIN_LIST,
+    "GET /metrics": ADMIN,
+    "GET /api/v1/config": ADMIN,
+    "PUT /api/v1/config/{name}": ADMIN,
+    "DELETE /api/v1/config/{name}": ADMIN,
+    "GET /api/v1/dead-letters": ADMIN,
+    "GET /api/v1/dead-letters/reasons": ADMIN,
+    "GET /api/v1/dead-letters/{dead_letter_id}": ADMIN,
+    "POST /api/v1/dead-letters/{dead_letter_id}/replay": ADMIN,
+    "DELETE /api/v1/dead-letters/{dead_letter_id}": ADMIN,
+    # Users
+    "POST /api/v1/login-codes": ANY_USER,
+    "GET /api/v1/email-addresses": ANY_USER,
+    "POST /api/v1/email-addresses": ANY_USER,
+    "POST /api/v1/email-addresses/confirm": ANY_USER,
+    "DELETE /api/v1/email-addresses/{owner}": ANY_USER,
+    # Pages
+    "GET /login": PUBLIC,
+    "POST /login": PUBLIC,
+    "POST /logout": ANY_USER,
+    "GET /static/{version}/{name}": ANY_USER,
+    "GET /live": ANY_USER,
+    "GET /": VIEW_LIST,
+    "GET /runs": VIEW_LIST,
+    "GET /runs/cancel": SUBMIT_LIST,
+    "GET /runs/rerun": SUBMIT_LIST,
+    "GET /runs/{run}": VIEW_OBJECT,
+    "GET /runs/{run}/tasks/{name}": VIEW_OBJECT,
+    "GET /alerts/{alert_id}": VIEW_OBJECT,
+    "GET /workflows": VIEW_PROJECT,
+    "GET /workflows/{name}": VIEW_PROJECT,
+    "GET /datasets": VIEW_PROJECT,
+    "GET /datasets/{path}": VIEW_PROJECT,
+    "GET /workflows/{name}/start": USE_PROJECT,
+    "GET /workflows/{name}/backfill": MAINTAIN_PROJECT,
+    "GET /workers": VIEW_SHARED,
+    "GET /workers/{name}": VIEW_SHARED,
+    "GET /queues": VIEW_SHARED,
+    "GET /queues/{name}": VIEW_SHARED,
+    "GET /limits/{name}": VIEW_SHARED,
+    "GET /alerts": VIEW_SHARED,
+    "GET /dead-letters": ADMIN,
+    "GET /dead-letters/{dead_letter_id}": ADMIN,
+}
+"""The permission of each route, by method and path. The routes of plug-ins declare theirs with `requires`."""
+
+
+@dataclass(frozen=True, slots=True)
+class RequestAccess:
+    """What one request may see and do.
+
+    Attributes:
+        caller: The authenticated client.
+        permission: The permission that the request's route requires.
+        selected_project: The project that the request's path, query or header names, if any.
+    """
+
+    caller: ApiCaller
+    permission: Permission
+    selected_project: str | None = None
+
+    @property
+    def project(self) -> str:
+        """The project of a route that works on one project."""
+        return self.selected_project or self.caller.project
+
+    @property
+    def is_for_one_project(self) -> bool:
+        """Whether the request concerns only `project`."""
+        scope = self.permission.scope
+        return scope is RoleScope.PROJECT or (scope is RoleScope.LIST and self.selected_project is not None)
+
+    @property
+    def visible_projects(self) -> frozenset[str] | None:
+        """The projects to which the request's transactions are limited, or `None` if they are not."""
+        if not self.caller.is_admin:
+            projects = frozenset(self.caller.roles)
+            return projects & {self.project} if self.is_for_one_project else projects
+        # Alerts about the installation have an empty project.
+        return frozenset({self.project, ""}) if self.selected_project and self.is_for_one_project else None
+
+    def check_route(self) -> None:
+        """Check as much as is known without reading the request's body or the database.
+
+        Raises:
+            NotFoundError: If the caller is not a member of the request's project.
+            ForbiddenError: If the caller's role is too low.
+        """
+        (role, scope), caller = self.permission, self.caller
+        if role is None or caller.is_admin:
+            return
+        if scope is RoleScope.INSTALLATION:
+            hint = "a token that is limited to a project never has it" if caller.limited_to else "ask an administrator"
+            raise ForbiddenError(f"this request needs the role admin; {hint}")
+        if self.is_for_one_project:
+            self.check(self.project)
+        elif scope is not RoleScope.OBJECT and not any(held.includes(role) for held in caller.roles.values()):
+            raise ForbiddenError(
+                f"this request needs the role {role}, which {caller.user} has in no project; {_ROLE_HINT}"
+            )
+
+    def check(self, project: str, owner: str | None = None) -> None:
+        """Check the caller's role in a project. To change the run of another `owner`, it must be at least maintainer.
+
+        Raises:
+            NotFoundError: If the caller is not a member of the project.
+            ForbiddenError: If the caller's role is too low.
+        """
+        caller, needed, subject = self.caller, self.permission.role or Role.VIEWER, "this request"
+        if (held := caller.get_role(project)) is None:
+            choices = ", ".join(sorted(caller.roles))
+            hint = f"select one of your projects ({choices}) with --project" if choices else _ROLE_HINT
+            raise NotFoundError(
+                f"the project '{format_name(project)}' does not exist, or you have no access to it; {hint}"
+            )
+        if needed is Role.SUBMITTER and owner is not None and not caller.owns(owner):
+            needed, subject = Role.MAINTAINER, f"changing a run of {owner}"
+        if not held.includes(needed):
+            raise ForbiddenError(
+                f"{subject} needs the role {needed} in the project {project}, where {caller.user} is a {held}; "
+                f"{_ROLE_HINT}"
+            )
+
+
+_ROLE_HINT = "a maintainer of the project can assign roles"
+UNRESTRICTED = RequestAccess(BUILT_IN_ADMIN, PUBLIC)
+"""The access of the gateway's background tasks, and of public routes, which verify their own credentials."""
+current_access: ContextVar[RequestAccess] = ContextVar("current_access", default=UNRESTRICTED)
+"""The access of the request that is being handled."""
+
+
+def is_allowed(caller: ApiCaller, route: str, project: str | None = None, owner: str | None = None) -> bool:
+    """Return whether a caller may use a route, such as `POST /api/v1/runs/{run}/cancel`. Pages hide the others.
+
+    Args:
+        caller: The client.
+        route: A key of `ROUTE_PERMISSIONS`.
+        project: The project of the request or of its object.
+        owner: The owner of the run that the request would change.
+    """
+    access = RequestAccess(caller, ROUTE_PERMISSIONS[route], project)
+    try:
+        access.check_route()
+        if access.permission.scope is RoleScope.OBJECT or (project and access.permission.scope is RoleScope.BODY):
+            access.check(access.project if project is None else project, owner)
+    except (ForbiddenError, NotFoundError):
+        return False
+    return True
