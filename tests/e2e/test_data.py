@@ -16,6 +16,7 @@ from typing import Any, ClassVar
 import httpx
 import pytest
 
+from tests.support.gateway import write_secret
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 from warrener import Client, InvalidRequestError
@@ -64,8 +65,7 @@ def address() -> str:
 @pytest.fixture(scope="module")
 def terminal(tmp_path_factory: pytest.TempPathFactory, external_server: str, address: str) -> Iterator[Terminal]:
     directory, secrets = map(tmp_path_factory.mktemp, ("data", "secrets"))
-    (secrets / "s").touch(0o600)
-    (secrets / "s").write_bytes(SECRET)
+    write_secret(secrets / "webhooks/s", SECRET.decode())
     settings = {
         "LISTEN": address,
         "TOKEN": TOKEN,

@@ -93,7 +93,7 @@ async def test_secret_key_is_used_exclusively_and_can_be_rotated_without_restart
         (ssh / "id_ed25519").rename(key)
         await log_in(provider)
     with pytest.raises(TaskFailedError):
-        read_secret("secret://hpc/key", key.parent.parent)  # A job must not be able to read the key.
+        read_secret("secret://hpc/key", key.parent.parent, Path())  # A job must not be able to read the key.
 
 
 @pytest.mark.parametrize("key", ["secret://key", "secret://./key", "secret://a/../key", "/etc/key", "secret://a/"])

@@ -15,8 +15,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from tests.support.background import run_in_background
-from tests.support.gateway import TOKEN, make_settings, run_gateway
-from tests.support.mail_server import private_file, run_mail_server
+from tests.support.gateway import TOKEN, make_settings, run_gateway, write_secret
+from tests.support.mail_server import run_mail_server
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, submit_run
 from tests.support.terminal import Terminal
 from tests.support.web_server import FakeResponse, WebServer
@@ -78,7 +78,8 @@ async def test_failure_is_sent_to_address_and_secret_webhook_and_retried(tmp_pat
     web.pages["/canary"].status = 503
     async with run_mail_server() as mail:
         settings = make_settings(tmp_path, mail_servers=(f"plain://127.0.0.1:{mail.port}",), secrets=tmp_path)
-        with private_file(tmp_path / "chat", web.url("/canary")), capture_logs() as logs:
+        write_secret(tmp_path / "webhooks/chat", web.url("/canary"))
+        with capture_logs() as logs:
             (pending,) = await deliver(harness, settings)
             web.pages["/canary"].status = 200
             assert await deliver(harness, settings) == []
@@ -147,9 +148,9 @@ async def test_webhook_connects_to_the_checked_address_and_follows_no_redirect(t
 
     web.pages["/moved"] = FakeResponse(status=307, headers={"Location": web.url("/canary")})
     sender = WebhookSender(make_settings(tmp_path, stage_hosts=("localhost",), **SHARED), {}, resolve)
-    moved = await sender.post_for_workflow(web.url("/moved", "localhost"), {})
+    moved = await sender.post_for_workflow(web.url("/moved", "localhost"), "default", {})
     assert (moved.status, [path for path, _ in web.posts], len(answers)) == ("rejected", ["/moved"], 1)
-    private = await sender.post_for_workflow("https://hooks.example.org/canary", {})
+    private = await sender.post_for_workflow("https://hooks.example.org/canary", "default", {})
     assert (private.status, "no public address" in private.detail) == ("rejected", True)
 
 

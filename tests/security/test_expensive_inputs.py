@@ -61,7 +61,11 @@ def test_oversized_broker_event_is_stored_truncated() -> None:
     events_harness = with_source(max_bytes=256 * 1024)
     asyncio.run(
         ingestion.store_events(
-            events_harness.gateway, "s", [ingestion.IncomingEvent(b"1" + b" " * 2**21, None, {})], enforce_size=False
+            events_harness.gateway,
+            "default",
+            "s",
+            [ingestion.IncomingEvent(b"1" + b" " * 2**21, None, {})],
+            enforce_size=False,
         )
     )
     events_harness.advance_and_settle()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.gateway import make_http_client, make_settings, run_gateway
+from tests.support.gateway import make_http_client, make_settings, run_gateway, write_secret
 from warrener_services.gateway.events.webhook_signatures import StandardWebhookSigner, WebhookBodySigner
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
@@ -33,8 +33,7 @@ def test_signature_must_be_recent_and_its_id_must_have_no_dot(webhook_id: str, a
 
 
 async def test_replays_use_no_rate_limit_and_only_timestamped_signatures_are_accepted(tmp_path: Path) -> None:
-    (tmp_path / "s").touch(0o600)
-    (tmp_path / "s").write_text(SECRET)
+    write_secret(tmp_path / "webhooks/s", SECRET)
     settings = make_settings(tmp_path, secrets=tmp_path)
     async with run_gateway(settings) as client, make_http_client(settings) as sender:
         await client.apply_sources({"sources": {"s": {"secret": "secret://s", "rate": 1, "map": {"signal": "x"}}}})

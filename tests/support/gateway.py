@@ -71,3 +71,10 @@ async def set_run_state(store: Store, run_id: str, state: str) -> None:
         tx.write(ChangeSet(runs=RunChanges(updated=[row])))
 
     await store.transact(write)
+
+
+def write_secret(path: Path, value: str) -> None:
+    """Create a file that only its owner can read, and its parent directories."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.touch(0o600)
+    path.write_text(value)

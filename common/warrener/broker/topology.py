@@ -24,6 +24,7 @@ from datetime import timedelta
 
 from warrener.broker.base import QueueDeclaration
 from warrener.core import task_queues
+from warrener.core.ids import DEFAULT_PROJECT
 
 INGEST_EXCHANGE = "warrener.in"
 DISPATCH_EXCHANGE = "warrener.dispatches"
@@ -105,11 +106,12 @@ def get_event_queue(consumer: str, *topics: str) -> QueueDeclaration:
     )
 
 
-def get_ingest_queue(source: str) -> QueueDeclaration:
+def get_ingest_queue(project: str, source: str) -> QueueDeclaration:
     """Return the queue of an event source. When it is full, only the events of this source are rejected."""
+    routing_key = source if project == DEFAULT_PROJECT else f"{project}.{source}"
     return QueueDeclaration(
-        f"ingest.{source}",
-        [(INGEST_EXCHANGE, source)],
+        f"ingest.{routing_key}",
+        [(INGEST_EXCHANGE, routing_key)],
         max_length=100_000,
         max_bytes=64 * 1024 * 1024,
         rejects_when_full=True,

@@ -54,7 +54,7 @@ _SourceFiles = dict[str, tuple[int, int, int] | None]
 def submit_workflow(client: Client, workflow: LoadedWorkflow, **options: Any) -> Run:
     """Upload a workflow's code and submit a run. The `options` are those of `Client.submit`."""
     if workflow.package is not None:
-        client.upload_package(workflow.package)
+        client.upload_package(workflow.package, project=options.get("project"))
     return client.submit(workflow.definition.definition, workflow.params, **options)
 
 

@@ -169,7 +169,7 @@ def preview_run(
         workflow.directory, profile=profile, target=target, batch_options=batch_options, read_only=True
     ) as connection:
         if workflow.package is not None:
-            connection.client.upload_package(workflow.package)
+            connection.client.upload_package(workflow.package, project=options.get("project"))
         return connection.client.dry_run(
             workflow.definition.definition, workflow.params, target=connection.target, **options
         )

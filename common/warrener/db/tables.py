@@ -324,6 +324,7 @@ packages = Table(
     "packages",
     metadata,
     Column("digest", Text, primary_key=True),
+    Column("project", Text, primary_key=True),
     Column("key", Text, nullable=False),
     Column("chunks", Text),  # The chunk digests in order, as a JSON array. NULL until the upload is complete.
     Column("offered_at", TimestampColumnType, nullable=False),
@@ -333,6 +334,7 @@ package_chunks = Table(
     "package_chunks",
     metadata,
     Column("package", Text, primary_key=True),
+    Column("project", Text, primary_key=True),
     Column("digest", Text, primary_key=True),
     Column("content", LargeBinary, nullable=False),
 )

@@ -142,6 +142,7 @@ def delete_expired_entries(journal: EventJournal, limit: int) -> None:
 
 
 MAX_SUBSCRIPTIONS = 100
+"""The maximum number of subscriptions in a project."""
 SUBSCRIPTION_RETENTION = timedelta(hours=25)
 LINES_PER_ENTRY = 200
 
@@ -159,7 +160,7 @@ class SubscriptionFilter(NamedTuple):
         return all(not getattr(self, name) or value in getattr(self, name) for name, value in fields.items())
 
 
-@lru_cache(maxsize=2 * MAX_SUBSCRIPTIONS)
+@lru_cache(maxsize=20 * MAX_SUBSCRIPTIONS)
 def parse_event_filter(rule: str) -> SubscriptionFilter:
     """Parse the filter of a subscription."""
     fields = json.loads(rule)

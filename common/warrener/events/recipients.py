@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from warrener.core.errors import TaskFailedError
 from warrener.core.redaction import is_secret_reference
-from warrener.fs.secrets import read_secret
+from warrener.fs.secrets import get_webhook_scope, read_secret
 from warrener.workflows.spec.notify import OWNER, is_webhook, validate_workflow_webhook
 
 if TYPE_CHECKING:
@@ -37,8 +37,8 @@ def find_addresses(
     return found
 
 
-def resolve_webhook(recipient: str, secrets_dir: Path) -> str:
-    """Return the URL of a webhook, reading it from its secret if necessary.
+def resolve_webhook(recipient: str, secrets_dir: Path, project: str) -> str:
+    """Return the URL of a project's webhook, reading it from its secret if necessary.
 
     Raises:
         ValueError: If the secret is unusable or holds no valid URL. The message never contains its value.
@@ -46,7 +46,9 @@ def resolve_webhook(recipient: str, secrets_dir: Path) -> str:
     if not is_secret_reference(recipient):
         return recipient
     try:
-        return validate_workflow_webhook(read_secret(recipient, secrets_dir, "server").strip())
+        return validate_workflow_webhook(
+            read_secret(recipient, secrets_dir, get_webhook_scope(project), "server").strip()
+        )
     except TaskFailedError as error:
         raise ValueError(str(error)) from None
     except ValueError as error:

@@ -15,15 +15,10 @@ CACHE_TOPIC = "cache"
 
 
 def format_topic(
-    topic_type: Literal["data", "event", "runs", "jobs", "trigger", "subscription"], project: str, name: str
+    topic_type: Literal["data", "event", "runs", "jobs", "source", "trigger", "subscription"], project: str, name: str
 ) -> str:
     """Return the name of a topic that belongs to a project."""
     return f"{topic_type}:{project}/{name}"
-
-
-def format_source_topic(name: str) -> str:
-    """Return the name of an event source and of its topic. Like the source's queue, it is global across projects."""
-    return f"source:/{name}"
 
 
 def get_display_name(text: str) -> str:

@@ -21,7 +21,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import WorkflowDeploymentRow, build_schedule_name
 from warrener.events.datasets import update_freshness
 from warrener.events.journal import EventJournal, build_dead_letter_alert
-from warrener.events.topics import format_source_topic, format_topic, get_display_name, split_data_path
+from warrener.events.topics import format_topic, get_display_name, split_data_path
 from warrener.scheduling.timetables.relative_windows import parse_window
 from warrener.scheduling.timetables.schedule import EPSILON
 from warrener.workflows.planning.graph import format_cycle
@@ -151,9 +151,9 @@ def link_workflow(
     journal.changed_keys.add((format_topic("runs", project, deployed.workflow), ANY_KEY))
 
 
-def link_source(journal: EventJournal, source: str, rule: Mapping[str, Json], actor: str) -> None:
+def link_source(journal: EventJournal, project: str, source: str, rule: Mapping[str, Json], actor: str) -> None:
     """Register an event source with the rule that says how to handle its events. An empty rule removes the source."""
-    name, project = format_source_topic(source), rule.get("project", "")
+    name = format_topic("source", project, source)
     links = [("consumes", name)] if rule else []
     if product := rule.get("map", {}).get("announce"):
         links.append(("produces", split_data_path(project, product["dataset"])[0]))

@@ -1,4 +1,13 @@
-"""Reads secrets. Each secret is one file in the directory that `WARRENER_SECRETS` names."""
+"""Reads secrets. Each secret is one file below the directory that `WARRENER_SECRETS` names.
+
+    NAME                            for the jobs of the project `default`
+    webhooks/NAME                   for its event sources, subscriptions and `notify`
+    projects/PROJECT/NAME           for the jobs of another project
+    projects/PROJECT/webhooks/NAME  for that project's event sources, subscriptions and `notify`
+    external/NAME                   for the adapters of external systems
+
+A name contains no slash, and no directory is a fallback for another, so a reference reaches exactly one of them.
+"""
 
 from __future__ import annotations
 
@@ -6,19 +15,33 @@ import os
 from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.mounted_secrets import is_mounted_secret
 from warrener.core.redaction import SECRET_NAME_PATTERN, SECRET_NAME_RULE, SECRET_PREFIX
 from warrener.fs.safe_io import open_regular_file
 
+EXTERNAL_SCOPE = Path("external")
+"""The subdirectory with the secrets of external systems."""
 _MAX_BYTES = 64 * 1024
 
 
-def read_secret(reference: str, secrets_dir: Path, reader: str = "worker") -> str:
+def get_job_scope(project: str) -> Path:
+    """Return the subdirectory with the secrets that a project's jobs may use."""
+    return Path() if project == DEFAULT_PROJECT else Path("projects", project)
+
+
+def get_webhook_scope(project: str) -> Path:
+    """Return the subdirectory with the signing keys and URLs of a project's webhooks."""
+    return get_job_scope(project) / "webhooks"
+
+
+def read_secret(reference: str, secrets_dir: Path, scope: Path, reader: str = "worker") -> str:
     """Return the value of a `secret://name` reference: the content of that file without a trailing newline.
 
     Args:
         reference: The secret reference.
-        secrets_dir: The directory that contains the secret files.
+        secrets_dir: The directory that `WARRENER_SECRETS` names.
+        scope: The subdirectory that the author of the reference may use, such as `EXTERNAL_SCOPE`.
         reader: The name of the calling service, for error messages.
 
     Raises:
@@ -28,16 +51,16 @@ def read_secret(reference: str, secrets_dir: Path, reader: str = "worker") -> st
     name = reference.removeprefix(SECRET_PREFIX)
     if not SECRET_NAME_PATTERN.fullmatch(name):
         raise _build_secret_error(name, SECRET_NAME_RULE)
-    path = secrets_dir / name
+    path = secrets_dir / scope / name
     is_mounted = is_mounted_secret(path)
     # Kubernetes mounts each entry of a Secret as a link into a subdirectory. Other links are not followed.
     if is_mounted and (target := Path(os.path.realpath(path))).is_relative_to(os.path.realpath(secrets_dir)):
         path = target
     try:
         found = open_regular_file(path)
-    except FileNotFoundError as error:
+    except (FileNotFoundError, NotADirectoryError) as error:
         raise _build_secret_error(
-            name, f"there is no such file in this {reader}'s WARRENER_SECRETS directory"
+            name, f"there is no file {scope / name} in this {reader}'s WARRENER_SECRETS directory"
         ) from error
     except OSError as error:
         raise _build_secret_error(

@@ -26,7 +26,7 @@ from warrener.core.redaction import is_secret_reference
 from warrener.core.shell_and_paths import add_shell_fallback, build_script_command
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.external.base import ExternalJobAdapter, ExternalJobRequest, LaunchedExternalJob
-from warrener.fs.secrets import read_secret
+from warrener.fs.secrets import EXTERNAL_SCOPE, read_secret
 from warrener.messages.sensors import SensorResult
 from warrener.transfers.http import HttpResponse, RestrictedHttpClient, parse_url
 
@@ -133,7 +133,7 @@ class HttpJobAdapter(ExternalJobAdapter):
         """
         configured_headers, secrets_dir = self._options.headers, self.settings.secrets_dir
         secrets = {
-            name: read_secret(value, secrets_dir)
+            name: read_secret(value, secrets_dir, EXTERNAL_SCOPE)
             for name, value in configured_headers.items()
             if is_secret_reference(value)
         }
@@ -224,7 +224,7 @@ class ScriptJobAdapter(ExternalJobAdapter):
         """Run a script, and return the beginning of its output, or the end if `from_end` is true."""
         configured_env, secrets_dir = self._options.env, self.settings.secrets_dir
         secrets = {
-            name: read_secret(value, secrets_dir)
+            name: read_secret(value, secrets_dir, EXTERNAL_SCOPE)
             for name, value in configured_env.items()
             if is_secret_reference(value)
         }

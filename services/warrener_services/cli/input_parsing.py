@@ -86,13 +86,14 @@ def read_workflow(
     return replace(workflow, package=attachments.package or workflow.package)
 
 
-def read_and_upload(file: str, directory: Path | None, env: str | None) -> WorkflowDefinition:
-    """Load a workflow file with its `values` for `env`, and upload `directory` to the gateway as the jobs' code."""
+def read_and_upload(file: str, directory: Path | None, env: str | None, runs: Sequence[str]) -> WorkflowDefinition:
+    """Load a workflow file with its `values` for `env`, and upload `directory` as code to the projects of `runs`."""
     with prepare_attachments(directory, env) as attachments:
         definition = read_definition(file, attachments=attachments)
     if attachments.package is not None:
         with open_client() as client:
-            client.upload_package(attachments.package)
+            for project in {client.get_status(run, max_tasks=0).project for run in runs}:
+                client.upload_package(attachments.package, project=project)
     return definition
 
 

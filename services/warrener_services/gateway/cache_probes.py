@@ -70,7 +70,7 @@ class CacheProbeClient:
         raise NoWorkerError
 
     def _sign_package(self, tx: Transaction, digest: str) -> CodePackageDownloadLink | None:
-        if (package := tx.packages.get_complete(digest)) is None:
+        if (package := tx.packages.get_complete(self._project, digest)) is None:
             return None
         until_s = int((self._gateway.clock.now() + _PACKAGE_URL_TTL).timestamp())
         return CodePackageDownloadLink(chunks=len(package.chunks), until_s=until_s, signature=package.sign(until_s))

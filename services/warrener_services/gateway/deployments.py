@@ -310,7 +310,7 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
         raise InvalidWorkflowError(problems)
     warnings = await _validate_next_run(gateway, version, definition)
     if notify := get_notify_spec(definition.definition):
-        warnings += await check_recipients(gateway, notify.to, version.owner)
+        warnings += await check_recipients(gateway, notify.to, version.owner, project)
     links = get_workflow_links(project, definition.definition)
     warnings += await gateway.read(lambda tx: [*find_misspelled_datasets(tx.events, project, links)])
     lines = await gateway.read(lambda tx: _describe_changes(tx, old, version, definition))
@@ -322,7 +322,7 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
         if problems := [*find_loops(journal.rows, project, definition.name, links)]:
             raise InvalidWorkflowError(problems)
         if not request.dry_run:
-            if problems := check_code_package(journal.tx, stored := build_definition_row(definition, now)):
+            if problems := check_code_package(journal.tx, [project], stored := build_definition_row(definition, now)):
                 raise InvalidWorkflowError(problems)
             journal.tx.write(ChangeSet(runs=RunChanges(definitions=[stored])))
             journal.tx.schedules.deploy(version, row.shard)

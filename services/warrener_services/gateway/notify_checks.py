@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _TIMEOUT_S = 2.0
 
 
-async def check_recipients(gateway: GatewayContext, recipients: Sequence[str], owner: str) -> list[str]:
+async def check_recipients(gateway: GatewayContext, recipients: Sequence[str], owner: str, project: str) -> list[str]:
     """Return a warning for each reason why one of the recipients of an owner's runs would not be notified."""
     addresses = await gateway.read(lambda tx: find_addresses(tx, recipients, owner, is_trusted=gateway.is_single_user))
     problems = [
@@ -42,14 +42,16 @@ async def check_recipients(gateway: GatewayContext, recipients: Sequence[str], o
             "emails cannot be sent, because this host runs no mail server; "
             "set mail_servers in warrener.toml, or WARRENER_MAIL_SERVERS, to a URL such as smtp://mail.example.org:587"
         )
-    problems += await asyncio.gather(*(_check_webhook(gateway, item) for item in recipients if is_webhook(item)))
+    problems += await asyncio.gather(
+        *(_check_webhook(gateway, item, project) for item in recipients if is_webhook(item))
+    )
     return [f"notify: {problem}" for problem in problems if problem]
 
 
-async def _check_webhook(gateway: GatewayContext, recipient: str) -> str:
+async def _check_webhook(gateway: GatewayContext, recipient: str, project: str) -> str:
     if gateway.is_single_user:
         try:
-            await asyncio.to_thread(resolve_webhook, recipient, gateway.secrets)
+            await asyncio.to_thread(resolve_webhook, recipient, gateway.secrets, project)
         except ValueError as error:
             return str(error)
     elif not is_secret_reference(recipient):  # In a fleet, only the gossip service needs to have the secret.

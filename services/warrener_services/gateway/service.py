@@ -19,10 +19,10 @@ import uvicorn
 from warrener.broker.base import BrokerDelivery
 from warrener.broker.topology import get_control_queue, get_event_queue
 from warrener.core.errors import UnavailableError
+from warrener.core.field_types import MAX_INT32
 from warrener.core.json_utils import parse_json_object
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.db.base import Transaction
-from warrener.events.journal import MAX_SUBSCRIPTIONS
 from warrener.events.topics import get_display_name
 from warrener.messages.control import AutoscalerStatus, MembershipUpdate, SchedulerDemand
 from warrener.messages.events import StateChangeEventBatch
@@ -30,7 +30,6 @@ from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.runtime.metrics import export_metrics
-from warrener.workflows.spec.triggers import MAX_SOURCES
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.audit import AuditMiddleware
@@ -195,19 +194,19 @@ async def _supervise_event_streams(gateway: GatewayContext) -> None:
 
 
 def _list_stream_tasks(gateway: GatewayContext, tx: Transaction) -> dict[str, Callable[[], Awaitable[None]]]:
-    sources = tx.events.consumers.find(MAX_SOURCES, type="source")
-    subscriptions = tx.events.subscriptions.find(MAX_SUBSCRIPTIONS)
+    sources = tx.events.consumers.find(MAX_INT32, type="source")
+    subscriptions = tx.events.subscriptions.find(MAX_INT32)
     pushed = (row for row in subscriptions if parse_json_object(row.rule).keys() & {"webhook", "amqp"})
     return {
-        **{row.name: partial(_consume_source, gateway, get_display_name(row.name)) for row in sources},
+        **{row.name: partial(_consume_source, gateway, row.project, get_display_name(row.name)) for row in sources},
         **{row.name: partial(_push_forever, gateway, row.name) for row in pushed},
     }
 
 
-async def _consume_source(gateway: GatewayContext, name: str) -> None:
+async def _consume_source(gateway: GatewayContext, project: str, name: str) -> None:
     from warrener_services.gateway.events.ingestion import consume_source  # Most gateways have no sources.
 
-    await consume_source(gateway, name)
+    await consume_source(gateway, project, name)
 
 
 async def _push_forever(gateway: GatewayContext, name: str) -> None:

@@ -75,9 +75,10 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
     warnings = await find_unplaceable_tasks(gateway, submission)
     violations += warnings if submission.strict else ()
     if submission.definition.package is not None:
-        violations += await gateway.read(lambda tx: check_code_package(tx, submission.definition))
+        projects = sorted({row.project for row in submission.rows})
+        violations += await gateway.read(lambda tx: check_code_package(tx, projects, submission.definition))
     if recipients := submission.rows[0].recipients:
-        warnings += await check_recipients(gateway, recipients, submission.rows[0].owner)
+        warnings += await check_recipients(gateway, recipients, submission.rows[0].owner, submission.rows[0].project)
     maximum = (await gateway.get_admin_files()).scheduling.get_quota(submission.rows[0].owner).max_queued
     if violations or maximum is not None or submission.rows[0].when_full == "reject":
         await gateway.read(lambda tx: _check_run_quotas(tx, gateway, submission, violations, maximum))
@@ -122,15 +123,17 @@ async def _find_policy_violations(gateway: GatewayContext, submission: Validated
     return violations
 
 
-def check_code_package(tx: Transaction, definition: WorkflowDefinitionRow) -> list[str]:
-    """Return a list with an error message if the workflow's code package has not been uploaded, or else `[]`."""
-    if definition.package is None or tx.packages.get_complete(definition.package) is not None:
+def check_code_package(tx: Transaction, projects: Sequence[str], definition: WorkflowDefinitionRow) -> list[str]:
+    """Return an error message for each of the projects to which the workflow's code package has not been uploaded."""
+    if definition.package is None:
         return []
     return [
         (
-            f"code: code package {definition.package[:12]} has not been uploaded to the gateway; "
+            f"code: code package {definition.package[:12]} has not been uploaded to the project {project}; "
             "upload it with --dir or Client.prepare"
         )
+        for project in projects
+        if tx.packages.get_complete(project, definition.package) is None
     ]
 
 

@@ -127,6 +127,11 @@ class CodePackageFetcher:
         installed, names = await run_in_thread(_read_manifest, directory)
         if installed == digest:
             return names
+        # All projects share the cache. Only an address shows that the job's own project has this package.
+        if address is None:
+            raise InvalidRequestError(
+                "the gateway does not have it; upload it with `warrener rerun RUN --with FILE --dir DIR`"
+            )
         async with (
             self._locks.setdefault(digest, asyncio.Lock()),
             _lock_manifest(directory) as manifest_fd,
@@ -158,11 +163,7 @@ class CodePackageFetcher:
             with open_directory(self._cache) as cache:
                 write_atomically(cache, digest, content)
 
-    async def _download(self, digest: str, address: CodePackageDownloadLink | None) -> bytes:
-        if address is None:
-            raise InvalidRequestError(
-                "the gateway does not have it; upload it with `warrener rerun RUN --with FILE --dir DIR`"
-            )
+    async def _download(self, digest: str, address: CodePackageDownloadLink) -> bytes:
         params, content = address.model_dump(include={"until_s", "signature"}), bytearray()
         async with self._connect(digest) as http:
             for n in range(address.chunks):

@@ -13,7 +13,7 @@ from warrener.core.shell_and_paths import add_shell_fallback
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.environments.base import ACTIVATION_SCRIPT
 from warrener.environments.lifecycle import COMPLETE_MARKER
-from warrener.fs.secrets import read_secret
+from warrener.fs.secrets import get_job_scope, read_secret
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
 from warrener.targets.base import (
@@ -129,7 +129,9 @@ def build_job(dispatch: Dispatch, spec: JobSpec, directory: Path, base: Mapping[
         outputs=spec.outputs,
         env={**base, **env, **task_env},
         container=container,
-        secrets={name: read_secret(spec.secrets[name], secrets) for name in sorted(secret)},
+        secrets={
+            name: read_secret(spec.secrets[name], secrets, get_job_scope(dispatch.project)) for name in sorted(secret)
+        },
         timeout_s=dispatch.timeout_s,
         before=BeforeCommand(_wrap_command(spec, spec.before.argv), spec.before.skip_exit) if spec.before else None,
         after=_build_after_command(spec),

@@ -35,7 +35,7 @@ def directory(tmp_path: Path) -> Path:
 
 
 async def make_signed_address(store: Store, digest: str, within_s: int = 600) -> CodePackageDownloadLink:
-    row, until_s = await store.read(lambda tx: tx.packages.get_complete(digest)), int(time.time()) + within_s
+    row, until_s = await store.read(lambda tx: tx.packages.get_complete("default", digest)), int(time.time()) + within_s
     return CodePackageDownloadLink(chunks=len(row.chunks), until_s=until_s, signature=row.sign(until_s))
 
 

@@ -92,7 +92,7 @@ class EventInvariantChecker:
     def _get_actual_and_expected(self) -> dict[str, tuple[object, object]]:
         """Return the actual and the expected value of each checked quantity, by description."""
         counted = Counter(filter(None, self._cache_lookups.values()))
-        outcomes = "SELECT outcome FROM deliveries WHERE consumer = 'source:/' || ?"
+        outcomes = "SELECT outcome FROM deliveries WHERE consumer = 'source:default/' || ?"
         return {
             "outcomes of events": ({source: self._query_sorted(outcomes, source) for source in OUTCOMES}, OUTCOMES),
             "signals": (self._query_sorted("SELECT key FROM entries WHERE topic LIKE '%/bell'"), ["0", "1"]),

@@ -68,7 +68,7 @@ def set_up(tx: Transaction, shards: int) -> None:
             tx.schedules.deploy(version, get_schedule_shard(version.schedule, shards))
             link_workflow(journal, version, one.definition)
         request = ApplyEventSourcesRequest(file={"sources": _SOURCES}, by="tester")
-        consumers.apply_sources(journal, parse_sources(request.file), request)
+        consumers.apply_sources(journal, "default", parse_sources(request.file), request)
         subscriptions.subscribe(journal, "default", SUBSCRIPTION_TOPIC, SubscriptionRequest())
 
 
@@ -89,7 +89,10 @@ async def send_events(gateway: GatewayContext, rng: Random) -> None:
     trigger_args = (trigger, EventConsumerActionRequest(by="tester"), gateway)
     await asyncio.gather(
         *(
-            in_turn(*[partial(ingestion.store_events, gateway, source, [_make_event(place, n)])] * rng.choice((1, 2)))
+            in_turn(
+                *[partial(ingestion.store_events, gateway, "default", source, [_make_event(place, n)])]
+                * rng.choice((1, 2))
+            )
             for source, numbers in EVENTS.items()
             for place, n in enumerate(numbers)
         ),

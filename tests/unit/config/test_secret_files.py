@@ -110,11 +110,11 @@ def test_mounted_workflow_secret_may_link_only_into_its_own_directory(
     (directory / "inside").symlink_to(_write_file(directory / "..data/inside", "abc", 0o644))
     (directory / "outside").symlink_to(_write_file(tmp_path / "dispatch.key", "abc", 0o644))
     with pytest.raises(TaskFailedError):
-        read_secret("secret://inside", directory)
+        read_secret("secret://inside", directory, Path())
     monkeypatch.setattr("warrener.core.mounted_secrets.MOUNTED_SECRETS_DIR", tmp_path)
-    assert read_secret("secret://inside", directory) == "abc"
+    assert read_secret("secret://inside", directory, Path()) == "abc"
     with pytest.raises(TaskFailedError):
-        read_secret("secret://outside", directory)
+        read_secret("secret://outside", directory, Path())
 
 
 def test_invalid_value_error_names_file_variable(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

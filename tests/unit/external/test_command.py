@@ -11,6 +11,7 @@ import pytest
 import yaml
 
 from tests.support.external_job_harness import ExternalJobHarness, read_doc_example
+from tests.support.gateway import write_secret
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
 from warrener.external.base import ADAPTERS
@@ -114,8 +115,7 @@ def test_unavailable_launcher_does_not_use_up_retry(
 
 def test_failed_launch_does_not_leak_secrets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WARRENER_BROKER", "amqp://ours")
-    (tmp_path / "key").touch(0o600)
-    (tmp_path / "key").write_text("hush")
+    write_secret(tmp_path / "external/key", "hush")
     events_harness = make_harness(
         tmp_path, launch='echo "bad $KEY${WARRENER_BROKER-}" >&2; exit 3', env={"KEY": "secret://key"}
     )

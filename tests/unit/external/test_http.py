@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support.external_job_harness import ExternalJobHarness
+from tests.support.gateway import write_secret
 from warrener.client.requests import HttpRequest
 from warrener.config.settings import Settings
 from warrener.external.base import ADAPTERS
@@ -126,8 +127,7 @@ def test_notification_can_arrive_before_launch_returns(tmp_path: Path, service: 
 
 
 def test_rejected_launch_fails_task_without_leaking_secrets(tmp_path: Path, service: Any) -> None:
-    (tmp_path / "key").touch(0o600)
-    (tmp_path / "key").write_text("Bearer hush")
+    write_secret(tmp_path / "external/key", "Bearer hush")
     events_harness, service.status = make_harness(tmp_path, service, headers={"Authorization": "secret://key"}), 403
     run = events_harness.submit_external()
     events_harness.launch()

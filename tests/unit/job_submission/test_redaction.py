@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -27,7 +29,7 @@ def secrets(tmp_path):
 
 
 def test_secret_is_file_content_without_trailing_newline(secrets):
-    assert read_secret("secret://good", secrets) == "canary"
+    assert read_secret("secret://good", secrets, Path()) == "canary"
 
 
 @pytest.mark.parametrize(
@@ -35,7 +37,7 @@ def test_secret_is_file_content_without_trailing_newline(secrets):
 )
 def test_unsafe_secret_is_rejected_without_leaking_value(secrets, name):
     with pytest.raises(TaskFailedError) as failed:
-        read_secret(f"secret://{name}", secrets)
+        read_secret(f"secret://{name}", secrets, Path())
     assert failed.value.cause is FailureCause.REJECTED
     assert "canary" not in str(failed.value)
 

@@ -313,7 +313,7 @@ class AdminApi(CodePackageApi):
         Raises:
             InvalidWorkflowError: If the workflow or the parameters are invalid.
         """
-        workflow, params = await self._prepare_python_run(workflow, params, upload=False)
+        workflow, params = await self._prepare_python_run(workflow, params, None, upload=False)
         submission = build_submission(workflow, owner=owner or self._owner, runs=[build_run_request(params, **extra)])
         return await self._send(RunPlanView, replace(submission, path="/plans"))
 

@@ -42,8 +42,8 @@ class ClientApiBase:
     ) -> V:
         return await self._send(view, HttpRequest("POST", path, query, body, idempotent=idempotent))
 
-    async def _put(self, view: type[V], path: str, body: Mapping[str, Json]) -> V:
-        return await self._send(view, HttpRequest("PUT", path, body=body))
+    async def _put(self, view: type[V], path: str, body: Mapping[str, Json], **query: Any) -> V:
+        return await self._send(view, HttpRequest("PUT", path, query, body))
 
     async def _delete(self, view: type[V], path: str, *, idempotent: bool = False) -> V:
         return await self._send(view, HttpRequest("DELETE", path, idempotent=idempotent))

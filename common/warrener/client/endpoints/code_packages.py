@@ -26,7 +26,12 @@ class CodePackageApi(ClientApiBase):
     """The client methods that upload code packages."""
 
     async def prepare(
-        self, workflow: WorkflowSource, *, code: Path | str | None = None, env: str | None = None
+        self,
+        workflow: WorkflowSource,
+        *,
+        code: Path | str | None = None,
+        env: str | None = None,
+        project: str | None = None,
     ) -> dict[str, Json]:
         """Upload a workflow's code, and return a definition that is ready for `submit` or `deploy`.
 
@@ -35,6 +40,7 @@ class CodePackageApi(ClientApiBase):
                 repository.
             code: A directory, or a commit given as `git+URL@COMMIT`. The gateway stores its files.
             env: The name of the set of `values` to use.
+            project: The project in which the workflow will run.
 
         Raises:
             InvalidRequestError: If the code cannot be packaged, or the workflow is missing or invalid.
@@ -42,41 +48,43 @@ class CodePackageApi(ClientApiBase):
         self._connection.expect_workflow()
         definition, package = await self._connection.run_blocking(lambda: _prepare_definition(workflow, code, env))
         if package is not None:
-            await self.upload_package(package)
+            await self.upload_package(package, project=project)
         return definition
 
-    async def _prepare_python(self, workflow: WorkflowSource, *, upload: bool = True) -> WorkflowSource:
+    async def _prepare_python(
+        self, workflow: WorkflowSource, project: str | None, *, upload: bool = True
+    ) -> WorkflowSource:
         """Trace a Python workflow for any parameter values, and upload its code. Return other workflows unchanged."""
         if not is_python_workflow(workflow):
             return workflow
-        return (await self._trace(workflow, None, upload=upload)).definition.definition
+        return (await self._trace(workflow, None, project, upload=upload)).definition.definition
 
     async def _prepare_python_run(
-        self, workflow: WorkflowSource, params: Mapping[str, Any] | None, *, upload: bool = True
+        self, workflow: WorkflowSource, params: Mapping[str, Any] | None, project: str | None, *, upload: bool = True
     ) -> tuple[WorkflowSource, Mapping[str, Json] | None]:
         """Like `_prepare_python`, but for a single run. Also return the parameters as JSON."""
         if not is_python_workflow(workflow):
             return workflow, params
-        loaded = await self._trace(workflow, lambda _: as_dict("params", params), upload=upload)
+        loaded = await self._trace(workflow, lambda _: as_dict("params", params), project, upload=upload)
         return loaded.definition.definition, loaded.params
 
     async def _trace(
-        self, workflow: WorkflowSource, read_params: ParamsReader | None, *, upload: bool
+        self, workflow: WorkflowSource, read_params: ParamsReader | None, project: str | None, *, upload: bool
     ) -> LoadedWorkflow:
         loaded = await self._connection.run_blocking(lambda: _load_python(workflow, read_params))
         if upload and loaded.package is not None:
-            await self.upload_package(loaded.package)
+            await self.upload_package(loaded.package, project=project)
         return loaded
 
-    async def upload_package(self, package: CodePackage) -> None:
-        """Upload a code package to the gateway. Only the chunks that the gateway does not have yet are sent."""
+    async def upload_package(self, package: CodePackage, *, project: str | None = None) -> None:
+        """Upload a code package to a project. Only the chunks that the project does not have yet are sent."""
         path, content = build_path("code-packages", package.digest), memoryview(package.content)
         chunks = [content[start : start + PACKAGE_CHUNK_BYTES] for start in range(0, len(content), PACKAGE_CHUNK_BYTES)]
         digests = [hashlib.sha256(chunk).hexdigest() for chunk in chunks]
-        while missing := (await self._put(MissingChunksResponse, path, {"chunks": digests})).missing:
+        while missing := (await self._put(MissingChunksResponse, path, {"chunks": digests}, project=project)).missing:
             for digest in missing:
                 body = {"content": urlsafe_b64encode(chunks[digests.index(digest)]).decode()}
-                await self._post(object, f"{path}/chunks", body)
+                await self._post(object, f"{path}/chunks", body, project=project)
 
 
 class SubmissionCodeAndValues(NamedTuple):

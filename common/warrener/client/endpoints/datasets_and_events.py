@@ -116,19 +116,22 @@ class DatasetAndEventApi(ClientApiBase):
         body = {"name": name, "key": key, "event": event}
         return await self._post(StoredEventsResponse, "/signals", body, idempotent=False, project=project)
 
-    async def ingest(self, source: str, bodies: Iterable[str]) -> StoredEventsResponse:
+    async def ingest(self, source: str, bodies: Iterable[str], *, project: str | None = None) -> StoredEventsResponse:
         """Store up to 1,000 events for an event source.
 
         Args:
             source: The name of the source.
             bodies: The events, each as JSON text.
+            project: The source's project.
 
         Raises:
             NotFoundError: If there is no such source.
             OverloadedError: If the source cannot accept more events at the moment.
         """
         events = [{"body": body, "id": token_hex(10)} for body in bodies]  # IDs make retries safe.
-        return await self._post(StoredEventsResponse, build_path("sources", source, "batches"), {"events": events})
+        return await self._post(
+            StoredEventsResponse, build_path("sources", source, "batches"), {"events": events}, project=project
+        )
 
     async def complete(self, token: str, output: Json = None, *, error: str | None = None) -> TaskCallbackResponse:
         """Complete the deferred task that has this callback token, with an output or with an error message.
@@ -140,28 +143,30 @@ class DatasetAndEventApi(ClientApiBase):
             TaskCallbackResponse, build_path("callbacks", token), {"output": output, "error": error}
         )
 
-    async def apply_sources(self, file: Mapping[str, Json], *, dry_run: bool = False) -> ApplyEventSourcesResponse:
+    async def apply_sources(
+        self, file: Mapping[str, Json], *, project: str | None = None, dry_run: bool = False
+    ) -> ApplyEventSourcesResponse:
         """Create or update the event sources that a file defines. With `dry_run`, only report the changes.
 
         Raises:
             InvalidWorkflowError: If the file is invalid.
         """
         body = {"by": self._owner, "file": dict(file), "dry_run": dry_run}
-        return await self._post(ApplyEventSourcesResponse, "/sources", body)
+        return await self._post(ApplyEventSourcesResponse, "/sources", body, project=project)
 
-    async def remove_source(self, source: str) -> AffectedCountResponse:
+    async def remove_source(self, source: str, *, project: str | None = None) -> AffectedCountResponse:
         """Remove an event source.
 
         Raises:
             NotFoundError: If there is no such source.
             ConflictError: If the source still has unprocessed events.
         """
-        return await self._post(AffectedCountResponse, build_path("sources", source, "remove"), {})
+        return await self._post(AffectedCountResponse, build_path("sources", source, "remove"), {}, project=project)
 
     async def list_consumers(
         self, consumer_type: ConsumerType, *, project: str | None = None, after: str = ""
     ) -> list[EventConsumerView]:
-        """List up to 200 triggers of a project, or up to 200 event sources, starting after the name `after`."""
+        """List up to 200 triggers or event sources of a project, starting after the name `after`."""
         return await self._get(
             list[EventConsumerView], build_path("consumers", consumer_type), project=project, after=after
         )

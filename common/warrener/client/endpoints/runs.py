@@ -54,6 +54,7 @@ from warrener.client.requests import (
     load_definition,
     serialize_definition,
     serialize_run,
+    validate_run_request,
 )
 from warrener.client.responses import build_run_error, parse_view
 from warrener.core.errors import UnavailableError
@@ -126,7 +127,7 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         self._connection.expect_workflow(submits=True)
         traced = None
         if is_python_workflow(workflow):
-            traced = await self._trace(workflow, lambda _: as_dict("params", params), upload=True)
+            traced = await self._trace(workflow, lambda _: as_dict("params", params), extra.get("project"), upload=True)
             workflow, params = traced.definition.definition, traced.params
         run_request = build_run_request(
             params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue,
@@ -157,7 +158,10 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             InvalidWorkflowError: If the workflow or one of the runs is invalid.
         """
         self._connection.expect_workflow(submits=True)
-        traced = await self._trace(workflow, None, upload=True) if is_python_workflow(workflow) else None
+        traced = await self._trace(workflow, None, None, upload=False) if is_python_workflow(workflow) else None
+        if traced is not None and traced.package is not None:
+            for project in {validate_run_request(run).project for run in runs}:
+                await self.upload_package(traced.package, project=project)
         workflow = workflow if traced is None else traced.definition.definition
         response = await self._send(SubmitResponse, build_submission(workflow, owner=owner or self._owner, runs=runs))
         warn_of_undeliverable(response.runs[0].note.splitlines())
@@ -183,7 +187,7 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             ConflictError: If the run is too large for a dry run.
         """
         self._connection.expect_workflow()
-        workflow, params = await self._prepare_python_run(workflow, params)
+        workflow, params = await self._prepare_python_run(workflow, params, extra.get("project"))
         run_request = build_run_request(params, force=force, **extra)
         submission = build_submission(workflow, owner=owner or self._owner, runs=[run_request])
         return await self._send(DryRunView, replace(submission, path="/dry-runs", timeout_s=LARGE_TIMEOUT_S))
@@ -301,7 +305,7 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         """
         if workflow is not None and is_python_workflow(workflow):
             current = await self.get_status(run, max_tasks=0)
-            run, (workflow, _) = current.id, await self._prepare_python_run(workflow, current.params)
+            run, (workflow, _) = current.id, await self._prepare_python_run(workflow, current.params, current.project)
         return await self._send_command(
             "rerun",
             run,

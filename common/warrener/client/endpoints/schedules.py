@@ -42,7 +42,7 @@ class ScheduleApi(CodePackageApi):
             ConflictError: If `after` is not the current version, or another user deployed at the same time.
         """
         self._connection.expect_workflow()
-        workflow = await self._prepare_python(workflow, upload=not extra.get("dry_run"))
+        workflow = await self._prepare_python(workflow, project, upload=not extra.get("dry_run"))
         body = {"by": self._owner, "workflow": load_definition(workflow), **extra}
         response = await self._post(DeployResponse, "/schedules", body, project=project)
         warn_of_undeliverable(response.warnings)

@@ -631,36 +631,51 @@ def _build_select_by_keys(dialect: str) -> tuple[Select[Any], SqlRowListParamete
 
 
 class CodePackageQueries(BaseQueries):
-    """Queries for code packages. Chunks are identified by their own digest, so no uploader can replace another's."""
+    """Queries for code packages. Chunks are identified by their own digest, so no uploader can replace another's.
 
-    def register(self, digest: str, key: str, now: datetime) -> None:
+    Each project uploads its own copy of a package, because knowing a digest must not give access to the content.
+    """
+
+    def register(self, project: str, digest: str, key: str, now: datetime) -> None:
         """Record that a client is uploading a code package. An existing package keeps its key for signing URLs."""
-        new = build_insert(packages, self._dialect).values(digest=digest, key=key, offered_at=now)
-        self._connection.execute(new.on_conflict_do_update(index_elements=["digest"], set_={"offered_at": now}))
+        new = build_insert(packages, self._dialect).values(project=project, digest=digest, key=key, offered_at=now)
+        self._connection.execute(
+            new.on_conflict_do_update(index_elements=["digest", "project"], set_={"offered_at": now})
+        )
 
-    def add_chunk(self, package: str, content: bytes) -> None:
-        row = {"package": package, "digest": hashlib.sha256(content).hexdigest(), "content": content}
+    def add_chunk(self, project: str, package: str, content: bytes) -> None:
+        row = {
+            "project": project,
+            "package": package,
+            "digest": hashlib.sha256(content).hexdigest(),
+            "content": content,
+        }
         self._connection.execute(build_upsert(package_chunks, self._dialect, keep_existing=True), row)
 
-    def list_chunks(self, package: str) -> Collection[str]:
+    def list_chunks(self, project: str, package: str) -> Collection[str]:
         """Return the digests of the chunks that have been uploaded."""
-        return set(self._connection.scalars(select(package_chunks.c.digest).where(package_chunks.c.package == package)))
-
-    def get_chunk(self, package: str, digest: str) -> bytes | None:
-        query = select(package_chunks.c.content).where(
-            package_chunks.c.package == package, package_chunks.c.digest == digest
+        return set(
+            self._connection.scalars(select(package_chunks.c.digest).filter_by(project=project, package=package))
         )
+
+    def get_chunk(self, project: str, package: str, digest: str) -> bytes | None:
+        query = select(package_chunks.c.content).filter_by(project=project, package=package, digest=digest)
         return self._connection.scalar(query)
 
-    def mark_complete(self, digest: str, chunks: Sequence[str]) -> None:
-        unfinished = update(packages).where(packages.c.digest == digest, packages.c.chunks.is_(None))
+    def mark_complete(self, project: str, digest: str, chunks: Sequence[str]) -> None:
+        unfinished = update(packages).filter_by(project=project, digest=digest, chunks=None)
         self._connection.execute(unfinished.values(chunks=json.dumps(list(chunks))))
 
-    def get_complete(self, digest: str) -> CodePackageRow | None:
-        row = self._connection.execute(
-            select(packages).where(packages.c.digest == digest, packages.c.chunks.is_not(None))
-        ).first()
-        return None if row is None else CodePackageRow(digest, row.key, json.loads(row.chunks))
+    def get_complete(self, project: str, digest: str) -> CodePackageRow | None:
+        return next((row for row in self.list_complete(digest) if row.project == project), None)
+
+    def list_complete(self, digest: str) -> list[CodePackageRow]:
+        """Return the copies of a package in all projects."""
+        query = select(packages).where(packages.c.digest == digest, packages.c.chunks.is_not(None))
+        return [
+            CodePackageRow(row.project, digest, row.key, json.loads(row.chunks))
+            for row in self._connection.execute(query)
+        ]
 
     def delete_unused(self, before: datetime) -> int:
         """Delete one package that no definition uses and that was last offered before the given time.
@@ -669,8 +684,8 @@ class CodePackageQueries(BaseQueries):
             1 if a package was deleted, and 0 if there was none.
         """
         unused = (packages.c.offered_at < before) & ~exists().where(workflows.c.package == packages.c.digest)
-        digest = self._connection.scalar(select(packages.c.digest).where(unused).limit(1).with_for_update())
-        if digest is None:
+        row = self._connection.execute(select(packages).where(unused).limit(1).with_for_update()).first()
+        if row is None:
             return 0
-        self._delete(package_chunks, package_chunks.c.package == digest)
-        return self._delete(packages, packages.c.digest == digest)
+        self._delete(package_chunks, package_chunks.c.package == row.digest, package_chunks.c.project == row.project)
+        return self._delete(packages, packages.c.digest == row.digest, packages.c.project == row.project)

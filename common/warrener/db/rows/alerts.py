@@ -11,6 +11,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from datetime import datetime
 
+from warrener.core.ids import DEFAULT_PROJECT
 from warrener.scheduling.alerts import Alert, Severity
 from warrener.scheduling.task_policy import TaskPolicy
 
@@ -68,6 +69,7 @@ class NotificationRow:
         claimed_by: The alert processor that is currently sending the notification.
         outcome: The result of the delivery, or the reason for its delay.
         webhook: For a webhook from a workflow's `notify`, its URL or secret reference. It must not be shown.
+        project: The project whose secret `webhook` refers to.
     """
 
     token: str
@@ -84,6 +86,7 @@ class NotificationRow:
     ended_at: datetime | None = None
     outcome: str | None = None
     webhook: str | None = field(default=None, repr=False)
+    project: str = DEFAULT_PROJECT
     id: int = 0  # The ID is 0 until the row is stored.
 
 

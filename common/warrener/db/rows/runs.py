@@ -199,6 +199,7 @@ class CodePackageRow:
     know it.
     """
 
+    project: str
     digest: str
     key: str = field(repr=False)
     chunks: Sequence[str]

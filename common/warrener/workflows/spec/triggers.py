@@ -19,7 +19,6 @@ from pydantic import (
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.field_types import SecretReference
-from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.validation_messages import (
     JsonPath,
@@ -30,7 +29,7 @@ from warrener.core.validation_messages import (
     format_problems,
 )
 from warrener.core.yaml_shorthands import OneOrMany, ensure_list
-from warrener.messages.base import NameText, ProjectText
+from warrener.messages.base import NameText
 from warrener.scheduling.dataset_partitions import RequiredQuality, validate_partition_path
 from warrener.scheduling.retries import PositiveDuration
 from warrener.scheduling.timetables.relative_windows import parse_window
@@ -54,6 +53,7 @@ from warrener.workflows.templates.compiler import (
 from warrener.workflows.templates.filters import TemplateError
 
 MAX_SOURCES = 200
+"""The maximum number of event sources in a project."""
 MAX_EVENT_BYTES = 256 * 1024
 _MAX_RULE_LENGTH = 16 * 1024
 _QUORUM_PATTERN = re.compile(r"([1-9][0-9]?) of ([1-9][0-9]?)")
@@ -177,7 +177,6 @@ class EventSourceSpec(_EventConsumerSpec):
     """
 
     map: EventActionSpec
-    project: ProjectText = DEFAULT_PROJECT
     expire: RetainedDuration = timedelta(days=7)
     secret: SecretReference | None = None
     max_bytes: int = Field(default=64 * 1024, ge=1, le=MAX_EVENT_BYTES, strict=True)

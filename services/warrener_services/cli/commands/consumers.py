@@ -209,6 +209,7 @@ sources = _EventConsumerCommands("source", "warrener events sources").create_gro
 def apply(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="A YAML file that defines sources.")],
     *,
+    project: ProjectOption = None,
     dry_run: PreviewChangesOption = False,
     as_json: JsonOption = False,
 ) -> None:
@@ -220,7 +221,7 @@ def apply(
     from warrener.workflows.spec.triggers import parse_sources
 
     with open_client() as client:
-        applied = client.apply_sources(load_config_file(file, parse_sources), dry_run=dry_run)
+        applied = client.apply_sources(load_config_file(file, parse_sources), project=project, dry_run=dry_run)
     for warning in applied.warnings:
         print_stderr(f"warning: {warning}")
     end = "Nothing was changed." if dry_run or not applied.changes else "The changes were applied."
@@ -228,11 +229,11 @@ def apply(
 
 
 @sources.command()
-def delete(name: _ConsumerArgument, *, as_json: JsonOption = False) -> None:
+def delete(name: _ConsumerArgument, *, project: ProjectOption = None, as_json: JsonOption = False) -> None:
     """Delete a source that has processed all its events.
 
     Example: warrener events sources delete granules
     """
     with open_client() as client:
-        done = client.remove_source(name)
+        done = client.remove_source(name, project=project)
     print_result(done, f"Deleted source {name}.", as_json=as_json)

@@ -70,7 +70,7 @@ def deploy(
         if problems:
             raise InvalidWorkflowError(problems)
         for package in () if dry_run else packages:
-            client.upload_package(package)
+            client.upload_package(package, project=project)
         for file, view in found.items():
             if not as_json:
                 _print_changes(view)

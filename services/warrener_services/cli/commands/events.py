@@ -59,19 +59,20 @@ def ingest(
         list[str] | None, typer.Argument(metavar="JSON", help="The events. Default: one per line of stdin.")
     ] = None,
     *,
+    project: ProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Send events to a source, which filters and maps them."""
-    stored = 0
+    stored, option = 0, f" --project {project}" if project else ""
     try:
         with open_client() as client:
             for batch in _split_into_batches(iter(events) if events else _read_stdin_lines()):
-                stored += len(client.ingest(source, batch).offsets)
+                stored += len(client.ingest(source, batch, project=project).offsets)
     finally:
         print_result(
             {"stored": stored},
             f"Events stored: {stored:,}."
-            + f" To see their outcomes: warrener events sources history {source}" * bool(stored),
+            + f" To see their outcomes: warrener events sources history {source}{option}" * bool(stored),
             as_json=as_json,
         )
 

@@ -99,7 +99,9 @@ def rerun(
     is_python = workflow_file is not None and is_python_workflow(workflow_file)
     if is_python and (code_dir or env):
         raise InvalidRequestError("--dir and --env do not apply to a Python workflow; omit them")
-    workflow = None if workflow_file is None or is_python else read_and_upload(workflow_file, code_dir, env).definition
+    workflow = (
+        None if workflow_file is None or is_python else read_and_upload(workflow_file, code_dir, env, runs).definition
+    )
     traced = _trace_for_runs(workflow_file, runs) if workflow_file and is_python else {}
 
     def send(client: Client, run: str) -> RunCommandResponse:
@@ -142,7 +144,7 @@ def _trace_for_runs(file: str, runs: Sequence[str]) -> dict[str, dict[str, Json]
             current = client.get_status(run, max_tasks=0)
             loaded = load_workflow_file(path, name or current.workflow, read_params=lambda _: current.params)  # noqa: B023
             if loaded.package is not None:
-                client.upload_package(loaded.package)
+                client.upload_package(loaded.package, project=current.project)
             definitions[run] = loaded.definition.definition
     return definitions
 

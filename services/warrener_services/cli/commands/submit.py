@@ -160,7 +160,7 @@ def submit(
 
     if workflow.package is not None:
         with open_client() as client:
-            client.upload_package(workflow.package)
+            client.upload_package(workflow.package, project=project)
     request = build_run_request(workflow.params, **options)
     ParameterSweep(workflow.definition, param_file, request, owner or get_default_owner()).submit(as_json=as_json)
 

@@ -258,12 +258,13 @@ def _evaluate_secrets(directory: Path) -> Iterator[DoctorFinding]:
     if not directory.is_dir():
         return
     try:
-        exposed = sorted(path.name for path in directory.iterdir() if path.is_file() and is_readable_by_others(path))
+        files = filter(Path.is_file, [*directory.iterdir(), *directory.glob("*/**/*")])
+        exposed = sorted(str(path.relative_to(directory)) for path in files if is_readable_by_others(path))
     except OSError as error:
         yield fault("secrets", f"{directory} cannot be read: {error.strerror}", "make it readable by this user only")
         return
     if exposed:
-        yield fault("secrets", f"others can read {', '.join(exposed)} in {directory}", f"run: chmod 600 {directory}/*")
+        yield fault("secrets", f"others can read {', '.join(exposed)} in {directory}", f"run: chmod -R go= {directory}")
     else:
         yield ok("secrets", f"{directory}: no other user can read them")
 

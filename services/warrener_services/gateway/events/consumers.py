@@ -10,7 +10,6 @@ from warrener.api.datasets_and_events import (
     ApplyEventSourcesRequest,
     ApplyEventSourcesResponse,
     ConsumerAction,
-    ConsumerType,
     EventConsumerActionRequest,
     EventConsumerView,
     EventDeliveryView,
@@ -24,7 +23,7 @@ from warrener.db.queries.events import EventQueries
 from warrener.db.rows.events import EventConsumerRow, EventDeliveryOutcome
 from warrener.db.rows.schedules import build_schedule_name
 from warrener.events.journal import PENDING_OUTCOMES, EventJournal, build_dead_letter_alert
-from warrener.events.topics import format_source_topic, format_topic, get_display_name
+from warrener.events.topics import format_topic, get_display_name
 from warrener.events.workflow_links import link_source
 from warrener.workflows.spec.params import parse_params
 from warrener.workflows.spec.schedule import validate_templated_params
@@ -34,11 +33,6 @@ from warrener_services.gateway.deployments import load_deployed_definition
 
 _MAX_DEAD_LETTERS = 10_000
 _PREVIEW_CHARS = 300
-
-
-def build_consumer_name(consumer_type: ConsumerType, project: str, name: str) -> str:
-    """Return the name under which an event source or a data trigger is stored in the database."""
-    return format_source_topic(name) if consumer_type == "source" else format_topic("trigger", project, name)
 
 
 def get_consumer(rows: EventQueries, name: str) -> EventConsumerRow:
@@ -127,32 +121,32 @@ def control_consumer(
 
 
 def apply_sources(
-    journal: EventJournal, rules: Mapping[str, Json], request: ApplyEventSourcesRequest
+    journal: EventJournal, project: str, rules: Mapping[str, Json], request: ApplyEventSourcesRequest
 ) -> ApplyEventSourcesResponse:
     """Create or update event sources. Raise `ConflictError` if that would exceed the maximum number of sources."""
     old = {
         get_display_name(item.name): json.loads(item.rule)
-        for item in journal.rows.consumers.find(MAX_SOURCES, type="source")
+        for item in journal.rows.consumers.find(MAX_SOURCES, type="source", project=project)
     }
     if len({*old, *rules}) > MAX_SOURCES:
-        raise ConflictError(f"an installation can have at most {MAX_SOURCES} sources; remove some first")
+        raise ConflictError(f"a project can have at most {MAX_SOURCES} sources; remove some first")
     lines, warnings = list[str](), []
     for name, rule in rules.items():
         lines += diff_configs({name: old[name]}, {name: rule}) if name in old else [f"+ {name}"]
         if rule != old.get(name) and not request.dry_run:
-            link_source(journal, name, rule, request.by)
+            link_source(journal, project, name, rule, request.by)
         warnings += [
             f"{name}: {message}; until this is fixed, its events become dead letters"
-            for message in _check_source_workflow(journal.tx, rule)
+            for message in _check_source_workflow(journal.tx, project, rule)
         ]
     return ApplyEventSourcesResponse(changes=lines, warnings=warnings)
 
 
-def _check_source_workflow(tx: Transaction, rule: Json) -> Sequence[str]:
+def _check_source_workflow(tx: Transaction, project: str, rule: Json) -> Sequence[str]:
     """Return the problems that would prevent a source from starting its workflow."""
     if (run := rule["map"].get("run")) is None:
         return []
-    for row in tx.schedules.load([build_schedule_name(rule["project"], run)]).values():
+    for row in tx.schedules.load([build_schedule_name(project, run)]).values():
         if (definition := load_deployed_definition(tx, row.deployed)) is not None:
             specs = parse_params(definition.get("params") or {}, [])
             return format_problems(
@@ -161,17 +155,17 @@ def _check_source_workflow(tx: Transaction, rule: Json) -> Sequence[str]:
     return [f"no workflow {run} is deployed"]
 
 
-def remove_source(journal: EventJournal, source: str) -> None:
+def remove_source(journal: EventJournal, project: str, source: str) -> None:
     """Remove an event source.
 
     Raises:
         NotFoundError: If the source does not exist.
         ConflictError: If it still has unprocessed events or dead letters, which would be lost.
     """
-    view = build_consumer_view(journal.rows, get_consumer(journal.rows, format_source_topic(source)))
+    view = build_consumer_view(journal.rows, get_consumer(journal.rows, format_topic("source", project, source)))
     if remaining := view.lag + sum(view.counts.get(item, 0) for item in PENDING_OUTCOMES):
         raise ConflictError(
             f"{source} still has {remaining:,} pending or dead-lettered events; wait until they are processed, "
             "or discard the dead letters"
         )
-    link_source(journal, source, {}, "")
+    link_source(journal, project, source, {}, "")

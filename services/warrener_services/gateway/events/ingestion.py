@@ -26,7 +26,7 @@ from warrener.core.errors import (
     UnavailableError,
 )
 from warrener.events.journal import EventJournal
-from warrener.events.topics import compute_short_digest, format_source_topic, get_display_name
+from warrener.events.topics import compute_short_digest, format_topic, get_display_name
 from warrener.runtime.messaging import consume_forever
 from warrener.workflows.spec.triggers import MAX_EVENT_BYTES
 from warrener_services.gateway.context import GatewayContext
@@ -56,7 +56,7 @@ class IncomingEvent(NamedTuple):
 
 
 async def store_events(
-    gateway: GatewayContext, source: str, events: Sequence[IncomingEvent], *, enforce_size: bool = True
+    gateway: GatewayContext, project: str, source: str, events: Sequence[IncomingEvent], *, enforce_size: bool = True
 ) -> StoredEventsResponse:
     """Store incoming events of an event source in the event journal, and return their offsets after the commit.
 
@@ -65,14 +65,14 @@ async def store_events(
         OverloadedError: If the source exceeds its rate limit or its backlog limit.
         InvalidRequestError: If `enforce_size` is set and an event is too large.
     """
-    name, clock = format_source_topic(source), asyncio.get_running_loop().time
+    name, clock = format_topic("source", project, source), asyncio.get_running_loop().time
     rule = json.loads((await gateway.read(lambda tx: get_consumer(tx.events, name))).rule)
     if enforce_size and (size := max(len(item.body) for item in events)) > rule["max_bytes"]:
         raise InvalidRequestError(
             f"an event has {size:,} bytes, which exceeds max_bytes of source {source} ({rule['max_bytes']:,}); "
             "nothing was stored"
         )
-    limiter = gateway.streams.source_limits[source]
+    limiter = gateway.streams.source_limits[name]
     if (ahead_s := limiter.available_at_s - clock() - _BURST_S) > 0 or limiter.waiting >= _MAX_WAITING_REQUESTS:
         raise OverloadedError(
             f"source {source} is receiving events faster than it can accept them; nothing was stored",
@@ -130,7 +130,7 @@ def _filter_headers(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 async def receive_webhook(
-    gateway: GatewayContext, source: str, body: bytes, headers: Mapping[str, str]
+    gateway: GatewayContext, project: str, source: str, body: bytes, headers: Mapping[str, str]
 ) -> StoredEventsResponse:
     """Verify a webhook's signature and store its event.
 
@@ -140,29 +140,35 @@ async def receive_webhook(
     Raises:
         ForgedMessageError: If the signature is missing or invalid.
     """
-    event_id = await _verify_webhook(gateway, source, body, headers)
-    key = _build_event_key(format_source_topic(source), event_id)
+    event_id = await _verify_webhook(gateway, project, source, body, headers)
+    key = _build_event_key(format_topic("source", project, source), event_id)
     if stored := await gateway.read(lambda tx: tx.events.entries.list_where_in("key", [key])):
         return StoredEventsResponse(offsets=[stored[0].offset], new=0)
-    return await store_events(gateway, source, [IncomingEvent(body, event_id, headers)])
+    return await store_events(gateway, project, source, [IncomingEvent(body, event_id, headers)])
 
 
-async def _verify_webhook(gateway: GatewayContext, source: str, body: bytes, headers: Mapping[str, str]) -> str:
+async def _verify_webhook(
+    gateway: GatewayContext, project: str, source: str, body: bytes, headers: Mapping[str, str]
+) -> str:
     is_signed = any(map(headers.get, SIGNATURE_HEADERS))
-    row = await gateway.read(lambda tx: tx.events.consumers.get_one(format_source_topic(source))) if is_signed else None
+    row = (
+        await gateway.read(lambda tx: tx.events.consumers.get_one(format_topic("source", project, source)))
+        if is_signed
+        else None
+    )
     if row is None or (secret := json.loads(row.rule).get("secret")) is None:
         raise ForgedMessageError(_BAD_SIGNATURE_MESSAGE)
     try:
-        key = await load_webhook_signer(gateway, secret)
+        key = await load_webhook_signer(gateway, project, secret)
     except InvalidRequestError as error:
-        log.warning("cannot verify webhook signature", source=source, reason=str(error))
+        log.warning("cannot verify webhook signature", project=project, source=source, reason=str(error))
         raise UnavailableError("the gateway cannot verify signatures at the moment; see its log for details") from None
     if (event_id := key.verify(body, headers)) is None:
         raise ForgedMessageError(_BAD_SIGNATURE_MESSAGE)
     return event_id
 
 
-async def consume_source(gateway: GatewayContext, source: str) -> None:
+async def consume_source(gateway: GatewayContext, project: str, source: str) -> None:
     """Store the events from a source's AMQP queue until cancelled."""
 
     async def handle_batch(deliveries: Sequence[BrokerDelivery]) -> None:
@@ -170,11 +176,11 @@ async def consume_source(gateway: GatewayContext, source: str) -> None:
         batch_size = max(1, _MAX_BATCH_BYTES // max(1, *(len(item.body) for item in events)))
         while events:
             try:
-                await store_events(gateway, source, events[:batch_size], enforce_size=False)
+                await store_events(gateway, project, source, events[:batch_size], enforce_size=False)
                 del events[:batch_size]
             except (UnavailableError, NotFoundError) as error:
                 await asyncio.sleep(error.retry_after_s if isinstance(error, OverloadedError) else 1)
 
     await consume_forever(
-        gateway.broker, [get_ingest_queue(source)], handle_batch, rng=gateway.rng, prefetch=_BATCH_SIZE
+        gateway.broker, [get_ingest_queue(project, source)], handle_batch, rng=gateway.rng, prefetch=_BATCH_SIZE
     )

@@ -67,13 +67,13 @@ def subscribe(journal: EventJournal, project: str, name: str, request: Subscript
     """Create a subscription, or update an existing one while keeping its events.
 
     Raises:
-        ConflictError: If the installation already has the maximum number of subscriptions.
+        ConflictError: If the project already has the maximum number of subscriptions.
     """
     rows, rule = journal.rows.subscriptions, request.model_dump_json(exclude_defaults=True)
     old = rows.get_one(name)
-    if old is None and rows.count(MAX_SUBSCRIPTIONS) == MAX_SUBSCRIPTIONS:
+    if old is None and rows.count(MAX_SUBSCRIPTIONS, project=project) == MAX_SUBSCRIPTIONS:
         raise ConflictError(
-            f"an installation can have at most {MAX_SUBSCRIPTIONS} subscriptions; several clients can share one"
+            f"a project can have at most {MAX_SUBSCRIPTIONS} subscriptions; several clients can share one"
         )
     row = old._replace(rule=rule) if old else EventSubscriptionRow(name, project, rule, journal.offset, journal.offset)
     rows.put(row)
@@ -208,7 +208,7 @@ async def _send_page(
             Message(EVENTS_EXCHANGE, queue.name, EVENT_PAGE_KIND, body, new_token(gateway.rng))
         )
         return
-    key = await load_webhook_signer(gateway, rule["secret"])
+    key = await load_webhook_signer(gateway, row.project, rule["secret"])
     headers = {"Content-Type": "application/json", **key.build_headers(body, gateway.clock.now())}
     if not (response := await http.request("POST", rule["webhook"], body=body, headers=headers)).is_success:
         raise InvalidRequestError(f"the webhook returned HTTP {response.status}")

@@ -19,7 +19,7 @@ from datetime import datetime
 from standardwebhooks import Webhook, WebhookVerificationError
 
 from warrener.core.errors import InvalidRequestError, TaskFailedError
-from warrener.fs.secrets import read_secret
+from warrener.fs.secrets import get_webhook_scope, read_secret
 from warrener.messages.signing import is_same_token
 from warrener_services.gateway.context import GatewayContext
 
@@ -72,10 +72,12 @@ class StandardWebhookSigner:
         return None if "." in headers[_ID_HEADER] else headers[_ID_HEADER]
 
 
-async def load_webhook_signer(gateway: GatewayContext, secret: str) -> WebhookBodySigner | StandardWebhookSigner:
-    """Return the signer for a named secret. Raise `InvalidRequestError` if the secret is unreadable or invalid."""
+async def load_webhook_signer(
+    gateway: GatewayContext, project: str, secret: str
+) -> WebhookBodySigner | StandardWebhookSigner:
+    """Return the signer for a project's secret. Raise `InvalidRequestError` if it is unreadable or invalid."""
     try:
-        value = await asyncio.to_thread(read_secret, secret, gateway.secrets, "gateway")
+        value = await asyncio.to_thread(read_secret, secret, gateway.secrets, get_webhook_scope(project), "gateway")
     except TaskFailedError as error:
         raise InvalidRequestError(str(error)) from error
     if not value.startswith(_PREFIX):

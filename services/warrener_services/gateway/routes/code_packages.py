@@ -20,6 +20,7 @@ from warrener.core.field_types import MAX_INT32, SanitizeForStorage
 from warrener.core.ids import new_token
 from warrener.core.json_utils import dump_json
 from warrener.db.base import Transaction
+from warrener.db.rows.runs import CodePackageRow
 from warrener.fs.code_package import MAX_PACKAGE_CHUNKS, list_package_files
 from warrener.messages.base import DigestText, RunIdText, Token
 from warrener.messages.signing import is_same_token
@@ -27,7 +28,7 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_run, find_task
 from warrener_services.gateway.queries.tasks import build_output_page
-from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
+from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 
 router = create_router(prefix="/code-packages", tags=["code packages"])
 public_router = APIRouter(prefix=f"{API_PREFIX}/code-packages", tags=["code packages"])
@@ -37,41 +38,45 @@ PackageDigestParam = Annotated[DigestText, Path(description="The SHA-256 digest 
 
 @router.put("/{digest}", summary="Start or complete a code package upload")
 async def upload_package(
-    digest: PackageDigestParam, request: PackageChunkListRequest, gateway: GatewayDep
+    digest: PackageDigestParam, request: PackageChunkListRequest, project: ProjectDep, gateway: GatewayDep
 ) -> MissingChunksResponse:
     """Start or complete the upload of a code package.
 
     Upload each chunk that the response lists as `missing`, then repeat this request. Once no chunk is missing,
-    workflows can refer to the package.
+    the project's workflows can refer to the package.
     """
 
     def offer(tx: Transaction) -> bool:
-        tx.packages.register(digest, new_token(gateway.rng), gateway.clock.now())
-        return tx.packages.get_complete(digest) is not None
+        tx.packages.register(project, digest, new_token(gateway.rng), gateway.clock.now())
+        return tx.packages.get_complete(project, digest) is not None
 
     if await gateway.write(offer):
         return MissingChunksResponse(missing=[])
-    missing = {*request.chunks}.difference(await gateway.read(lambda tx: tx.packages.list_chunks(digest)))
+    missing = {*request.chunks}.difference(await gateway.read(lambda tx: tx.packages.list_chunks(project, digest)))
     if not missing:
         async with gateway.package_check_lock:
             await asyncio.to_thread(
-                _verify_package, digest, [await _read_chunk(gateway, digest, chunk) for chunk in request.chunks]
+                _verify_package,
+                digest,
+                [await _read_chunk(gateway, project, digest, chunk) for chunk in request.chunks],
             )
-        await gateway.write(lambda tx: tx.packages.mark_complete(digest, request.chunks))
+        await gateway.write(lambda tx: tx.packages.mark_complete(project, digest, request.chunks))
     return MissingChunksResponse(missing=sorted(missing))
 
 
 @router.post("/{digest}/chunks", summary="Upload a chunk of a code package")
-async def upload_chunk(digest: PackageDigestParam, request: UploadPackageChunkRequest, gateway: GatewayDep) -> None:
+async def upload_chunk(
+    digest: PackageDigestParam, request: UploadPackageChunkRequest, project: ProjectDep, gateway: GatewayDep
+) -> None:
     """Upload one chunk of a code package.
 
     The response is sent once the chunk is committed. Uploading the same chunk again has no effect.
     """
 
     def add(tx: Transaction) -> None:
-        tx.packages.register(digest, new_token(gateway.rng), gateway.clock.now())
-        if tx.packages.get_complete(digest) is None:
-            tx.packages.add_chunk(digest, request.content)
+        tx.packages.register(project, digest, new_token(gateway.rng), gateway.clock.now())
+        if tx.packages.get_complete(project, digest) is None:
+            tx.packages.add_chunk(project, digest, request.content)
 
     await gateway.write(add)
 
@@ -88,14 +93,12 @@ async def download_chunk(
 
     Workers call this route with the signed URL from their dispatch message, which replaces the bearer token.
     """
-    row = (
-        await gateway.read(lambda tx: tx.packages.get_complete(digest))
-        if until_s > gateway.clock.now().timestamp()
-        else None
-    )
-    if row is None or not is_same_token(row.sign(until_s), signature) or n >= len(row.chunks):
+    row = await _find_signed_package(gateway, digest, until_s, signature)
+    if row is None or n >= len(row.chunks):
         raise NotFoundError("this code package URL is invalid or has expired; each dispatch message contains a new one")
-    return Response(await _read_chunk(gateway, digest, row.chunks[n]), media_type="application/octet-stream")
+    return Response(
+        await _read_chunk(gateway, row.project, digest, row.chunks[n]), media_type="application/octet-stream"
+    )
 
 
 class RunValueRequest(RequestModel):
@@ -117,11 +120,10 @@ async def download_run_value(
 
     Workers call this route with the signed URL from their dispatch message, which replaces the bearer token.
     """
+    if await _find_signed_package(gateway, digest, request.until_s, request.signature, request.run) is None:
+        raise NotFoundError("this URL is invalid or has expired; each dispatch message contains a new one")
 
     def read(tx: Transaction) -> JsonTextPage:
-        row = tx.packages.get_complete(digest) if request.until_s > gateway.clock.now().timestamp() else None
-        if row is None or not is_same_token(row.sign(request.until_s, request.run), request.signature):
-            raise NotFoundError("this URL is invalid or has expired; each dispatch message contains a new one")
         if request.task is not None:
             return build_output_page(tx, find_task(tx, request.run, request.task)[1], request.start)
         run = find_run(tx, request.run)
@@ -131,8 +133,18 @@ async def download_run_value(
     return await gateway.read(read)
 
 
-async def _read_chunk(gateway: GatewayContext, package: str, digest: str) -> bytes:
-    return await gateway.read(lambda tx: tx.packages.get_chunk(package, digest)) or b""
+async def _find_signed_package(
+    gateway: GatewayContext, digest: str, until_s: int, signature: str, run: str = ""
+) -> CodePackageRow | None:
+    """Return the copy of a package whose key has signed a URL, or `None` if the URL is invalid or has expired."""
+    if until_s <= gateway.clock.now().timestamp():
+        return None
+    rows = await gateway.read(lambda tx: tx.packages.list_complete(digest))
+    return next((row for row in rows if is_same_token(row.sign(until_s, run), signature)), None)
+
+
+async def _read_chunk(gateway: GatewayContext, project: str, package: str, digest: str) -> bytes:
+    return await gateway.read(lambda tx: tx.packages.get_chunk(project, package, digest)) or b""
 
 
 def _verify_package(package: str, chunks: Sequence[bytes]) -> None:

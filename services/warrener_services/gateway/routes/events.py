@@ -31,11 +31,13 @@ from warrener.api.links import API_PREFIX
 from warrener.broker.topology import get_ingest_queue
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, UnavailableError
 from warrener.core.field_types import SanitizeForStorage, SequenceNumber
+from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.validation_messages import ValidationProblem, format_problems
 from warrener.db.base import Transaction
 from warrener.db.rows.events import EventDeliveryOutcome
 from warrener.events.journal import publish_event
-from warrener.messages.base import NameText
+from warrener.events.topics import format_topic
+from warrener.messages.base import NameText, ProjectText
 from warrener.workflows.spec.triggers import MAX_SOURCES, parse_sources
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events import consumers, deferred_task_callbacks, ingestion
@@ -49,19 +51,21 @@ _DECLARE_TIMEOUT_S = 5.0
 
 
 async def _get_consumer_name(consumer_type: ConsumerType, name: NameText, project: ProjectDep) -> str:
-    return consumers.build_consumer_name(consumer_type, project, name)
+    return format_topic(consumer_type, project, name)
 
 
 ConsumerNameDep = Annotated[str, Depends(_get_consumer_name)]
 
 
 @public_router.post("/hooks/{source}", status_code=202, summary="Receive a webhook", openapi_extra={"security": []})
-async def receive_webhook(source: NameText, request: Request, gateway: GatewayDep) -> StoredEventsResponse:
+async def receive_webhook(
+    source: NameText, request: Request, gateway: GatewayDep, project: ProjectText = DEFAULT_PROJECT
+) -> StoredEventsResponse:
     """Store the request body as an event of the source.
 
     The request must be signed with the source's secret, in the `Webhook-Signature` or `X-Warrener-Signature` header.
     """
-    return await ingestion.receive_webhook(gateway, source, await request.body(), request.headers)
+    return await ingestion.receive_webhook(gateway, project, source, await request.body(), request.headers)
 
 
 async def _validate_callback_token(token: str, gateway: GatewayDep) -> str:
@@ -88,19 +92,26 @@ async def complete(
 
 @router.post("/sources/{source}/events", status_code=202, summary="Store an event")
 async def ingest_raw(
-    source: NameText, request: Request, gateway: GatewayDep, idempotency_key: Annotated[str | None, Header()] = None
+    source: NameText,
+    request: Request,
+    project: ProjectDep,
+    gateway: GatewayDep,
+    idempotency_key: Annotated[str | None, Header()] = None,
 ) -> StoredEventsResponse:
     """Store the request body, unchanged, as an event of the source. The response is sent once it is committed."""
     return await ingestion.store_events(
-        gateway, source, [ingestion.IncomingEvent(await request.body(), idempotency_key, request.headers)]
+        gateway, project, source, [ingestion.IncomingEvent(await request.body(), idempotency_key, request.headers)]
     )
 
 
 @router.post("/sources/{source}/batches", status_code=202, summary="Store a batch of events")
-async def ingest(source: NameText, request: IngestEventBatchRequest, gateway: GatewayDep) -> StoredEventsResponse:
+async def ingest(
+    source: NameText, request: IngestEventBatchRequest, project: ProjectDep, gateway: GatewayDep
+) -> StoredEventsResponse:
     """Store a batch of events atomically: either all of them are stored, or none."""
     return await ingestion.store_events(
         gateway,
+        project,
         source,
         [ingestion.IncomingEvent(event.body.encode(errors="replace"), event.id, {}) for event in request.events],
     )
@@ -120,7 +131,9 @@ async def signal(request: SignalRequest, project: ProjectDep, gateway: GatewayDe
 
 
 @router.post("/sources", summary="Create or update event sources")
-async def apply_sources(request: ApplyEventSourcesRequest, gateway: GatewayDep) -> ApplyEventSourcesResponse:
+async def apply_sources(
+    request: ApplyEventSourcesRequest, project: ProjectDep, gateway: GatewayDep
+) -> ApplyEventSourcesResponse:
     """Create or update the event sources that a file defines.
 
     The response is sent once the sources are committed and, unless the broker is unavailable, their queues exist.
@@ -129,16 +142,16 @@ async def apply_sources(request: ApplyEventSourcesRequest, gateway: GatewayDep) 
     rules = await asyncio.to_thread(parse_sources, request.file)
     for name in (name for name, rule in rules.items() if "secret" in rule):
         try:
-            await load_webhook_signer(gateway, rules[name]["secret"])
+            await load_webhook_signer(gateway, project, rules[name]["secret"])
         except InvalidRequestError as error:
             problems.append(ValidationProblem(("sources", name, "secret"), str(error)))
     if problems:
         raise InvalidWorkflowError(format_problems(problems))
-    applied = await gateway.write_journal(lambda journal: consumers.apply_sources(journal, rules, request))
+    applied = await gateway.write_journal(lambda journal: consumers.apply_sources(journal, project, rules, request))
     gateway.streams.changed.set()
     try:
         async with asyncio.timeout(_DECLARE_TIMEOUT_S):
-            await gateway.broker.declare([] if request.dry_run else [*map(get_ingest_queue, rules)])
+            await gateway.broker.declare([] if request.dry_run else [get_ingest_queue(project, name) for name in rules])
     except (UnavailableError, TimeoutError) as error:
         applied.warnings.append(
             "the sources' queues cannot be declared at the moment: "
@@ -148,9 +161,9 @@ async def apply_sources(request: ApplyEventSourcesRequest, gateway: GatewayDep) 
 
 
 @router.post("/sources/{source}/remove", summary="Remove a source")
-async def remove_source(source: NameText, gateway: GatewayDep) -> AffectedCountResponse:
+async def remove_source(source: NameText, project: ProjectDep, gateway: GatewayDep) -> AffectedCountResponse:
     """Remove a source, so that its events are no longer accepted. Its queue is not deleted from the broker."""
-    await gateway.write_journal(lambda journal: consumers.remove_source(journal, source))
+    await gateway.write_journal(lambda journal: consumers.remove_source(journal, project, source))
     gateway.streams.changed.set()
     return AffectedCountResponse(count=1)
 
@@ -162,12 +175,11 @@ async def list_consumers(
     gateway: GatewayDep,
     after: Annotated[str, SanitizeForStorage] = "",
 ) -> list[EventConsumerView]:
-    """List the triggers of a project or the sources of all projects, starting after the name `after`."""
+    """List the triggers or the sources of a project, starting after the name `after`."""
 
     def read(tx: Transaction) -> list[EventConsumerView]:
-        filters = {"type": consumer_type, "project": project} if consumer_type == "trigger" else {"type": consumer_type}
         rows = tx.events.consumers.find(
-            MAX_SOURCES, after=consumers.build_consumer_name(consumer_type, project, after), backwards=False, **filters
+            MAX_SOURCES, after=format_topic(consumer_type, project, after), type=consumer_type, project=project
         )
         return [consumers.build_consumer_view(tx.events, row) for row in rows]
 

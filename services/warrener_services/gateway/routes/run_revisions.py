@@ -175,7 +175,7 @@ async def _revise_run(
         now = _apply_pending_revisions(tx, find_run(tx, found.id))
         if (now.digest, now.params) != (found.digest, found.params):
             raise ConflictError(f"someone else changed run {found.id} at the same time; try again")
-        if problems := check_code_package(tx, row):
+        if problems := check_code_package(tx, [found.project], row):
             raise InvalidWorkflowError(problems)
         tx.write(ChangeSet(runs=RunChanges(definitions=[row])))
         return find_run(tx, found.id)

@@ -39,17 +39,17 @@ async def subscribe(
     The response is delayed until the schedulers have seen the subscription, so every later event is recorded for it.
     """
     if request.webhook and request.secret:
-        await load_webhook_signer(gateway, request.secret)
+        await load_webhook_signer(gateway, project, request.secret)
         try:
             await RestrictedHttpClient(gateway.hosts).check_url(request.webhook)
         except TaskFailedError as error:
             raise InvalidRequestError(f"webhook: {error}") from error
-    if request.amqp:
-        await gateway.broker.declare([get_subscription_queue(project, name)])
     row = await gateway.write_journal(
         lambda journal: subscriptions.subscribe(journal, project, format_topic("subscription", project, name), request)
     )
     gateway.streams.changed.set()
+    if request.amqp:  # A rejected subscription must not leave a queue behind.
+        await gateway.broker.declare([get_subscription_queue(project, name)])
     await asyncio.sleep(PROPAGATION_DELAY_S)
     return subscriptions.build_subscription_view(row)
 

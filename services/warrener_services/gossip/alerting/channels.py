@@ -81,7 +81,7 @@ class WebhookSender:
             return NotificationSendResult("retry" if never_sent else "unconfirmed", f"{name}: {reason}")
         return _build_result(name, response.status_code)
 
-    async def post_for_workflow(self, recipient: str, body: Mapping[str, Any]) -> NotificationSendResult:
+    async def post_for_workflow(self, recipient: str, project: str, body: Mapping[str, Any]) -> NotificationSendResult:
         """Post a notification to a webhook from a workflow's `notify`, given as a URL or a secret reference.
 
         On a shared server, the host is resolved once and must be public or allowed. Redirects are never followed. The
@@ -91,7 +91,7 @@ class WebhookSender:
 
         name = describe_webhook(recipient)
         try:
-            url = parse_url(await asyncio.to_thread(resolve_webhook, recipient, self._settings.secrets_dir))
+            url = parse_url(await asyncio.to_thread(resolve_webhook, recipient, self._settings.secrets_dir, project))
         except (ValueError, TaskFailedError) as error:  # Only the second can contain the URL.
             return NotificationSendResult(
                 "rejected", str(error) if isinstance(error, ValueError) else f"{name}: invalid URL"
@@ -167,7 +167,9 @@ class NotificationChannels:
     async def _send(self, notification: NotificationWithAlerts) -> NotificationSendResult:
         channel, _, to = notification.row.destination.partition(":")
         if notification.row.webhook is not None:
-            return await self._webhooks.post_for_workflow(notification.row.webhook, build_webhook_payload(notification))
+            return await self._webhooks.post_for_workflow(
+                notification.row.webhook, notification.row.project, build_webhook_payload(notification)
+            )
         if channel == "webhook":
             return await self._webhooks.post(to, build_webhook_payload(notification))
         return await self._servers.send(build_email(notification, sender=self._servers.sender, recipient=to), to)

@@ -192,6 +192,7 @@ def _open_notification(
         next_try_at=due_at,
         window_s=span.total_seconds(),
         webhook=destination.webhook,
+        project=destination.project,
     )
     return notification, IncidentDigest()
 

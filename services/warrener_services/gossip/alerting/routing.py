@@ -21,6 +21,7 @@ from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import AlertSettings
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
 from warrener.core.field_types import validate_email_address
+from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.validation_messages import convert_validation_error, format_path
 from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind, Severity
 from warrener.scheduling.retries import PositiveDuration
@@ -186,12 +187,14 @@ class AlertDestination:
         quiet: The quiet hours of each route that leads to the address. The destination is quiet only while all of these
             routes are.
         webhook: The URL or secret reference, if the destination is a webhook from a workflow's `notify`.
+        project: The project whose secret `webhook` refers to.
     """
 
     address: str
     window: timedelta
     quiet: tuple[tuple[QuietHours, ...], ...] = ((),)
     webhook: str | None = field(default=None, repr=False)
+    project: str = DEFAULT_PROJECT
 
     def get_next_allowed_time(self, moment: datetime) -> datetime:
         """Return `moment`, or the end of the quiet hours if it falls within them."""
@@ -246,11 +249,13 @@ class AlertRouter:
             for recipient in recipients.get(alert, ()):
                 if is_webhook(recipient):
                     # The digest is long, so that nobody can choose a URL that shares another workflow's notifications.
-                    digest = hashlib.blake2b(recipient.encode(), digest_size=12).hexdigest()
+                    digest = hashlib.blake2b(f"{alert.project} {recipient}".encode(), digest_size=12).hexdigest()
                     address, webhook = f"webhook:{describe_webhook(recipient)}-{digest}", recipient
                 else:
                     address, webhook = f"mail:{recipient}", None
-                found.setdefault(address, AlertDestination(address, self.window(), webhook=webhook))
+                found.setdefault(
+                    address, AlertDestination(address, self.window(), webhook=webhook, project=alert.project)
+                )
             return list(found.values())
 
         return get_destinations

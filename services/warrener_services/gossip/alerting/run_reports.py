@@ -65,7 +65,9 @@ def add_run_reports(
             continue
         if alert.kind in OWNER_ALERT_KINDS and _was_interrupted(tx, run, change.row):
             continue
-        reported.append(replace(change, report=_add_task(tx, reports[run.id], run, alert, ui_url)))
+        alert = replace(alert, project=run.project)  # The run decides whose secrets its recipients refer to.
+        row = replace(change.row, alert=alert)
+        reported.append(replace(change, row=row, report=_add_task(tx, reports[run.id], run, alert, ui_url)))
         if alert.kind in OWNER_ALERT_KINDS or (alert.kind in _DEADLINE_KINDS and run.notify_late):
             recipients[alert] = _list_recipients(tx, run, is_trusted=is_trusted)
     return reported, recipients

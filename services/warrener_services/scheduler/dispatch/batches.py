@@ -206,7 +206,7 @@ def _is_holder_finished(tick: Tick, row: TaskRow) -> bool:
 
 def _serialize_package_address(tick: Tick, row: TaskRow, body: dict[str, Json]) -> str:
     """Serialize the `code_address` field, which holds the signed download address of a job's code package."""
-    if (digest := body.get("code")) is None or (package := tick.tx.packages.get_complete(digest)) is None:
+    if (digest := body.get("code")) is None or (package := tick.tx.packages.get_complete(row.project, digest)) is None:
         return ""
     until_s = int((tick.now + tick.config.dispatch_timeout + _PACKAGE_URL_TTL).timestamp())
     is_needed = any(

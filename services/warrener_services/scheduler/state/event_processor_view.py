@@ -7,10 +7,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 
+from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import AttemptRef
 from warrener.core.timezones import SECOND
 from warrener.db.base import Transaction
-from warrener.events.journal import MAX_SUBSCRIPTIONS, SubscriptionFilter, parse_event_filter
+from warrener.events.journal import SubscriptionFilter, parse_event_filter
 from warrener.scheduling.circuits import Circuit
 from warrener_services.scheduler.state.attempts import InFlightAttempts
 
@@ -51,7 +52,7 @@ class CircuitAndSubscriptionCache:
         self.circuits = {
             entry.name: entry for entry in (*external_circuits, *tx.events.circuits.find(_MAX_CIRCUITS, after="t"))
         }
-        for entry in tx.events.subscriptions.find(MAX_SUBSCRIPTIONS):
+        for entry in tx.events.subscriptions.find(MAX_INT32):
             with suppress(ValueError, TypeError, AttributeError):  # A corrupt subscription must not stop the scheduler.
                 subscriptions.append((entry.name, entry.project, parse_event_filter(entry.rule)))
         self.subscriptions = subscriptions
