@@ -22,6 +22,7 @@ from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
+from warrener.client.endpoints.users import UserApi
 from warrener.client.function_calls import FunctionCallManager, RemoteFunction
 from warrener.client.gateway_address import GatewayAddress, resolve_gateway_address
 from warrener.client.requests import DEFAULT_IN_FLIGHT
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
     from warrener.client.workflow_files import LoadedWorkflow
 
 
-class AsyncClient(RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi):
+class AsyncClient(RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi, UserApi):
     """An asyncio client for the gateway, with the same methods as `Client`.
 
     Concurrent `submit` calls for the same workflow are combined into shared requests.

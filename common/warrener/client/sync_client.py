@@ -34,6 +34,7 @@ from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
+from warrener.client.endpoints.users import UserApi
 from warrener.client.gateway_address import GatewayAddress, resolve_gateway_address
 from warrener.client.requests import DEFAULT_IN_FLIGHT
 from warrener.client.responses import OVERLOAD_TIMEOUT_S
@@ -90,7 +91,7 @@ class Run(BlockingWrapper[AsyncRun]):
                 yield get_result(anext(updates))
 
 
-class _CombinedClientApi(RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi):
+class _CombinedClientApi(RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi, UserApi):
     """The coroutines that `Client` wraps."""
 
     def _create_handle(self, run: SubmittedRun, traced: LoadedWorkflow | None = None) -> Run:
@@ -154,6 +155,20 @@ class Client(BlockingWrapper[_CombinedClientApi]):
         if thread is not None:
             thread.close()
         self._connection.close()
+
+    # Users and projects
+    get_identity = blocking(_CombinedClientApi.get_identity)
+    list_users = blocking(_CombinedClientApi.list_users)
+    create_user = blocking(_CombinedClientApi.create_user)
+    update_user = blocking(_CombinedClientApi.update_user)
+    list_tokens = blocking(_CombinedClientApi.list_tokens)
+    create_token = blocking(_CombinedClientApi.create_token)
+    revoke_token = blocking(_CombinedClientApi.revoke_token)
+    list_projects = blocking(_CombinedClientApi.list_projects)
+    create_project = blocking(_CombinedClientApi.create_project)
+    list_project_members = blocking(_CombinedClientApi.list_project_members)
+    set_project_member = blocking(_CombinedClientApi.set_project_member)
+    remove_project_member = blocking(_CombinedClientApi.remove_project_member)
 
     # Runs and tasks
     submit = blocking(_CombinedClientApi.submit)

@@ -12,6 +12,8 @@ BUILT_IN_USER = "local"
 OWNER_SEPARATOR = "--"
 """Joins the name of a service account and that of one of its own users, as in `portal--ada`. No user name has it."""
 API_TOKEN_PREFIX = "wrn_"  # noqa: S105 - it is public, so that secret scanners can recognize tokens
+DEFAULT_TOKEN_LIFETIME = "30d"  # noqa: S105 - a duration
+USER_NAME_RULE = f"a user name has up to 64 lowercase letters, digits and single hyphens, and is not `{BUILT_IN_USER}`"
 PROJECT_HEADER = "Warrener-Project"
 """The request header with which a client selects its project."""
 

@@ -47,7 +47,6 @@ async def test_regular_file_at_socket_path_is_not_overwritten(settings: Settings
 @pytest.mark.parametrize(
     ("listen", "token", "message"),
     [
-        ("http://127.0.0.1:8000", "", "needs a token"),
         ("http://0.0.0.0:8000", TOKEN, "reachable from other hosts"),
         ("https://127.0.0.1:8000", TOKEN, "does not support TLS"),
         ("http://127.0.0.1", TOKEN, "not a valid listen address"),

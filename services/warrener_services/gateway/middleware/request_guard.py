@@ -101,6 +101,7 @@ _FOREIGN_ORIGIN = "the request did not come from a page of this gateway; behind 
 _NO_CSRF_TOKEN = "the page belongs to an earlier session, or the header X-CSRF-Token is missing; reload the page"  # noqa: S105
 _SUBMIT_PATH = f"{API_PREFIX}/runs"
 _RESULTS_PATH = f"{API_PREFIX}/runs/results"
+_LONG_POLL_PATHS = (_RESULTS_PATH, f"{API_PREFIX}/runs/completions")
 _DEFINITION_PATHS = ("/rerun", "/change")
 _NEW_RUN_HINT = (
     "continue in a new run instead: `warrener rerun RUN --rescue-to DONE`, then `warrener submit FILE --rescue DONE`"
@@ -165,7 +166,7 @@ class RequestGuardMiddleware:
         send_response = _add_security_headers(send, is_ui=is_ui_request(scope))
         try:
             is_authenticated = await self._authenticate(scope)
-            with ExitStack() as stack:
+            with attribute_requests_to(_get_user(scope)), ExitStack() as stack:
                 body = await self._admit(scope, receive, stack, is_authenticated=is_authenticated)
                 await self._call_app(scope, replay_body(body, receive), send_response)
         except _RequestRejectedError as rejection:
@@ -264,14 +265,13 @@ class RequestGuardMiddleware:
             return
         look_up, response = partial(self._look_up_caller, scope), _TrackedResponse(send)
         try:
-            with attribute_requests_to(user):
-                if _get_declared_size(scope):  # A client can take minutes to send a body.
-                    await confirm_permissions(caller, look_up)
-                if scope["method"] == "GET" or get_route_path(scope) == _RESULTS_PATH:
-                    async with watch_permissions(caller, look_up):
-                        await self._app(scope, receive, response)
-                else:  # A change that has begun is completed.
+            if _get_declared_size(scope):  # A client can take minutes to send a body.
+                await confirm_permissions(caller, look_up)
+            if scope["method"] == "GET" or get_route_path(scope) in _LONG_POLL_PATHS:
+                async with watch_permissions(caller, look_up):
                     await self._app(scope, receive, response)
+            else:  # A change that has begun is completed.
+                await self._app(scope, receive, response)
         except PermissionsLostError as error:
             if response.has_started:
                 await response.abort()

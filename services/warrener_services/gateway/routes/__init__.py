@@ -38,6 +38,7 @@ ROUTE_MODULES = {
     "email_addresses": r"email-addresses",
     "datasets": r"announcements|retractions|checks|dataset",
     "events": r"sources|signals|consumers|hooks|callbacks",
+    "users": r"me$|users|tokens|projects",
     "cache": r"cache",
     "circuits": r"circuits",
     "subscriptions": r"subscriptions",

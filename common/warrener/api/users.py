@@ -1,0 +1,143 @@
+"""REST models for users, API tokens, projects and their members."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Annotated, Literal, Self
+
+from pydantic import AfterValidator, Field, model_validator
+
+from warrener.api.base import RequestModel, ResponseDict, ResponseList, ResponseModel
+from warrener.core.durations import parse_duration
+from warrener.core.field_types import LongString, SanitizeForStorage, UtcDatetime
+from warrener.core.users import DEFAULT_TOKEN_LIFETIME, USER_NAME_RULE, MemberKind, Role, is_user_name
+from warrener.messages.base import ProjectText
+
+MAX_TOKEN_LIFETIME = timedelta(days=366)
+
+
+def _validate_user_name(name: str) -> str:
+    if not is_user_name(name):
+        raise ValueError(USER_NAME_RULE)
+    return name
+
+
+def _validate_lifetime(text: str) -> str:
+    if not timedelta() < parse_duration(text) <= MAX_TOKEN_LIFETIME:
+        raise ValueError(f"must be longer than 0, and at most {MAX_TOKEN_LIFETIME.days}d")
+    return text
+
+
+UserName = Annotated[str, AfterValidator(_validate_user_name)]
+SingleLineText = Annotated[str, Field(max_length=255, pattern=r"^[^\x00-\x1f\x7f]*$"), SanitizeForStorage]
+
+
+class IdentityView(ResponseModel):
+    """The caller of a request, with the permissions of the token or session that it has used."""
+
+    user: LongString
+    is_built_in: bool = Field(description="Whether this is the built-in administrator, who is not a user.")
+    is_admin: bool
+    is_service_account: bool
+    can_impersonate: bool
+    roles: ResponseDict[Role] = Field(description="The role in each project of which the caller is a member.")
+    project: LongString = Field(description="The project of requests that name none.")
+    limited_to: LongString | None = Field(default=None, description="The only project in which the token works.")
+    token_id: LongString | None = None
+    token_expires_at: UtcDatetime | None = None
+
+
+class UpdateUserRequest(RequestModel):
+    """A request to change a user. Omitted fields keep their values."""
+
+    is_admin: bool | None = None
+    can_impersonate: bool | None = Field(
+        default=None, description="Whether a service account may submit as any user, with that user's cluster account."
+    )
+    is_disabled: bool | None = Field(default=None, description="Disabling a user also revokes all tokens and sessions.")
+    oidc_issuer: SingleLineText | None = Field(default=None, min_length=1, description="The OIDC provider's URL.")
+    oidc_subject: SingleLineText | None = Field(default=None, min_length=1, description="The user's `sub` claim there.")
+
+    @model_validator(mode="after")
+    def _validate_oidc_identity(self) -> Self:
+        if (self.oidc_issuer is None) != (self.oidc_subject is None):
+            raise ValueError("the OIDC issuer and subject must be given together")
+        return self
+
+
+class CreateUserRequest(UpdateUserRequest):
+    """A request to add a user."""
+
+    name: UserName
+    is_service_account: bool = Field(default=False, description="Whether it may submit on behalf of its own users.")
+
+
+class UserView(ResponseModel):
+    """A person or a service account."""
+
+    name: LongString
+    created_at: UtcDatetime
+    is_admin: bool
+    is_service_account: bool
+    can_impersonate: bool
+    is_disabled: bool
+    oidc_issuer: LongString | None = None
+    oidc_subject: LongString | None = None
+    groups: ResponseList[LongString] = Field(description="The user's OIDC groups at the last login.")
+
+
+class CreateTokenRequest(RequestModel):
+    """A request for a new API token."""
+
+    name: SingleLineText = Field(min_length=1, description="What the token is for.")
+    lifetime: Annotated[str, Field(max_length=50), AfterValidator(_validate_lifetime)] = Field(
+        default=DEFAULT_TOKEN_LIFETIME, description="How long it is valid, such as `12h`. The maximum is `366d`."
+    )
+    project: ProjectText | None = Field(default=None, description="The only project in which it works.")
+    user: UserName | None = Field(default=None, description="Its user. Only an administrator may name another one.")
+
+
+class TokenView(ResponseModel):
+    """An API token, without its secret."""
+
+    id: LongString
+    user: LongString
+    name: LongString
+    project: LongString | None = Field(default=None, description="The only project in which it works.")
+    created_at: UtcDatetime
+    expires_at: UtcDatetime
+
+
+class NewTokenView(TokenView):
+    """An API token that has just been created."""
+
+    token: LongString = Field(repr=False, description="The secret. It is not stored, and cannot be shown again.")
+
+
+class CreateProjectRequest(RequestModel):
+    """A request to add a project."""
+
+    name: ProjectText
+    description: SingleLineText = ""
+
+
+class ProjectView(ResponseModel):
+    """A project."""
+
+    name: LongString
+    description: LongString
+    role: Role = Field(description="The caller's role in it.")
+
+
+class SetMemberRequest(RequestModel):
+    """A request to give a user or a group a role in a project."""
+
+    role: Literal["viewer", "submitter", "maintainer"]
+
+
+class ProjectMemberView(ResponseModel):
+    """A user or an OIDC group that has a role in a project."""
+
+    kind: MemberKind
+    name: LongString
+    role: Role

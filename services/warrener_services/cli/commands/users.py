@@ -1,0 +1,339 @@
+"""`warrener whoami`, `warrener tokens`, `warrener projects` and `warrener admin users`."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from warrener.core.errors import InvalidRequestError
+from warrener.core.users import DEFAULT_TOKEN_LIFETIME, USER_NAME_RULE, is_user_name
+from warrener_services.cli.command_groups import create_group
+from warrener_services.cli.formatting.terminal import print_json, print_line, print_list, print_result, print_stderr
+from warrener_services.cli.options import JsonOption, fetch_all_pages, open_client
+
+if TYPE_CHECKING:
+    from warrener.api.users import IdentityView, NewTokenView, UserView
+    from warrener.db.base import Transaction
+
+_UserArgument = Annotated[str, typer.Argument(metavar="NAME", help="The user's name.")]
+_ProjectArgument = Annotated[str, typer.Argument(metavar="PROJECT", help="The project's name.")]
+_MemberArgument = Annotated[str, typer.Argument(metavar="NAME", help="The name of the user or the group.")]
+_GroupOption = Annotated[bool, typer.Option("--group", help="NAME is a group of the OIDC provider.")]
+_UserOption = Annotated[str | None, typer.Option(metavar="NAME", help="Another user (admins only).")]
+_AdminOption = Annotated[bool | None, typer.Option("--admin/--no-admin", help="Allow everything.")]
+_ImpersonateOption = Annotated[
+    bool | None, typer.Option("--impersonate/--no-impersonate", help="Let a service account submit as any user.")
+]
+_IssuerOption = Annotated[str | None, typer.Option(metavar="URL", help="The user's OIDC provider.")]
+_SubjectOption = Annotated[str | None, typer.Option(metavar="ID", help="The user's ID at that provider.")]
+
+
+whoami = typer.Typer(add_completion=False, rich_markup_mode="rich")
+
+
+@whoami.command("whoami")
+def show_identity(*, as_json: JsonOption = False) -> None:
+    """Show your user name, project and roles.
+
+    Example: warrener whoami
+    """
+    with open_client() as client:
+        identity = client.get_identity()
+    if as_json:
+        print_json(identity)
+        return
+    kind = "built-in administrator" if identity.is_built_in else _describe_user(identity)
+    print_line(f"User:     {identity.user} ({kind})")
+    print_line(f"Project:  {identity.project}")
+    if not identity.is_admin:
+        roles = ", ".join(f"{role} in {project}" for project, role in identity.roles.items())
+        print_line(f"Roles:    {roles or 'none; ask a maintainer to add you to a project'}")
+    if identity.token_expires_at is not None:
+        limit = f", limited to {identity.limited_to}" if identity.limited_to else ""
+        print_line(f"Token:    {identity.token_id}{limit}, expires {_format_expiry(identity.token_expires_at)}")
+
+
+_TOKENS_EPILOG = """
+[bold]Examples[/bold]
+  warrener tokens create nightly-ci --project genomics --lifetime 90d
+  warrener tokens revoke 3f9c01ab77de
+"""
+
+tokens = create_group("Manage your API tokens.", _TOKENS_EPILOG)
+
+
+@tokens.command("list")
+def list_tokens(*, user: _UserOption = None, as_json: JsonOption = False) -> None:
+    """List your tokens.
+
+    Example: warrener tokens list
+    """
+    with open_client() as client:
+        found = client.list_tokens(user=user)
+    rows = [(item.id, item.name, item.project or "(all)", _format_expiry(item.expires_at)) for item in found]
+    empty = "There are no tokens. To create one: warrener tokens create NAME"
+    print_list(found, ("ID", "NAME", "PROJECT", "EXPIRES"), rows, empty=empty, as_json=as_json)
+
+
+@tokens.command("create")
+def create_token(
+    context: typer.Context,
+    name: Annotated[str, typer.Argument(metavar="NAME", help="What the token is for.")],
+    *,
+    lifetime: Annotated[str, typer.Option(metavar="DURATION", help="At most 366d.")] = DEFAULT_TOKEN_LIFETIME,
+    project: Annotated[str | None, typer.Option(help="Limit the token to this project.")] = None,
+    user: _UserOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Create a token, and print it once.
+
+    Example: warrener tokens create nightly-ci --project genomics
+    """
+    project = project or context.find_root().params.get("project")
+    with open_client() as client:
+        _print_token(client.create_token(name, lifetime=lifetime, project=project, user=user), as_json=as_json)
+
+
+@tokens.command("revoke")
+def revoke_token(
+    token_id: Annotated[str, typer.Argument(metavar="ID", help="The token's ID.")], *, as_json: JsonOption = False
+) -> None:
+    """Revoke a token, and the browser sessions started with it.
+
+    Example: warrener tokens revoke 3f9c01ab77de
+    """
+    with open_client() as client:
+        view = client.revoke_token(token_id)
+    print_result(view, f"Revoked the token {view.name!r} of {view.user}.", as_json=as_json)
+
+
+_PROJECTS_EPILOG = """
+[bold]Examples[/bold]
+  warrener projects add genomics
+  warrener projects set-member genomics ada maintainer
+  warrener projects set-member genomics lab-staff submitter --group
+
+Select a project with --project, WARRENER_PROJECT, or `project` in warrener.toml.
+"""
+
+projects = create_group("Manage projects and their members.", _PROJECTS_EPILOG)
+
+
+@projects.command("list")
+def list_projects(*, as_json: JsonOption = False) -> None:
+    """List your projects.
+
+    Example: warrener projects list
+    """
+    with open_client() as client:
+        found = client.list_projects()
+    rows = [(item.name, item.role, item.description) for item in found]
+    empty = "You have no role in any project. Ask a maintainer to add you."
+    print_list(found, ("PROJECT", "YOUR ROLE", "DESCRIPTION"), rows, empty=empty, as_json=as_json)
+
+
+@projects.command("add")
+def add_project(
+    project: _ProjectArgument,
+    *,
+    description: Annotated[str, typer.Option(help="What the project is for.")] = "",
+    as_json: JsonOption = False,
+) -> None:
+    """Add a project (admins only).
+
+    Example: warrener projects add genomics
+    """
+    with open_client() as client:
+        view = client.create_project(project, description=description)
+    print_result(
+        view, f"Added {project}. To add members: warrener projects set-member {project} NAME ROLE", as_json=as_json
+    )
+
+
+@projects.command("members")
+def list_members(project: _ProjectArgument, *, as_json: JsonOption = False) -> None:
+    """List a project's members.
+
+    Example: warrener projects members genomics
+    """
+    with open_client() as client:
+        found = client.list_project_members(project)
+    rows = [(item.name, item.kind, item.role) for item in found]
+    empty = f"{project} has no members. To add one: warrener projects set-member {project} NAME ROLE"
+    print_list(found, ("NAME", "KIND", "ROLE"), rows, empty=empty, as_json=as_json)
+
+
+@projects.command("set-member")
+def set_member(
+    project: _ProjectArgument,
+    name: _MemberArgument,
+    role: Annotated[str, typer.Argument(metavar="ROLE", help="viewer, submitter or maintainer.")],
+    *,
+    group: _GroupOption = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Add a member, or change a member's role.
+
+    Example: warrener projects set-member genomics ada maintainer
+    """
+    with open_client() as client:
+        view = client.set_project_member(project, name, role, is_group=group)
+    print_result(view, f"The {view.kind} {name} is now a {role} in {project}.", as_json=as_json)
+
+
+@projects.command("remove-member")
+def remove_member(
+    project: _ProjectArgument, name: _MemberArgument, *, group: _GroupOption = False, as_json: JsonOption = False
+) -> None:
+    """Remove a member. A user keeps the roles of their groups.
+
+    Example: warrener projects remove-member genomics ada
+    """
+    with open_client() as client:
+        view = client.remove_project_member(project, name, is_group=group)
+    print_result(view, f"Removed the {view.kind} {name} from {project}.", as_json=as_json)
+
+
+_USERS_EPILOG = """
+[bold]Examples[/bold]
+  warrener admin users bootstrap ada    # the first administrator
+  warrener admin users add portal --service-account
+  warrener admin users update bob --disable
+"""
+
+users = create_group("Manage users and service accounts.", _USERS_EPILOG)
+
+
+@users.command("list")
+def list_users(*, as_json: JsonOption = False) -> None:
+    """List the users.
+
+    Example: warrener admin users list
+    """
+    with open_client() as client:
+        found = fetch_all_pages(lambda after: client.list_users(after=after), lambda item: item.name)
+    rows = [
+        (item.name, _describe_user(item), "disabled" if item.is_disabled else "active", ", ".join(item.groups))
+        for item in found
+    ]
+    empty = "There are no users. To add one: warrener admin users add NAME"
+    print_list(found, ("NAME", "KIND", "STATE", "GROUPS"), rows, empty=empty, as_json=as_json)
+
+
+@users.command("add")
+def add_user(
+    name: _UserArgument,
+    *,
+    admin: _AdminOption = None,
+    service_account: Annotated[bool, typer.Option("--service-account", help="It submits for its own users.")] = False,
+    impersonate: _ImpersonateOption = None,
+    oidc_issuer: _IssuerOption = None,
+    oidc_subject: _SubjectOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Add a user or a service account.
+
+    Example: warrener admin users add bob
+    """
+    with open_client() as client:
+        view = client.create_user(
+            name,
+            is_admin=admin,
+            is_service_account=service_account,
+            can_impersonate=impersonate,
+            oidc_issuer=oidc_issuer,
+            oidc_subject=oidc_subject,
+        )
+    print_result(view, f"Added {name}. To create a token: warrener tokens create NAME --user {name}", as_json=as_json)
+
+
+@users.command("update")
+def update_user(
+    name: _UserArgument,
+    *,
+    admin: _AdminOption = None,
+    disable: Annotated[bool | None, typer.Option("--disable/--enable", help="Disabling revokes all tokens.")] = None,
+    impersonate: _ImpersonateOption = None,
+    oidc_issuer: _IssuerOption = None,
+    oidc_subject: _SubjectOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Change or disable a user.
+
+    Example: warrener admin users update bob --disable
+    """
+    with open_client() as client:
+        view = client.update_user(
+            name,
+            is_admin=admin,
+            is_disabled=disable,
+            can_impersonate=impersonate,
+            oidc_issuer=oidc_issuer,
+            oidc_subject=oidc_subject,
+        )
+    state = "disabled. Their runs and deployments continue" if view.is_disabled else "active"
+    print_result(view, f"{name} ({_describe_user(view)}) is {state}.", as_json=as_json)
+
+
+@users.command()
+def bootstrap(name: _UserArgument, *, as_json: JsonOption = False) -> None:
+    """Create an administrator, and print a token.
+
+    This writes to the database in WARRENER_STORE, and needs no login. It also restores access for an existing user.
+
+    Example: warrener admin users bootstrap ada
+    """
+    import asyncio
+
+    from warrener.api.users import NewTokenView
+    from warrener.config.settings import Settings
+    from warrener.core.durations import parse_duration
+    from warrener.db.rows.users import UserRow
+    from warrener.db.store import open_store
+    from warrener_services.cli.local_settings import read_settings
+
+    if not is_user_name(name):
+        raise InvalidRequestError(f"{name!r}: {USER_NAME_RULE}")
+
+    def write(tx: Transaction, now: datetime) -> NewTokenView:
+        tx.users.add(UserRow(name, now))
+        tx.users.update(name, is_admin=True, is_disabled=False)
+        secret, row = tx.tokens.create(name, "bootstrap", now=now, lifetime=parse_duration(DEFAULT_TOKEN_LIFETIME))
+        return NewTokenView.from_row(row, token=secret)
+
+    async def create_admin(settings: Settings) -> NewTokenView:
+        if not settings.store and settings.gateway and not settings.listen:
+            raise InvalidRequestError(
+                "this command needs the gateway's database; set WARRENER_STORE as it is set there"
+            )
+        async with open_store(settings.store_url) as store:
+            await store.migrate(shards=settings.shards)
+            now = await store.now()
+            return await store.transact(lambda tx: write(tx, now))
+
+    _print_token(asyncio.run(create_admin(read_settings(Settings))), as_json=as_json)
+
+
+def _print_token(view: NewTokenView, *, as_json: bool) -> None:
+    """Print only the secret to standard output, so that a script can capture it."""
+    print_result(view, view.token, as_json=as_json)
+    if not as_json:
+        print_stderr(
+            f"Created the token {view.id} for {view.user}. It expires {_format_expiry(view.expires_at)}, "
+            "and cannot be shown again. Use it as WARRENER_TOKEN."
+        )
+
+
+def _format_expiry(moment: datetime) -> str:
+    return f"{moment.astimezone():%Y-%m-%d %H:%M}{' (expired)' if moment <= datetime.now(UTC) else ''}"
+
+
+def _describe_user(user: UserView | IdentityView) -> str:
+    labels = {
+        "administrator": user.is_admin,
+        "service account": user.is_service_account,
+        "may impersonate": user.can_impersonate,
+    }
+    return ", ".join(label for label, applies in labels.items() if applies) or "user"

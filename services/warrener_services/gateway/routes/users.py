@@ -1,0 +1,240 @@
+"""Routes for users, API tokens, projects and their members."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from fastapi import Path
+
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.users import (
+    CreateProjectRequest,
+    CreateTokenRequest,
+    CreateUserRequest,
+    IdentityView,
+    NewTokenView,
+    ProjectMemberView,
+    ProjectView,
+    SetMemberRequest,
+    SingleLineText,
+    TokenView,
+    UpdateUserRequest,
+    UserName,
+    UserView,
+)
+from warrener.core.durations import parse_duration
+from warrener.core.errors import ConflictError, ForbiddenError, InvalidRequestError, NotFoundError
+from warrener.core.users import MemberKind, Role
+from warrener.db.base import Transaction
+from warrener.db.rows.users import ApiTokenRow, ProjectMemberRow, ProjectRow, UserRow
+from warrener.messages.base import ProjectText
+from warrener_services.gateway.middleware.auth import ApiCaller
+from warrener_services.gateway.middleware.users import load_caller
+from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, create_router
+
+router = create_router(tags=["users and projects"])
+
+MAX_TOKENS_PER_USER = 200
+MAX_MEMBERS = 10_000
+_MemberNameParam = Annotated[SingleLineText, Path(min_length=1, description="The name of the user or the OIDC group.")]
+
+
+@router.get("/me", summary="Identify the caller")
+async def get_identity(caller: CallerDep, gateway: GatewayDep) -> IdentityView:
+    """Return the caller's name, roles and default project."""
+    token = await gateway.read(lambda tx: tx.tokens.get(caller.token_id) if caller.token_id else None)
+    return IdentityView.from_row(caller, token_expires_at=token and token.expires_at)
+
+
+@router.get("/users", summary="List users")
+async def list_users(gateway: GatewayDep, after: SingleLineText = "") -> list[UserView]:
+    """List up to 1,000 users and service accounts by name, starting after the name `after`."""
+    return [*map(UserView.from_row, await gateway.read(lambda tx: tx.users.list_page(after, MAX_PAGE_SIZE)))]
+
+
+@router.post("/users", status_code=201, summary="Add a user")
+async def create_user(request: CreateUserRequest, caller: CallerDep, gateway: GatewayDep) -> UserView:
+    """Add a user or a service account, without roles or tokens."""
+
+    def write(tx: Transaction) -> UserView:
+        _confirm_caller(tx, caller, gateway)
+        if not tx.users.add(UserRow(request.name, gateway.clock.now(), is_service_account=request.is_service_account)):
+            raise ConflictError(f"the user {request.name} already exists; `warrener admin users update` changes it")
+        return _update_user(tx, request.name, request)
+
+    return await gateway.write(write)
+
+
+@router.patch("/users/{name}", summary="Change or disable a user")
+async def update_user(name: UserName, request: UpdateUserRequest, caller: CallerDep, gateway: GatewayDep) -> UserView:
+    """Change a user. Users are disabled instead of deleted, so that nobody inherits a name and its runs."""
+
+    def write(tx: Transaction) -> UserView:
+        _confirm_caller(tx, caller, gateway)
+        return _update_user(tx, name, request)
+
+    return await gateway.write(write)
+
+
+def _update_user(tx: Transaction, name: str, request: UpdateUserRequest) -> UserView:
+    if not _get_user(tx, name).is_service_account and request.can_impersonate:
+        raise InvalidRequestError(f"only a service account can impersonate users, and {name} is not one")
+    if request.oidc_issuer and request.oidc_subject:
+        other = tx.users.find_by_oidc_identity(request.oidc_issuer, request.oidc_subject)
+        if other is None:
+            tx.users.update(name, oidc_groups="[]")
+        elif other.name != name:
+            raise ConflictError(f"this OIDC identity already belongs to the user {other.name}")
+    tx.users.update(name, **request.model_dump(include={*UpdateUserRequest.model_fields}, exclude_none=True))
+    if request.is_disabled:
+        tx.tokens.delete_for_user(name)
+        tx.sessions.delete_for_user(name)
+    return UserView.from_row(_get_user(tx, name))
+
+
+@router.get("/tokens", summary="List API tokens")
+async def list_tokens(caller: CallerDep, gateway: GatewayDep, user: UserName | None = None) -> list[TokenView]:
+    """List the caller's tokens or, for an administrator, those of `user`. A limited token sees only itself."""
+    _check_token_user(caller, user)
+    rows = await gateway.read(lambda tx: tx.tokens.list_for_user(_get_user(tx, user).name if user else caller.user))
+    return [TokenView.from_row(row, project=row.limited_to) for row in rows if _can_manage(caller, row)]
+
+
+@router.post("/tokens", status_code=201, summary="Create an API token")
+async def create_token(request: CreateTokenRequest, caller: CallerDep, gateway: GatewayDep) -> NewTokenView:
+    """Create a token. Only this response contains its secret. A token that is limited to a project cannot do this."""
+    if caller.limited_to is not None:
+        raise ForbiddenError("a token that is limited to a project cannot create tokens; use one that is not limited")
+    _check_token_user(caller, request.user)
+    if caller.is_built_in and request.user is None:
+        raise InvalidRequestError("the built-in administrator cannot have API tokens; name a user with --user")
+    now, project, lifetime = gateway.clock.now(), request.project, parse_duration(request.lifetime)
+
+    def write(tx: Transaction) -> NewTokenView:
+        _confirm_caller(tx, caller, gateway)
+        user = _get_user(tx, request.user or caller.user)
+        if user.is_disabled:
+            raise ConflictError(f"{user.name} is disabled; run `warrener admin users update {user.name} --enable`")
+        if project is not None:
+            _check_project(tx, project, is_visible=caller.has_role(project, Role.VIEWER))
+        if sum(row.expires_at > now for row in tx.tokens.list_for_user(user.name)) >= MAX_TOKENS_PER_USER:
+            raise ConflictError(f"{user.name} has too many tokens (limit: {MAX_TOKENS_PER_USER}); revoke some first")
+        secret, row = tx.tokens.create(user.name, request.name, now=now, lifetime=lifetime, limited_to=project)
+        return NewTokenView.from_row(row, project=project, token=secret)
+
+    return await gateway.write(write)
+
+
+@router.delete("/tokens/{token_id}", summary="Revoke an API token")
+async def revoke_token(token_id: SingleLineText, caller: CallerDep, gateway: GatewayDep) -> TokenView:
+    """Revoke a token. Within five seconds, every gateway ends its open responses and the sessions started with it."""
+
+    def write(tx: Transaction) -> TokenView:
+        if (row := tx.tokens.get(token_id)) is None or not _can_manage(caller, row):
+            raise NotFoundError("there is no token with this ID; `warrener tokens list` shows the IDs")
+        tx.tokens.delete(row.id)
+        return TokenView.from_row(row, project=row.limited_to)
+
+    return await gateway.write(write)
+
+
+def _check_token_user(caller: ApiCaller, user: str | None) -> None:
+    if user not in (None, caller.user) and not caller.is_admin:
+        raise ForbiddenError("managing the tokens of another user needs the role admin; ask an administrator")
+
+
+def _can_manage(caller: ApiCaller, token: ApiTokenRow) -> bool:
+    return token.id == caller.token_id if caller.limited_to else caller.is_admin or token.user == caller.user
+
+
+@router.get("/projects", summary="List projects")
+async def list_projects(caller: CallerDep, gateway: GatewayDep) -> list[ProjectView]:
+    """List the projects in which the caller has a role."""
+    rows = await gateway.read(lambda tx: tx.projects.list_all())
+    return [ProjectView.from_row(row, role=role) for row in rows if (role := caller.get_role(row.name))]
+
+
+@router.post("/projects", status_code=201, summary="Add a project")
+async def create_project(request: CreateProjectRequest, gateway: GatewayDep) -> ProjectView:
+    """Add a project without members."""
+    row = ProjectRow(request.name, request.description)
+
+    def write(tx: Transaction) -> None:
+        if tx.projects.get(row.name) is not None:
+            raise ConflictError(f"the project {row.name} already exists")
+        tx.projects.set(row)
+
+    await gateway.write(write)
+    return ProjectView.from_row(row, role=Role.ADMIN)
+
+
+@router.get("/projects/{project}/members", summary="List a project's members", name="list_project_members")
+async def list_members(project: ProjectText, gateway: GatewayDep) -> list[ProjectMemberView]:
+    """List the groups and the users that have a role in a project."""
+    return [*map(ProjectMemberView.from_row, await gateway.read(lambda tx: _list_members(tx, project)))]
+
+
+@router.put("/projects/{project}/members/{kind}/{name:path}", summary="Add a member, or change a member's role")
+async def set_project_member(
+    project: ProjectText,
+    kind: MemberKind,
+    name: _MemberNameParam,
+    request: SetMemberRequest,
+    *,
+    caller: CallerDep,
+    gateway: GatewayDep,
+) -> ProjectMemberView:
+    """Give a user or an OIDC group a role in a project. A user who has several roles there gets the highest."""
+    row = ProjectMemberRow(project, kind, name, request.role)
+
+    def write(tx: Transaction) -> None:
+        _confirm_caller(tx, caller, gateway)
+        if sum((other.kind, other.name) != (kind, name) for other in _list_members(tx, project)) >= MAX_MEMBERS:
+            raise ConflictError(f"{project} has too many members (limit: {MAX_MEMBERS:,}); use groups instead")
+        if kind is MemberKind.USER:
+            _get_user(tx, name)  # Otherwise, whoever first logs in with this name would get the role.
+        tx.projects.set_member(row)
+
+    await gateway.write(write)
+    return ProjectMemberView.from_row(row)
+
+
+@router.delete("/projects/{project}/members/{kind}/{name:path}", summary="Remove a member")
+async def remove_project_member(
+    project: ProjectText, kind: MemberKind, name: _MemberNameParam, gateway: GatewayDep
+) -> ProjectMemberView:
+    """Remove a user or a group from a project. Their runs and deployments continue."""
+
+    def write(tx: Transaction) -> ProjectMemberView:
+        for row in _list_members(tx, project):
+            if (row.kind, row.name) == (kind, name):
+                tx.projects.delete_member(project, kind, name)
+                return ProjectMemberView.from_row(row)
+        raise NotFoundError(f"the {kind} {name!r} is not a member; see `warrener projects members {project}`")
+
+    return await gateway.write(write)
+
+
+def _confirm_caller(tx: Transaction, caller: ApiCaller, gateway: GatewayDep) -> None:
+    """Check a caller who grants access without the cache, during whose lifetime they could undo their own removal."""
+    current = load_caller(tx, caller.user, caller.token_id, gateway.clock.now())
+    if current is None or not current.includes(caller):
+        raise ForbiddenError("your token or one of your roles has just been revoked; see `warrener whoami`")
+
+
+def _get_user(tx: Transaction, name: str) -> UserRow:
+    if (user := tx.users.get(name)) is None:
+        raise NotFoundError(f"there is no user {name!r}; users must first log in, or be added by an administrator")
+    return user
+
+
+def _check_project(tx: Transaction, project: str, *, is_visible: bool = True) -> None:
+    if not is_visible or tx.projects.get(project) is None:
+        raise NotFoundError(
+            f"the project '{project}' does not exist, or you have no access to it; see `warrener projects`"
+        )
+
+
+def _list_members(tx: Transaction, project: str) -> list[ProjectMemberRow]:
+    _check_project(tx, project)
+    return tx.projects.list_members(project)
