@@ -58,7 +58,7 @@ SLOW = """\
 workflow: slow
 tasks:
   nap:
-    job: {argv: [sh, -c, "echo begun; exec sleep 60"]}
+    job: {argv: [sh, -c, "echo begun; exec sleep 900"]}
 """
 NOBODY = """\
 workflow: nobody
@@ -297,14 +297,19 @@ def test_ctrl_c_stops_watch_but_not_run(terminal: Terminal) -> None:
 
 
 def test_watch_on_tty_draws_progress_bar_and_summary(terminal: Terminal) -> None:
+    seen = terminal.directory / "progress-bar-seen"
+    waiting = HELLO.replace("[echo,", f'[sh, -c, "until [ -e {seen} ]; do sleep 0.1; done",')
+    (terminal.directory / "waiting.yaml").write_text(waiting)
     pid, screen = pty.fork()
     if pid == 0:
         os.chdir(terminal.directory)
-        os.execve(WARRENER, [WARRENER, "submit", "hello.yaml", "-w"], terminal.environment)
+        os.execve(WARRENER, [WARRENER, "submit", "waiting.yaml", "-w"], terminal.environment)
     displayed = b""
     with contextlib.suppress(OSError):  # The pseudo-terminal is closed when the command exits.
         while piece := os.read(screen, 65_536):
             displayed += piece
+            if "━".encode() in displayed:
+                seen.touch()
     os.close(screen)
     assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
     assert "━" in displayed.decode()
