@@ -290,13 +290,13 @@ def test_site_directories_and_instances_from_one_worker_are_bounded(
             FakeWorker("evil", TaskKind.ENV, instance_id=f"b{number}").heartbeat(site_dir_id=f"{999 - number:013}"),
             harness.now,
         )
-    assert len(fleet.site_directories._seen["local"]) == 100
+    assert len(fleet.get_observations("default").site_directories._seen["local"]) == 100
     assert len(fleet.duplicates._known["evil"].hosts) == 100
     for number in range(5_100):
         fleet.record_heartbeat(
             FakeWorker("evil", TaskKind.ENV, site=f"s{number}").heartbeat(site_dir_id="0"), harness.now
         )
-    assert len(fleet.site_directories._seen) == 5_000
+    assert len(fleet.get_observations("default").site_directories._seen) == 5_000
     run = harness.submit({"a": job()})
     harness.deliver(victim.report(harness.grant(victim, harness.last_dispatch())))
     assert harness.get_task(run).state is TaskState.SUCCEEDED

@@ -13,11 +13,13 @@ from warrener.broker.base import Message
 from warrener.core.errors import FailureCause, FencedError
 from warrener.core.ids import RunId, get_run_shard
 from warrener.core.json_utils import dump_json
+from warrener.core.pools import get_worker_pool, split_name
 from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.configuration import ConfigFileRow
 from warrener.db.rows.limits import LimitRow
+from warrener.db.rows.pools import PoolRow
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.base import MessageBody
 from warrener.messages.control import SchedulerDemand
@@ -94,6 +96,8 @@ class ClusterHarness:
         self.workers: dict[str, FakeWorker] = {}
         self.heartbeat_fields: dict[str, dict[str, Any]] = {}
         self.slowness: dict[str, float] = {}
+        self.stalled: set[str] = set()
+        """The workers that send heartbeats, but take no dispatches."""
         self.queued: list[tuple[str, Dispatch]] = []
         self.running: list[StartedAttempt] = []
         self.starts: list[StartedAttempt] = []
@@ -115,6 +119,12 @@ class ClusterHarness:
         for name, maximum in parse_scheduling_policy(policy).quota_limits.items():
             self.set_limit(name, maximum)
         self.run_for(1)
+
+    def set_pool(self, name: str, *projects: str, is_revoked: bool = False) -> None:
+        """Store a worker pool that serves these projects, and let the schedulers see it."""
+        row = PoolRow(name, projects, revoked_at=self.first_scheduler.now if is_revoked else None)
+        self.first_scheduler.transact(lambda tx: tx.pools.save(row))
+        self.run_for(2)
 
     def set_limit(self, name: str, maximum: int = 1_000_000, rate: StartRateLimit | None = None) -> None:
         self.first_scheduler.transact(
@@ -234,7 +244,9 @@ class ClusterHarness:
             eligible = [
                 name
                 for name in free
-                if queue in (f"worker.{name}", "dedicated" in self.heartbeat_fields[name] or "job")
+                if name not in self.stalled
+                and split_name(queue)[0] == get_worker_pool(name)
+                and split_name(queue)[1] in (f"worker.{name}", "dedicated" in self.heartbeat_fields[name] or "job")
             ]
             if eligible := [name for name in eligible if free[name] >= dispatch.slots]:
                 taken.append((self.workers[self.rng.choice(eligible)], dispatch))

@@ -515,10 +515,10 @@ def _check_in_flight(state: Any, rows: list[TaskRow]) -> None:
     used: dict[str, int] = {}
     for row in rows:
         cached = state.attempts.in_flight[row.ref]
-        for field in ("state", "attempt", "tries", "worker", "instance_id", "due_at", "started_at"):
+        for field in ("state", "attempt", "tries", "pool", "worker", "instance_id", "due_at", "started_at"):
             assert getattr(cached, field) == getattr(row, field), (row.ref, field)
         reached = row.state is not TaskState.UNREACHABLE
-        task_queues[row.task_queue] = task_queues.get(row.task_queue, 0) + row.slots * reached
+        task_queues[row.pool_queue] = task_queues.get(row.pool_queue, 0) + row.slots * reached
         if row.worker is not None and reached:
             used[row.worker] = used.get(row.worker, 0) + row.slots
         assert (row.instance_id is None) or row.worker is not None

@@ -11,8 +11,10 @@ names is qualified by its pool, so that no pool can speak about another. Names i
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 
 from warrener.core.ids import WorkerName
+from warrener.core.task_queues import TaskQueue
 
 DEFAULT_POOL = "default"
 """The pool that exists without any setup."""
@@ -39,6 +41,26 @@ def split_name(qualified: str) -> tuple[str, str]:
     """Return the pool and the name that were passed to `qualify_name`."""
     name, separator, pool = qualified.rpartition("@")
     return (pool, name) if separator else (DEFAULT_POOL, qualified)
+
+
+class PoolQueue(str):
+    """The qualified name of one pool's part of a task queue. Slots, credit and demand are counted for each of these."""
+
+    __slots__ = ()
+
+    @property
+    def pool(self) -> str:
+        return split_name(self)[0]
+
+    @property
+    def task_queue(self) -> TaskQueue:
+        return TaskQueue(split_name(self)[1])
+
+
+@lru_cache(maxsize=4096)  # This function is called several times for every task.
+def get_pool_queue(pool: str, task_queue: str) -> PoolQueue:
+    """Return a pool's part of a task queue."""
+    return PoolQueue(qualify_name(pool, task_queue))
 
 
 def format_pool_user(pool: str, number: int) -> str:

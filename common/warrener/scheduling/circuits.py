@@ -5,11 +5,12 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
+from warrener.core.pools import qualify_name, split_name
 from warrener.core.task_queues import get_queue_app, get_queue_target
 
 FAULT_THRESHOLD = 5
 INITIAL_PROBE_DELAY, MAX_PROBE_DELAY = timedelta(seconds=5), timedelta(minutes=5)
-CIRCUIT_NAME_PATTERN = r"^(target|external|host):[a-z0-9\[][a-z0-9.:\]_-]{0,200}$"
+CIRCUIT_NAME_PATTERN = r"^(target|external|host):[a-z0-9\[][a-z0-9.:\]_-]{0,200}(@[a-z0-9+-]{1,1000})?$"
 
 
 class Circuit(NamedTuple):
@@ -60,10 +61,13 @@ class Circuit(NamedTuple):
         return f"blocked: {self.name} down since {self.opened_at:%Y-%m-%d %H:%M:%S} UTC ({self.reason}), {next_step}"
 
 
-def get_circuit_name(task_queue: str) -> str | None:
+def get_circuit_name(pool_queue: str) -> str | None:
     """Return the name of the circuit breaker that guards a task queue, or None for the `env` and `stage` queues.
 
-    The name is `external:APP` for the queue of a Python app, and `target:TARGET` for that of a job target.
+    The name is `external:APP` for the queue of a Python app, and `target:TARGET` for that of a job target. Each
+    worker pool has its own circuits, so the queue `job.hpc@lab` is guarded by `target:hpc@lab`.
     """
+    pool, task_queue = split_name(pool_queue)
     app, target = get_queue_app(task_queue), get_queue_target(task_queue)
-    return f"external:{app}" if app else target and f"target:{target}"
+    name = f"external:{app}" if app else target and f"target:{target}"
+    return name and qualify_name(pool, name)

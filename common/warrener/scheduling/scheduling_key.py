@@ -23,8 +23,8 @@ class SchedulingKey(NamedTuple):
     """The properties that select a task's ready queue.
 
     Planning sets `task_queue`, `limits` and `site`. The scheduler computes the other fields whenever the task becomes
-    ready. `owner`, `workflow` and `project` are set only while a fair share, a dedicated worker or a pause depends on
-    them.
+    ready. `owner`, `workflow` and `project` are set only while a fair share, a dedicated worker, a worker pool or a
+    pause depends on them.
     """
 
     task_queue: TaskQueue

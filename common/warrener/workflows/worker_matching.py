@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from warrener.core.pools import split_name
 from warrener.core.site_location import SiteLocation
 from warrener.core.sizes import format_binary_size
 from warrener.core.validation_messages import format_name, suggest_name
@@ -67,7 +68,7 @@ def get_worker_attributes(worker: WorkerRow) -> dict[str, AttributeValue]:
         found["disk.free"] = worker.disk_free_mib * MIB
     names = {
         "worker": worker.name,
-        "host": worker.host,
+        "host": split_name(worker.host)[1],
         "site": worker.site,
         "kind": worker.kind.value,
     }

@@ -147,6 +147,7 @@ class SchedulerEngine:
     def reset(self) -> None:
         """Discard all state that holds timestamps. Call this after the clock has been adjusted."""
         fleet = WorkerRegistry(self._config.max_workers)
+        fleet.set_pools(self.state.fleet.pools)
         self.state = SchedulerState(
             fleet=fleet, history=self.state.history, peers=PeerSchedulerDemand(name=self.state.peers.name)
         )

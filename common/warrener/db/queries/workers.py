@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from collections.abc import Collection, Sequence
 from datetime import datetime
 from functools import lru_cache, partial
@@ -13,7 +14,9 @@ from pydantic import TypeAdapter
 from sqlalchemy import ColumnElement, Row, select
 
 from warrener.core.caches import LatestResultCache
+from warrener.core.pools import get_worker_pool
 from warrener.db.queries.base import BaseQueries
+from warrener.db.queries.pools import PoolQueries
 from warrener.db.rows.workers import MAX_CACHED_WORKERS, WORKER_RETENTION, WorkerCrashRow, WorkerRow
 from warrener.db.tables import quarantines, tasks, worker_crashes, workers
 from warrener.messages.heartbeats import HostAttributes
@@ -45,14 +48,23 @@ class WorkerQueries(BaseQueries):
                 log.warning("skipped a worker row that cannot be read", worker=row.name, reason=str(error))
         return sorted(found, key=lambda worker: (worker.kind, worker.name))
 
+    def list_serving(self, project: str, now: datetime) -> list[WorkerRow]:
+        """Return those workers of `list_recent` whose pool serves a project. No others may be asked about its work."""
+        pools = PoolQueries(self._connection).load().list_serving(project)
+        return [worker for worker in self.list_recent(now) if worker.pool in pools]
+
     def save(self, rows: Sequence[WorkerRow]) -> None:
         """Store these workers, replacing any earlier rows with the same names."""
         self._upsert(workers, [_encode(row) for row in rows])
 
     def purge(self, now: datetime, max_rows: int) -> None:
-        """Delete the workers without a recent heartbeat, and all but the `max_rows` with the latest heartbeats."""
-        retained = select(workers.c.name).where(_is_recent(now)).order_by(workers.c.last_heartbeat_at.desc())
-        self._delete(workers, workers.c.name.not_in(retained.limit(max_rows)))
+        """Delete the workers without a recent heartbeat, and all but each pool's `max_rows` with the latest ones."""
+        self._delete(workers, ~_is_recent(now))
+        by_pool = defaultdict[str, list[str]](list)
+        for name in self._connection.scalars(select(workers.c.name).order_by(workers.c.last_heartbeat_at.desc())):
+            by_pool[get_worker_pool(str(name))].append(name)
+        if excess := [name for names in by_pool.values() for name in names[max_rows:]]:
+            self._delete(workers, self._is_in(workers.c.name, excess))
 
     def list_quarantines(self) -> Sequence[HostQuarantine]:
         """Return the failure records of hosts, sorted by host."""

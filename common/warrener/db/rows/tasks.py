@@ -11,7 +11,7 @@ from pydantic import TypeAdapter
 
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName, get_creation_key
 from warrener.core.json_utils import parse_json_object
-from warrener.core.pools import DEFAULT_POOL
+from warrener.core.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
 from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
@@ -112,6 +112,11 @@ class TaskRow:
     def pool(self) -> str:
         """The worker pool to which the latest attempt was dispatched."""
         return self.named_pool or DEFAULT_POOL
+
+    @property
+    def pool_queue(self) -> PoolQueue:
+        """The task queue of the pool to which the latest attempt was dispatched."""
+        return get_pool_queue(self.named_pool or DEFAULT_POOL, self.scheduling_key.task_queue)
 
     @property
     def limits(self) -> tuple[LimitUse, ...]:

@@ -14,7 +14,7 @@ from typing import Literal, NamedTuple
 
 from warrener.core.field_types import CpuLoad
 from warrener.core.ids import InstanceId, RunId, TaskRef, WorkerName
-from warrener.core.pools import get_worker_pool
+from warrener.core.pools import get_worker_pool, qualify_name
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue, get_kind_queues
 from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat, HostAttributes
@@ -25,6 +25,12 @@ WORKER_RETENTION = timedelta(hours=1)
 """How long a worker stays listed after its last heartbeat."""
 MAX_CACHED_WORKERS = 10_000
 """The number of workers that readers keep in parsed form. With the default `max_workers`, the table has no more."""
+_MAX_HOST_CHARS = 160
+
+
+def get_qualified_host(heartbeat: Heartbeat) -> str:
+    """Return the host of a heartbeat, qualified by its pool. A very long name is shortened to leave room for that."""
+    return qualify_name(get_worker_pool(heartbeat.worker), heartbeat.host[:_MAX_HOST_CHARS])
 
 
 class WorkerRow(NamedTuple):
@@ -33,6 +39,7 @@ class WorkerRow(NamedTuple):
     Lists, mappings and `attributes` are stored as JSON.
 
     Attributes:
+        host: The name of the host, which is `HOST@POOL` in a named pool.
         attempts: The number of attempts that the worker holds.
         attributes: The host attributes, or None if the worker has not sent them yet.
         speed: The measured speed of the worker's host, where 1 is the average.
@@ -74,7 +81,7 @@ class WorkerRow(NamedTuple):
             kind=heartbeat.task_kind,
             apps=heartbeat.apps,
             site=heartbeat.site,
-            host=heartbeat.host,
+            host=get_qualified_host(heartbeat),
             member=heartbeat.member,
             state=heartbeat.state,
             target_error=heartbeat.target_error,

@@ -70,7 +70,7 @@ def send_dispatches(
             )
     tick.current_row = None
     for group in filter(None, batchable.values()):
-        for batch in _split_into_batches(tick.state, group, task_queue, workers, has_history=has_history):
+        for batch in _split_into_batches(tick.state, group, workers, has_history=has_history):
             send_batch(tick, batch, task_queue)
 
 
@@ -88,9 +88,9 @@ def _is_batchable_call(row: TaskRow) -> bool:
 
 
 def _split_into_batches(
-    state: SchedulerState, batchable: Sequence[TaskRow], task_queue: TaskQueue, workers: int, *, has_history: bool
+    state: SchedulerState, batchable: Sequence[TaskRow], workers: int, *, has_history: bool
 ) -> Iterator[list[TaskRow]]:
-    mean = timedelta(seconds=state.attempts.queue_loads[task_queue].mean_s)
+    mean = timedelta(seconds=state.attempts.queue_loads[batchable[0].pool_queue].mean_s)
     size = compute_batch_size(dispatches=len(batchable), workers=workers, mean=mean, has_history=has_history)
     batch: list[TaskRow] = []
     size_bytes = 0

@@ -10,6 +10,7 @@ from datetime import timedelta
 from itertools import takewhile
 
 from warrener.core.errors import FailureCause
+from warrener.core.pools import PoolQueue
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
@@ -25,10 +26,10 @@ The target evidently works for other tasks in that case, so the fault lies with 
 _FAULT_RETRY_DELAY = timedelta(seconds=2)
 
 
-def get_circuit_allowance(tick: Tick, task_queue: str) -> int | None:
+def get_circuit_allowance(tick: Tick, queue: PoolQueue) -> int | None:
     """Return how many tasks may be dispatched to test a target that is down (0 or 1), or None if it is not down."""
     events = tick.state.events
-    circuit = events.circuits.get(get_circuit_name(task_queue) or "")
+    circuit = events.circuits.get(get_circuit_name(queue) or "")
     if circuit is None or circuit.opened_at is None:
         return None
     if circuit.prober in tick.state.epochs and events.probed.get(circuit.name) != circuit.next_try_at:
@@ -37,7 +38,7 @@ def get_circuit_allowance(tick: Tick, task_queue: str) -> int | None:
     if events.probe_requested.get(circuit.name) != events.read_at and circuit.can_probe(tick.now):
         events.probe_requested[circuit.name] = events.read_at
         dispatch_times = (
-            row.dispatched_at for row in tick.state.attempts.in_flight.values() if row.task_queue == task_queue
+            row.dispatched_at for row in tick.state.attempts.in_flight.values() if row.pool_queue == queue
         )
         if circuit.name not in events.probing_attempts.values() and not any(
             dispatched_at and dispatched_at > circuit.at for dispatched_at in dispatch_times
@@ -51,7 +52,7 @@ def record_reachability(tick: Tick, row: TaskRow, progress: ProgressReport) -> N
 
     An attempt that cannot reach its target keeps its slot, because its job may already have been submitted.
     """
-    events, name = tick.state.events, get_circuit_name(row.task_queue)
+    events, name = tick.state.events, get_circuit_name(row.pool_queue)
     if progress.is_target_down and name is not None:
         events.probing_attempts[row.attempt_ref] = name
         circuit = events.circuits.get(name)
@@ -64,7 +65,7 @@ def record_reachability(tick: Tick, row: TaskRow, progress: ProgressReport) -> N
 def record_target_response(tick: Tick, row: TaskRow) -> None:
     """Close a target's circuit breaker if this attempt has reached the target since its last recorded failure."""
     events = tick.state.events
-    circuit = events.circuits.get(get_circuit_name(row.task_queue) or "")
+    circuit = events.circuits.get(get_circuit_name(row.pool_queue) or "")
     was_probing = events.probing_attempts.pop(row.attempt_ref, None)
     if circuit is None:
         return
@@ -88,7 +89,7 @@ def handle_target_down(tick: Tick, row: TaskRow, message: str) -> bool:
     Returns:
         False if no attempt was scheduled, in which case the caller must end the attempt as usual.
     """
-    name = get_circuit_name(row.task_queue)
+    name = get_circuit_name(row.pool_queue)
     if name is None or row.state is TaskState.CANCELLING:
         return False
     circuit = _count_fault(tick, name, message)

@@ -13,7 +13,8 @@ import structlog
 
 from warrener.core.field_types import MAX_DURATION_S, MAX_INT32
 from warrener.core.ids import is_valid_name
-from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
+from warrener.core.pools import PoolQueue, get_pool_queue
+from warrener.core.task_queues import SITE_BOUND_QUEUES
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.control import QueueDemand, SchedulerDemand
 from warrener.workflows.worker_matching import list_pause_selectors
@@ -74,14 +75,11 @@ def publish_demand(tick: Tick) -> None:
         else {}
     )
     queue_slots = tick.state.fleet.count_slots(tick.now)
-    slots = {
-        task_queue: queue_slots[task_queue]
-        for task_queue in islice(dict.fromkeys((*demands, *queue_slots)), _MAX_TASK_QUEUES)
-    }
+    slots = {queue: queue_slots[queue] for queue in islice(dict.fromkeys((*demands, *queue_slots)), _MAX_TASK_QUEUES)}
     max_task_slots = _get_max_task_slots(tick)
     detailed = {
-        task_queue: _add_scaling_details(tick, task_queue, demand, max_task_slots.get(task_queue, 1))
-        for task_queue, demand in demands.items()
+        queue: _add_scaling_details(tick, queue, demand, max_task_slots.get(queue, 1))
+        for queue, demand in demands.items()
     }
     demand = SchedulerDemand(
         scheduler=peers.name,
@@ -106,43 +104,43 @@ def _truncate_table(by_worker: Iterable[tuple[str, T]], *, each_bytes: int) -> d
     return found
 
 
-def _should_publish(tick: Tick, demands: dict[TaskQueue, QueueDemand], since: timedelta) -> bool:
+def _should_publish(tick: Tick, demands: dict[PoolQueue, QueueDemand], since: timedelta) -> bool:
     """Return whether the other schedulers need an update now in order to divide the slots correctly."""
     toggled = tick.state.peers.list_toggled_queues(demands)
     if not demands and not toggled:
         return False  # The other schedulers treat silence as zero demand.
-    return since >= PUBLISH_INTERVAL or any(_affects_peer_shares(tick, task_queue, demands) for task_queue in toggled)
+    return since >= PUBLISH_INTERVAL or any(_affects_peer_shares(tick, queue, demands) for queue in toggled)
 
 
-def _compute_demands(tick: Tick) -> dict[TaskQueue, QueueDemand]:
+def _compute_demands(tick: Tick) -> dict[PoolQueue, QueueDemand]:
     state = tick.state
-    found: dict[TaskQueue, QueueDemand] = {}
-    for task_queue in state.attempts.queue_loads.keys() | state.ready_queues.groups.keys():
-        in_flight = max(
-            0, state.attempts.queue_loads[task_queue].in_flight if task_queue in state.attempts.queue_loads else 0
-        )
-        state.ready_queues.list_heads(state.ready_queues.groups[task_queue])
-        ready, weight = compute_queue_demand(state, task_queue)
-        if in_flight or state.ready_queues.groups[task_queue].queues:
-            found[task_queue] = QueueDemand(in_flight=in_flight, ready=min(ready, MAX_INT32), weight=weight)
-            if task_queue in state.scheduling.policy.reserves:
-                found[task_queue] = _add_reserve_details(tick, task_queue, found[task_queue])
+    found: dict[PoolQueue, QueueDemand] = {}
+    waiting = {get_pool_queue(pool, name) for name, group in state.ready_queues.groups.items() for pool in group.pools}
+    for queue in waiting.union(state.attempts.queue_loads):
+        group = state.ready_queues.groups[queue.task_queue]
+        in_flight = max(0, state.attempts.queue_loads[queue].in_flight if queue in state.attempts.queue_loads else 0)
+        state.ready_queues.list_heads(group, queue.pool)
+        ready, weight = compute_queue_demand(state, queue)
+        if in_flight or group.pools[queue.pool]:
+            found[queue] = QueueDemand(in_flight=in_flight, ready=min(ready, MAX_INT32), weight=weight)
+            if queue.task_queue in state.scheduling.policy.reserves:
+                found[queue] = _add_reserve_details(tick, queue, found[queue])
     return dict(nlargest(_MAX_TASK_QUEUES, found.items(), key=lambda entry: entry[1].total))
 
 
-def _add_reserve_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand) -> QueueDemand:
+def _add_reserve_details(tick: Tick, queue: PoolQueue, demand: QueueDemand) -> QueueDemand:
     """Add to a task queue's demand the fields that schedulers need to keep its reserved slots free together."""
-    state, load = tick.state, tick.state.attempts.queue_loads[task_queue]
+    state, load = tick.state, tick.state.attempts.queue_loads[queue]
     reserved = count_reserved_in_flight(
-        state, task_queue, len({entry.location for entry in state.fleet.list_available(task_queue, tick.now)})
+        state, queue, len({entry.location for entry in state.fleet.list_available(queue, tick.now)})
     )
-    is_idle = demand.in_flight <= reserved and has_strict_reserve(state, task_queue)
+    is_idle = demand.in_flight <= reserved and has_strict_reserve(state, queue)
     slots = [
         ready_queue.key.need.slots
-        for _, ready_queue in state.ready_queues.list_heads(state.ready_queues.groups[task_queue])
+        for _, ready_queue in state.ready_queues.list_heads(state.ready_queues.groups[queue.task_queue], queue.pool)
         if is_idle
     ]
-    if not (slots and state.peers.get_published_demand(task_queue)):
+    if not (slots and state.peers.get_published_demand(queue)):
         load.idle_since = load.turn_since = None
     if slots:
         load.idle_since = load.idle_since or tick.now
@@ -151,37 +149,39 @@ def _add_reserve_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand)
     )
 
 
-def _iter_startable_tasks(tick: Tick, task_queue: TaskQueue) -> Iterator[TaskRow]:
+def _iter_startable_tasks(tick: Tick, queue: PoolQueue) -> Iterator[TaskRow]:
     """Yield the ready tasks that could start if there were more workers like the existing ones."""
-    pauses = tick.state.fleet.restrictions.pauses
-    for ready_queue in tick.state.ready_queues.groups[task_queue].queues.values():
+    pauses, pool = tick.state.fleet.restrictions.pauses, queue.pool
+    for ready_queue in tick.state.ready_queues.groups[queue.task_queue].queues.values():
         condition, first = get_block_condition(ready_queue), ready_queue.window.first
+        is_unmatched = condition == BLOCKED_BY_MATCH or (ready_queue, pool) in tick.state.ready_queues.unmatched_pools
         is_paused = bool(pauses) and first is not None and not pauses.isdisjoint(list_pause_selectors(first))
         if (
             not is_paused
+            and pool in ready_queue.pools
             and condition not in (BLOCKED_BY_LIMIT, BLOCKED_BY_RATE)
-            and not (condition == BLOCKED_BY_MATCH and ready_queue.key.requirements_digest)
+            and not (is_unmatched and ready_queue.key.requirements_digest)
         ):
             yield from islice(ready_queue.window, count_within_limits(tick.state, ready_queue))
 
 
-def _get_max_task_slots(tick: Tick) -> dict[TaskQueue, int]:
+def _get_max_task_slots(tick: Tick) -> dict[PoolQueue, int]:
     """Return the slot count of the largest in-flight task, for each task queue with a multi-slot task in flight."""
-    found: dict[TaskQueue, int] = {}
+    found: dict[PoolQueue, int] = {}
     for row in tick.state.attempts.in_flight.values():
         if row.slots > 1:
-            found[row.task_queue] = max(row.slots, found.get(row.task_queue, 1))
+            found[row.pool_queue] = max(row.slots, found.get(row.pool_queue, 1))
     return found
 
 
-def _add_scaling_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand, max_task_slots: int) -> QueueDemand:
+def _add_scaling_details(tick: Tick, queue: PoolQueue, demand: QueueDemand, max_task_slots: int) -> QueueDemand:
     """Add to a task queue's demand the backlog details that the autoscaler and workers use to decide on its slots."""
     state = tick.state
-    load = state.attempts.queue_loads.get(task_queue)
-    ready = list(islice(_iter_startable_tasks(tick, task_queue), _MAX_QUEUED))
+    load = state.attempts.queue_loads.get(queue)
+    ready = list(islice(_iter_startable_tasks(tick, queue), _MAX_QUEUED))
     task_slots = [row.slots for row in ready]
     sites: Counter[str] = Counter()
-    if task_queue in SITE_BOUND_QUEUES:
+    if queue.task_queue in SITE_BOUND_QUEUES:
         for row in ready:
             location = state.runs.sites.get(row.run)
             if is_valid_name(site := row.site or (location.site if location else "")):
@@ -199,9 +199,9 @@ def _add_scaling_details(tick: Tick, task_queue: TaskQueue, demand: QueueDemand,
     )
 
 
-def _affects_peer_shares(tick: Tick, task_queue: TaskQueue, demands: dict[TaskQueue, QueueDemand]) -> bool:
+def _affects_peer_shares(tick: Tick, queue: PoolQueue, demands: dict[PoolQueue, QueueDemand]) -> bool:
     """Return whether total demand exceeds a task queue's slots, so that our demand affects the others' shares."""
     peers = tick.state.peers
-    own = max(peers.get_published_demand(task_queue), demands[task_queue].total if task_queue in demands else 0)
-    slots = tick.state.count_queue_slots(task_queue, tick.state.fleet.list_available(task_queue, tick.now), tick.now)
-    return sum(demand.total for demand in peers.get_queue_demands(task_queue, tick.now).values()) + own > slots
+    own = max(peers.get_published_demand(queue), demands[queue].total if queue in demands else 0)
+    slots = tick.state.count_queue_slots(queue, tick.state.fleet.list_available(queue, tick.now), tick.now)
+    return sum(demand.total for demand in peers.get_queue_demands(queue, tick.now).values()) + own > slots

@@ -7,14 +7,20 @@ priority order, with occasional exceptions made by the starvation guard.
 
 When a task fails a check, the later checks have no effect, and its ready queue is blocked until that condition changes.
 When a task runs out of credit, the pass ends for that task queue, so that no other task overtakes it.
+
+Each worker pool has its own pass over a task queue, with its own credit, and sees only the ready queues of the projects
+that it serves. A full or stalled pool therefore holds up no other. If several pools may take a task, the least utilized
+one is asked first, and the task belongs to a pool only once it is dispatched.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Iterator, Sequence
 from operator import itemgetter
 
 from warrener.core.ids import WorkerName
+from warrener.core.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskFlag, TaskTransition
@@ -28,8 +34,9 @@ from warrener.scheduling.task_policy import CorruptTaskPolicy
 from warrener.workflows.worker_matching import list_pause_selectors
 from warrener_services.scheduler.dispatch.batches import send_dispatches
 from warrener_services.scheduler.dispatch.circuits import get_circuit_allowance
+from warrener_services.scheduler.dispatch.placement_inputs import has_matching_worker
 from warrener_services.scheduler.dispatch.placer import PlacementFailure, TaskPlacer
-from warrener_services.scheduler.dispatch.reservations import get_unreserved_backfill_window
+from warrener_services.scheduler.dispatch.reservations import cancel_reservations, get_unreserved_backfill_window
 from warrener_services.scheduler.dispatch.slot_budget import DispatchBudget
 from warrener_services.scheduler.lifecycle.attempt_specs import (
     build_attempt_spec,
@@ -38,9 +45,15 @@ from warrener_services.scheduler.lifecycle.attempt_specs import (
 )
 from warrener_services.scheduler.lifecycle.site_pinning import check_site_conflict
 from warrener_services.scheduler.lifecycle.start_timeout import cap_to_start_deadline
+from warrener_services.scheduler.state.attempts import TaskQueueLoad
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault, has_valid_numbers
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
-from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_CAPACITY, BLOCKED_BY_PAUSE, BLOCKED_BY_RESERVE
+from warrener_services.scheduler.state.ready_queues import (
+    BLOCKED_BY_CAPACITY,
+    BLOCKED_BY_MATCH,
+    BLOCKED_BY_PAUSE,
+    BLOCKED_BY_RESERVE,
+)
 from warrener_services.scheduler.state.run_times import (
     DEFAULT_DURATION_S,
     MIN_RUN_TIME_S,
@@ -74,34 +87,59 @@ def dispatch_ready_tasks(tick: Tick) -> None:
     if state.fleet.has_changed:
         ready_queues.update_partition_keys(state.fleet.dedications)
         state.fleet.has_changed = not ready_queues.wake_unmatched(tick.now)
-    candidates = []
-    for task_queue, group in ready_queues.groups.items():
-        if group.queues:
-            is_contended = state.attempts.queue_loads[task_queue].is_cut_short or ready_queues.wake(
-                (BLOCKED_BY_CAPACITY, task_queue)
-            )
-            heads = ready_queues.list_heads(group)
-            if heads and (workers := state.fleet.list_available(task_queue, tick.now)):
-                first = min([rank[2] for rank, _ in heads])
-                # Queue times and critical paths are comparable only within one task queue, so they are left out.
-                candidates.append(((first.level, first.deadline_at, first.ready_at), task_queue, workers, is_contended))
-            else:
-                state.attempts.queue_loads[task_queue].reservations = {}
-                state.attempts.queue_loads[task_queue].is_cut_short = False
-    # The order matters because several task queues may compete for the same limit.
-    for _, task_queue, workers, is_contended in sorted(candidates, key=itemgetter(0, 1)):
-        max_dispatches = get_circuit_allowance(tick, task_queue) if state.events.circuits else None
+    examined: set[TaskQueue] = set()
+    for _, queue, workers, was_contended in sorted(_iter_dispatch_passes(tick), key=itemgetter(0, 1)):
+        max_dispatches = get_circuit_allowance(tick, queue) if state.events.circuits else None
         if max_dispatches != 0:
-            _QueueDispatcher(tick, task_queue, workers, is_contended=is_contended, max_dispatches=max_dispatches).run()
+            # The tasks for which an earlier pool had no capacity may fit into this one.
+            is_contended = (queue.task_queue in examined and _wake_contended(tick, queue)) or was_contended
+            examined.add(queue.task_queue)
+            _QueueDispatcher(tick, queue, workers, is_contended=is_contended, max_dispatches=max_dispatches).run()
+
+
+def _iter_dispatch_passes(tick: Tick) -> Iterator[tuple[tuple[object, ...], PoolQueue, list[WorkerRecord], bool]]:
+    """Yield the sort key, queue, workers and `is_contended` for each pool's task queues that have tasks and workers.
+
+    The order matters because several task queues may compete for the same limit, and several pools for the same task.
+    """
+    state, ready_queues = tick.state, tick.state.ready_queues
+    for task_queue, group in ready_queues.groups.items():
+        pools = [pool for pool, count in group.pools.items() if count] if group.queues else ()
+        for pool in pools:
+            queue = get_pool_queue(pool, task_queue)
+            load, is_contended = state.attempts.queue_loads[queue], _wake_contended(tick, queue)
+            heads = ready_queues.list_heads(group, pool)
+            if heads and (workers := state.fleet.list_available(queue, tick.now)):
+                first = min([rank[2] for rank, _ in heads])
+                utilization = _get_utilization(tick, queue, workers) if len(pools) > 1 else 0.0
+                # Queue times and critical paths are comparable only within one task queue, so they are left out.
+                yield (first.level, first.deadline_at, first.ready_at, utilization), queue, workers, is_contended
+            else:
+                load.reservations, load.is_cut_short = {}, False
+
+
+def _wake_contended(tick: Tick, queue: PoolQueue) -> bool:
+    """Wake the ready queues that wait for capacity, unless the last pass was cut short. Return whether any may wait."""
+    return tick.state.attempts.queue_loads[queue].is_cut_short or tick.state.ready_queues.wake(
+        (BLOCKED_BY_CAPACITY, queue.task_queue), queue.pool
+    )
+
+
+def _get_utilization(tick: Tick, queue: PoolQueue, workers: Sequence[WorkerRecord]) -> float:
+    """Return the fraction of a pool's slots that all schedulers use, or infinity if all its heartbeats are overdue."""
+    state = tick.state
+    slots = sum(worker.slots for worker in workers if state.fleet.is_alive(worker.name, tick.now))
+    peer_slots = sum(demand.in_flight for demand in state.peers.get_queue_demands(queue, tick.now).values())
+    return (state.attempts.queue_loads[queue].in_flight + peer_slots) / slots if slots else math.inf
 
 
 class _QueueDispatcher:
-    """Decides which ready tasks of one task queue are dispatched in this tick, and sends them."""
+    """Decides which ready tasks of one task queue are dispatched to one pool in this tick, and sends them."""
 
     def __init__(
         self,
         tick: Tick,
-        task_queue: TaskQueue,
+        queue: PoolQueue,
         workers: Sequence[WorkerRecord],
         *,
         is_contended: bool,
@@ -109,11 +147,13 @@ class _QueueDispatcher:
     ) -> None:
         """Create a dispatcher. `max_dispatches` limits the number of tasks while the queue's target is down."""
         self._max_dispatches = max_dispatches
-        self._tick, self._state, self._task_queue, self._workers = tick, tick.state, task_queue, workers
-        self._ready_queues = tick.state.ready_queues.groups[task_queue]
-        self._load = tick.state.attempts.queue_loads[task_queue]
-        self._budget = DispatchBudget(tick, task_queue, workers)
-        self._placer = TaskPlacer(tick, task_queue, workers, self._budget, is_contended=is_contended)
+        self._tick, self._state, self._queue, self._workers = tick, tick.state, queue, workers
+        self._task_queue, self._pool = queue.task_queue, queue.pool
+        self._ready_queues = tick.state.ready_queues.groups[self._task_queue]
+        self._load = tick.state.attempts.queue_loads[queue]
+        self._is_stalled = self._load.is_stalled(tick.now)
+        self._budget = DispatchBudget(tick, queue, workers)
+        self._placer = TaskPlacer(tick, queue, workers, self._budget, is_contended=is_contended)
         self._dispatched: list[tuple[TaskRow, float | None]] = []
         self._queues_with_skips: list[ReadyQueue] = []
         self._steps = 0
@@ -125,7 +165,7 @@ class _QueueDispatcher:
     def run(self) -> None:
         try:
             for key, (ref, worker, _, _) in list(self._load.reservations.items()):
-                del self._load.reservations[key]  # The reservation is created again below if it is still needed.
+                self._load.reservations.pop(key, None)  # It is created again below if it is still needed.
                 row = self._state.ready_queues.rows.get(ref)
                 if row is not None and (ready_queue := self._state.ready_queues.get(row.scheduling_key)) is not None:
                     self._try_dispatch(ready_queue, row, reserved_worker=worker)
@@ -150,7 +190,7 @@ class _QueueDispatcher:
 
     def _serve_next_queue(self) -> bool:
         """Try to dispatch from the ready queue that is next in order, and return whether to go on dispatching."""
-        budget, heads = self._budget, self._state.ready_queues.list_heads(self._ready_queues)
+        budget, heads = self._budget, self._state.ready_queues.list_heads(self._ready_queues, self._pool)
         owed = (
             [entry for entry in heads if budget.get_reserved_free(entry[1].key.task_class)] if budget.reserves else ()
         )
@@ -162,7 +202,8 @@ class _QueueDispatcher:
         waiting = {entry.key.tier for _, entry in heads}
         if len(waiting) == 1 or not period or (owed and budget.reserves[ready_queue.key.task_class].strict):
             return self._serve_queue(ready_queue)
-        owed_tier = self._ready_queues.starvation_guard.get_owed_priority(waiting, leading, period)
+        guards = self._ready_queues.starvation_guards
+        owed_tier = guards[self._pool].get_owed_priority(waiting, leading, period)
         before = len(self._dispatched)
         if owed_tier is None:
             should_continue = self._try_dispatch(ready_queue, ready_queue.window.first)
@@ -175,16 +216,16 @@ class _QueueDispatcher:
             )
         # While a large task is waiting for slots, its turn has not ended, so the guard does not advance.
         if len(self._dispatched) > before and self._backfill is None:
-            self._ready_queues.starvation_guard = self._ready_queues.starvation_guard.record_start(owed_tier, period)
+            guards[self._pool] = guards[self._pool].record_start(owed_tier, period)
         return should_continue
 
     def _serve_queue(self, ready_queue: ReadyQueue) -> bool:
         """Dispatch one or more tasks from a ready queue, and return whether to go on dispatching in this tick.
 
-        If it is the task queue's only ready queue, it fills all available slots. If it is the only ready queue of its
+        If it is this pool's only ready queue, it fills all available slots. If it is the only ready queue of its
         owner or project, it dispatches up to `FAIR_SHARE_QUANTUM_S` of work. Otherwise it dispatches one task.
         """
-        is_alone = len(self._ready_queues.queues) == 1
+        is_alone = self._ready_queues.pools[self._pool] == 1
         quantum_left_s = FAIR_SHARE_QUANTUM_S * (self._ready_queues.keys[ready_queue.share_key] == 1)
         while (should_continue := self._try_dispatch(ready_queue, ready_queue.window.first)) and self._can_continue(
             ready_queue
@@ -292,11 +333,19 @@ class _QueueDispatcher:
     def _block_if_held(self, ready_queue: ReadyQueue, row: TaskRow, scheduling_key: SchedulingKey) -> bool:
         """Return whether a task must wait for a pause, a concurrency limit or a rate limit, and block its queue if so.
 
-        A task that is in the wrong ready queue, such as that of another owner, is moved instead.
+        A task that is in the wrong ready queue, such as that of another owner, is moved instead. A stalled pool leaves
+        a task to the other pools if one of them can run it.
         """
         state, pauses = self._state, self._state.fleet.restrictions.pauses
+        if scheduling_key.project != ready_queue.key.project and state.fleet.pools.depends_on_project:
+            return self._move_if_rekeyed(row, scheduling_key)
         if state.ready_queues.shared_by and state.ready_queues.get_share_key(scheduling_key) != ready_queue.share_key:
             return self._move_if_rekeyed(row, scheduling_key)
+        if self._is_stalled and not all(
+            load.is_stalled(self._tick.now) for load in self._iter_matching_pools(ready_queue, row, scheduling_key)
+        ):
+            state.ready_queues.block(ready_queue, (BLOCKED_BY_CAPACITY, self._task_queue), ready_queue.key)
+            return True
         if (
             pauses
             and (pause := next((entry for entry in list_pause_selectors(row) if entry in pauses), None)) is not None
@@ -313,6 +362,14 @@ class _QueueDispatcher:
                 state.limits.record_demand(row, ready_queue.key, len(ready_queue.window), missing[0], self._tick.now)
             return True
         return False
+
+    def _iter_matching_pools(
+        self, ready_queue: ReadyQueue, row: TaskRow, key: SchedulingKey
+    ) -> Iterator[TaskQueueLoad]:
+        """Yield the load of each other pool that serves a task's project and has a worker that matches the task."""
+        for pool in ready_queue.pools:
+            if pool != self._pool and has_matching_worker(self._tick, row, key.need, pool):
+                yield self._state.attempts.queue_loads[get_pool_queue(pool, self._task_queue)]
 
     def _move_if_rekeyed(self, row: TaskRow, scheduling_key: SchedulingKey) -> bool:
         """Move a task to the correct ready queue if its scheduling key has changed, and return whether it moved.
@@ -361,7 +418,7 @@ class _QueueDispatcher:
         self._steps += 1
         if self._backfill is None:
             free = budget.credit.free - budget.dispatched
-            self._backfill = get_unreserved_backfill_window(self._tick, row, free)
+            self._backfill = get_unreserved_backfill_window(self._tick, self._queue, row, free)
         self._state.ready_queues.block(ready_queue, (BLOCKED_BY_RESERVE, self._task_queue), ready_queue.key)
         return True
 
@@ -414,16 +471,21 @@ class _QueueDispatcher:
         if failure.is_task_specific and len(ready_queue.skipped) < MAX_SKIPPED_PER_QUEUE:
             self._skip_task(row)
         else:
+            # Tasks that are alike in this pool may differ in another, for example for its dedicated workers.
             block_key = (
                 ready_queue.key
-                if failure.is_task_specific
+                if failure.is_task_specific or len(ready_queue.pools) > 1
                 else (
                     scheduling_key._replace(limits=(), site="", owner="", project=""),
                     candidate.location,
                     candidate.dedication_keys,
                 )
             )
-            self._state.ready_queues.block(ready_queue, (failure.condition, self._task_queue), block_key)
+            condition = failure.condition
+            if condition == BLOCKED_BY_MATCH and any(self._iter_matching_pools(ready_queue, row, scheduling_key)):
+                self._state.ready_queues.unmatched_pools.add((ready_queue, self._pool))
+                condition = BLOCKED_BY_CAPACITY
+            self._state.ready_queues.block(ready_queue, (condition, self._task_queue), block_key)
 
     def _skip_task(self, row: TaskRow) -> None:
         ready_queue = self._state.ready_queues.get(row.scheduling_key)
@@ -441,6 +503,8 @@ class _QueueDispatcher:
     ) -> None:
         tick, state, load = self._tick, self._state, self._load
         self._budget.spend(row.slots, scheduling_key.task_class)
+        if len(ready_queue.pools) > 1:
+            cancel_reservations(tick, row, ready_queue.pools)
         if row.limits:
             tick.fence_all_shards()  # The allocations are valid only while this scheduler leads all of its shards.
             state.limits.acquire(row, ready_queue.key, tick.now, tick.changes.limits)
@@ -459,6 +523,7 @@ class _QueueDispatcher:
             row,
             TaskTransition.DISPATCH,
             attempt=tick.config.get_next_attempt(row),
+            named_pool=None if self._pool == DEFAULT_POOL else self._pool,
             worker=worker,
             instance_id=None,
             dispatched_at=tick.now,

@@ -10,16 +10,24 @@ from datetime import timedelta
 from functools import lru_cache, partial
 from itertools import islice
 
-from warrener.core.task_queues import TaskQueue
+from warrener.core.pools import PoolQueue, get_pool_queue, qualify_name
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener.scheduling.placement.costs import PlacementNode, explain_mismatch
+from warrener.scheduling.placement.costs import PlacementNode
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.workflows.worker_matching import WorkerMatchingBudget, explain_no_match
-from warrener_services.scheduler.dispatch.placement_inputs import build_base_candidate, build_empty_node
+from warrener.workflows.worker_matching import (
+    WorkerMatchingBudget,
+    build_candidate,
+    build_dedication_selectors,
+    explain_no_match,
+)
+from warrener_services.scheduler.dispatch.placement_inputs import (
+    build_empty_node,
+    has_matching_worker,
+)
 from warrener_services.scheduler.dispatch.slot_budget import count_reserved_in_flight, has_strict_reserve
-from warrener_services.scheduler.lifecycle.site_pinning import get_required_location
+from warrener_services.scheduler.lifecycle.requeue import requeue_revoked_dispatches
 from warrener_services.scheduler.state.ready_queues import (
     BLOCKED_BY_CAPACITY,
     BLOCKED_BY_LIMIT,
@@ -46,6 +54,7 @@ def run_periodic_checks(tick: Tick) -> None:
         return
     limits.polled_at = tick.now
     state.refresh_policy(tick.tx)
+    requeue_revoked_dispatches(tick)
     tick.changes.limits.expired_holds = [hold for hold in limits.refresh(tick.tx) if hold.until <= tick.now]
     limits.update_overdue(
         partial(_is_waiting_for_limits, state),
@@ -68,24 +77,25 @@ def run_periodic_checks(tick: Tick) -> None:
 def _alert_broken_reserves(tick: Tick) -> None:
     """Raise an alert while other classes use strictly reserved slots, which a race or a lost worker can cause."""
     state, broken = tick.state, tick.state.queue_alerts.broken_reserves
-    for task_queue in sorted(map(TaskQueue, {*state.scheduling.policy.reserves, *broken})):
-        taken = _count_misused_reserve(tick, task_queue)
+    reserves, pools = state.scheduling.policy.reserves, state.fleet.pools.active
+    for queue in sorted({get_pool_queue(pool, name) for pool in pools for name in reserves}.union(broken)):
+        taken = _count_misused_reserve(tick, queue)
         if taken is None:
             continue
-        since, is_alerted = broken.pop(task_queue, (tick.now, False))
+        since, is_alerted = broken.pop(queue, (tick.now, False))
         if taken:
             is_due = tick.now - since >= _BROKEN_RESERVE_DELAY
-            broken[task_queue] = since, is_alerted or is_due
+            broken[queue] = since, is_alerted or is_due
             if is_due and not is_alerted:
                 text = (
                     f"Tasks of other classes are using {taken} of the strictly reserved slots of task queue "
-                    f"{task_queue} until they finish."
+                    f"{queue} until they finish."
                 )
                 cause = "Several schedulers dispatched tasks at the same time, or the task queue has lost slots."
                 tick.alert(
                     Alert(
                         AlertKind.RESERVE_BROKEN,
-                        task_queue,
+                        queue,
                         text,
                         cause=cause,
                         suggested_command="warrener admin policy",
@@ -95,29 +105,29 @@ def _alert_broken_reserves(tick: Tick) -> None:
             tick.alert(
                 Alert(
                     AlertKind.RESERVE_BROKEN,
-                    task_queue,
-                    f"The reserve of task queue {task_queue} is restored.",
+                    queue,
+                    f"The reserve of task queue {queue} is restored.",
                     resolved=True,
                 )
             )
 
 
-def _count_misused_reserve(tick: Tick, task_queue: TaskQueue) -> int | None:
+def _count_misused_reserve(tick: Tick, queue: PoolQueue) -> int | None:
     """Return how many strictly reserved slots other classes are using, or None if no worker is available."""
     state, now = tick.state, tick.now
-    if not has_strict_reserve(state, task_queue):
+    if not has_strict_reserve(state, queue) or queue.pool not in state.fleet.pools.active:
         return 0
-    if not (workers := state.fleet.list_available(task_queue, now)):
+    if not (workers := state.fleet.list_available(queue, now)):
         return None
     sites = len({worker.location for worker in workers})
-    slots = state.count_queue_slots(task_queue, workers, now)
-    demands = state.peers.get_queue_demands(task_queue, now).values()
+    slots = state.count_queue_slots(queue, workers, now)
+    demands = state.peers.get_queue_demands(queue, now).values()
     used = (
-        state.attempts.queue_loads[task_queue].in_flight
-        - count_reserved_in_flight(state, task_queue, sites)
+        state.attempts.queue_loads[queue].in_flight
+        - count_reserved_in_flight(state, queue, sites)
         + sum(entry.unreserved_in_flight for entry in demands)
     )
-    return max(0, used - state.scheduling.policy.count_usable_slots(task_queue, "", slots, sites))
+    return max(0, used - state.scheduling.policy.count_usable_slots(queue.task_queue, "", slots, sites))
 
 
 def _is_waiting_for_limits(state: SchedulerState, key: SchedulingKey) -> bool:
@@ -137,15 +147,11 @@ def _has_matching_worker(tick: Tick, key: SchedulingKey) -> bool:
     ready_queue = tick.state.ready_queues.get(key)
     if ready_queue is None or (row := ready_queue.window.first) is None:
         return False
-    candidate = build_base_candidate(tick.state, row, ready_queue.key.need, get_required_location(tick, row))
-    return any(
-        explain_mismatch(candidate, build_empty_node(worker, worker.slots)) is None
-        for worker in tick.state.fleet.list_available(ready_queue.key.task_queue, tick.now)
-    )
+    return any(has_matching_worker(tick, row, key.need, pool) for pool in ready_queue.pools)
 
 
 @lru_cache(maxsize=4096)
-def _format_alert_subject(task_queue: TaskQueue, site: str, need: ResourceVector, requirements_digest: str) -> str:
+def _format_alert_subject(task_queue: str, site: str, need: ResourceVector, requirements_digest: str) -> str:
     """Return a label for tasks with the same requirements, such as `job, 2 GPUs, requirements 3fa9c1d2`."""
     return ", ".join(
         filter(
@@ -173,7 +179,7 @@ def _alert_unmatched(tick: Tick) -> None:
         ) is not None:
             first_tasks.setdefault(
                 _format_alert_subject(
-                    ready_queue.key.task_queue,
+                    qualify_name("+".join(ready_queue.pools), ready_queue.key.task_queue),
                     row.site,
                     ready_queue.key.need,
                     ready_queue.key.requirements_digest,
@@ -182,8 +188,11 @@ def _alert_unmatched(tick: Tick) -> None:
             )
     before, state.queue_alerts.unmatched, budget = state.queue_alerts.unmatched, set(), WorkerMatchingBudget()
     for subject, row in islice(first_tasks.items(), _MAX_MATCH_CHECKS):
-        workers = [entry for entry in state.fleet.list_known(row.task_queue) if row.site in ("", entry.site)]
-        entry = build_base_candidate(state, row, row.scheduling_key.need, None)
+        workers = [
+            entry for entry in state.fleet.list_known_for(row.project, row.task_queue) if row.site in ("", entry.site)
+        ]
+        selectors = build_dedication_selectors(row.policy.task_class, row.owner, row.project)
+        entry = build_candidate(row.policy, row.scheduling_key.need, None, selectors & state.fleet.dedications)
         is_described = workers and all(worker.has_attributes for worker in workers)
         matches = budget.has_match(entry, _iter_empty_nodes(workers)) if is_described else None
         reason = explain_no_match(entry, [*_iter_empty_nodes(workers)]) if matches is False else None

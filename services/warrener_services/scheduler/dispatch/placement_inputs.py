@@ -10,7 +10,7 @@ from operator import attrgetter
 from typing import Any
 
 from warrener.core.ids import TaskRef
-from warrener.core.site_location import SiteLocation
+from warrener.core.pools import get_pool_queue, split_name
 from warrener.core.task_queues import get_job_queue
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
@@ -38,28 +38,36 @@ _NO_VALUE = ""
 _build_cached_candidate = lru_cache(maxsize=4096)(build_candidate)
 
 
-def build_base_candidate(
-    state: SchedulerState, row: TaskRow, need: ResourceVector, location: SiteLocation | None
-) -> PlacementCandidate:
-    """Return the placement input for a task: its resources, location, requirements and preferences.
+def build_base_candidate(tick: Tick, row: TaskRow, need: ResourceVector, pool: str) -> PlacementCandidate:
+    """Return the placement input for a task in a pool: its resources, location, requirements and preferences.
 
     Its cached inputs, run time and affinities are not included.
     """
-    return _build_cached_candidate(row.policy, need, location, get_dedication_keys(state, row))
+    location = get_required_location(tick, row, pool)
+    return _build_cached_candidate(row.policy, need, location, get_dedication_keys(tick.state, row, pool))
 
 
-def get_dedication_keys(state: SchedulerState, row: TaskRow) -> frozenset[str]:
-    """Return the selectors, such as `owner=ada`, that match a task and to which at least one worker is dedicated."""
-    if not state.fleet.dedications:
+def has_matching_worker(tick: Tick, row: TaskRow, need: ResourceVector, pool: str) -> bool:
+    """Return whether an available worker of a pool could run a task if it had no other tasks."""
+    candidate = build_base_candidate(tick, row, need, pool)
+    return any(
+        explain_mismatch(candidate, build_empty_node(worker, worker.slots)) is None
+        for worker in tick.state.fleet.list_available(get_pool_queue(pool, row.task_queue), tick.now)
+    )
+
+
+def get_dedication_keys(state: SchedulerState, row: TaskRow, pool: str) -> frozenset[str]:
+    """Return the selectors, such as `owner=ada`, that match a task and to which a worker of a pool is dedicated."""
+    if not (dedications := state.fleet.get_observations(pool).dedications):
         return frozenset()
-    return build_dedication_selectors(row.policy.task_class, row.owner, row.project) & state.fleet.dedications
+    return build_dedication_selectors(row.policy.task_class, row.owner, row.project) & dedications
 
 
-def iter_affinity_costs(tick: Tick, row: TaskRow) -> Iterator[AffinityCost]:
+def iter_affinity_costs(tick: Tick, row: TaskRow, pool: str) -> Iterator[AffinityCost]:
     """Yield the placement costs that depend on where other tasks run, such as those of `spread` and `together`."""
     policy = row.policy
     if tick.state.crashes.is_suspect(row.ref):
-        yield AffinityCost("host", tuple((host, None) for host in sorted(_list_suspect_hosts(tick.state))))
+        yield AffinityCost("host", tuple((host, None) for host in sorted(_list_suspect_hosts(tick.state, pool))))
     if (spread := policy.spread) is not None:
         others = (
             other for other in tick.state.attempts.affinity_tasks.get(row.run, {}).values() if other.policy.spread
@@ -71,7 +79,7 @@ def iter_affinity_costs(tick: Tick, row: TaskRow) -> Iterator[AffinityCost]:
         )
     if (together := policy.together) is not None and (anchor := _find_affinity_anchor(tick, row, together)) is not None:
         yield AffinityCost(together.by, ((anchor, 0),), None if together.required else together.weight * 1000)
-    if policy.job_requires and get_required_location(tick, row) is None:
+    if policy.job_requires and get_required_location(tick, row, pool) is None:
         yield AffinityCost("site", tuple((site, 0) for site in _list_build_sites(tick, row)), None)
 
 
@@ -79,7 +87,11 @@ def _list_build_sites(tick: Tick, row: TaskRow) -> list[str]:
     """Return those of an env task's possible sites whose job workers meet the most of its run's `requires`."""
     fleet, job_queue = tick.state.fleet, get_job_queue(row.task_queue.partition(".")[2] or None)
     builders, workers = (
-        [worker for worker in fleet.list_available(queue, tick.now) if fleet.is_alive(worker.name, tick.now)]
+        [
+            worker
+            for worker in fleet.list_available_for(row.project, queue, tick.now)
+            if fleet.is_alive(worker.name, tick.now)
+        ]
         for queue in (row.task_queue, job_queue)
     )
     met = Counter[str]()
@@ -91,14 +103,14 @@ def _list_build_sites(tick: Tick, row: TaskRow) -> list[str]:
     return sorted(site for site in sites if met[site] == max_met)
 
 
-def _list_suspect_hosts(state: SchedulerState) -> set[str]:
-    """Return the hosts that have an in-flight task that is suspected of crashing workers."""
+def _list_suspect_hosts(state: SchedulerState, pool: str) -> set[str]:
+    """Return a pool's hosts that have an in-flight task that is suspected of crashing workers."""
     found = set()
     for ref in filter(state.crashes.is_suspect, state.crashes.by_task):
         row = state.attempts.in_flight.get(ref)
-        if row is not None and row.worker is not None:
+        if row is not None and row.worker is not None and row.pool == pool:
             worker = state.fleet.get(row.worker)
-            found.add(worker.host if worker else row.worker)
+            found.add(split_name(worker.host)[1] if worker else row.worker)
     return found
 
 

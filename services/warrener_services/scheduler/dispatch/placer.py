@@ -19,7 +19,8 @@ import structlog
 
 from warrener.core.errors import describe_error
 from warrener.core.ids import WorkerName
-from warrener.core.task_queues import TaskQueue, get_queue_app
+from warrener.core.pools import PoolQueue
+from warrener.core.task_queues import get_queue_app
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.placement.costs import PlacementCandidate
 from warrener.scheduling.placement.greedy_placement import FreeCapacity, PlacementCostTable, get_locality_wait_s
@@ -76,7 +77,7 @@ class PlacementFailure(NamedTuple):
 
 
 class TaskPlacer:
-    """Finds workers for the tasks of one task queue during a dispatch pass.
+    """Finds workers in one pool for the tasks of one task queue during a dispatch pass.
 
     `is_contended` means that some of its ready queues are waiting for capacity on specific workers.
     """
@@ -84,7 +85,7 @@ class TaskPlacer:
     def __init__(
         self,
         tick: Tick,
-        task_queue: TaskQueue,
+        queue: PoolQueue,
         workers: Sequence[WorkerRecord],
         budget: DispatchBudget,
         *,
@@ -92,15 +93,15 @@ class TaskPlacer:
     ) -> None:
         self._tick = tick
         self._state = tick.state
-        self._task_queue = task_queue
+        self._queue, self._pool = queue, queue.pool
         self._workers = workers
         self._budget = budget
-        self._is_call_queue = get_queue_app(task_queue) is not None
+        self._is_call_queue = get_queue_app(queue.task_queue) is not None
         self._by_site = bool(budget.reserves) and (len(budget.locations) > 1 or bool(self._dedicated))
         self._places_all = (
             self._by_site
             or (is_contended and not self._is_call_queue)
-            or bool(reservations.get_backfill_windows(tick, task_queue))
+            or bool(reservations.get_backfill_windows(tick, queue))
         )
         self._capacity: FreeCapacity | None = None
         self._shared: list[TaskRow] = []
@@ -118,11 +119,13 @@ class TaskPlacer:
             return False
         if (
             (row.site or scheduling_key.run_location)
-            and self._budget.locations != {location := get_required_location(self._tick, row)}
+            and self._budget.locations != {location := get_required_location(self._tick, row, self._pool)}
             and location
         ):
             return False
-        if self._state.fleet.dedications and (get_dedication_keys(self._state, row) or self._only_dedicated_are_free()):
+        if self._state.fleet.dedications and (
+            get_dedication_keys(self._state, row, self._pool) or self._only_dedicated_are_free()
+        ):
             return False
         if (
             self._state.fleet.restrictions.suspensions.planned
@@ -156,7 +159,7 @@ class TaskPlacer:
         `reserved_worker` is the worker that was reserved for this task, if any.
         """
         capacity = self._get_capacity(reserved_worker)
-        base = build_base_candidate(self._state, row, scheduling_key.need, get_required_location(self._tick, row))
+        base = build_base_candidate(self._tick, row, scheduling_key.need, self._pool)
         if not capacity.cost_table.get_costs(base) or self._exceeds_open_slots(scheduling_key):
             return PlacementFailure(BLOCKED_BY_MATCH, base)
         candidate = self._build_candidate(
@@ -185,7 +188,7 @@ class TaskPlacer:
 
     def has_capacity(self, row: TaskRow, scheduling_key: SchedulingKey, reserved_worker: str | None) -> bool:
         """Return whether an eligible worker has capacity for a task, including by reservation or backfilling."""
-        base = build_base_candidate(self._state, row, scheduling_key.need, get_required_location(self._tick, row))
+        base = build_base_candidate(self._tick, row, scheduling_key.need, self._pool)
         candidate = base._replace(max_duration_s=get_backfill_duration_s(self._state.history, row))
         return (
             not self._exceeds_open_slots(scheduling_key)
@@ -198,12 +201,14 @@ class TaskPlacer:
         if (
             self._capacity is None
             or candidate.need == NO_RESOURCES
-            or not (reserved_worker or reservations.can_reserve(tick, row, candidate, len(self._workers)))
+            or not (reserved_worker or reservations.can_reserve(tick, self._queue, row, candidate, len(self._workers)))
         ):
             return
         if candidate.need == ONE_SLOT and not (reserved_worker or self._is_starved(row, candidate, self._capacity)):
             return
-        if reservations.reserve_worker(tick, row, candidate, self._capacity, reserved_worker):
+        if reservations.reserve_worker(
+            tick, self._queue, row, candidate, self._capacity, reserved_worker=reserved_worker
+        ):
             self._capacity, self._places_all = None, True  # Tasks that are already placed keep their workers.
 
     def improve(self) -> None:
@@ -211,7 +216,7 @@ class TaskPlacer:
         if self._capacity is None or not self._chosen:
             return
         cost_table = self._capacity.cost_table
-        load = self._state.attempts.queue_loads[self._task_queue]
+        load = self._state.attempts.queue_loads[self._queue]
         rows = defaultdict[PlacementCandidate, list[TaskRow]](list)
         greedy: list[tuple[PlacementCandidate, int, int]] = []
         for row, candidate, n, cost in self._chosen:
@@ -256,7 +261,7 @@ class TaskPlacer:
         """Return the workers' free capacity. Reserved workers take only backfill tasks, except `reserved_worker`."""
         if self._capacity is None or reserved_worker is not None:
             found = build_placement_nodes(self._tick, self._workers)
-            windows = reservations.get_backfill_windows(self._tick, self._task_queue)
+            windows = reservations.get_backfill_windows(self._tick, self._queue)
             for node in found:
                 node.backfill = None if node.worker == reserved_worker else windows.get(node.worker)
             capacity = self._capacity = FreeCapacity(PlacementCostTable(found))
@@ -283,7 +288,7 @@ class TaskPlacer:
 
         Run times are included only if they affect placement, because equal inputs share their cost calculations.
         """
-        state, found = self._state, tuple(iter_affinity_costs(self._tick, row))
+        state, found = self._state, tuple(iter_affinity_costs(self._tick, row, self._pool))
         if self._by_site and not is_owed:
             found += tuple(self._budget.iter_reserved_exclusions(row.slots))
         duration_s = (
@@ -291,7 +296,7 @@ class TaskPlacer:
             if state.fleet.restrictions.suspensions.planned or self._has_speeds
             else 0.0
         )
-        is_reserved = state.peers.others or state.attempts.queue_loads[self._task_queue].reservations
+        is_reserved = state.peers.others or state.attempts.queue_loads[self._queue].reservations
         max_duration_s = 0.0 if is_owed else get_backfill_duration_s(state.history, row) if is_reserved else math.inf
         return PlacementCandidate(*base[:5], self._get_cached_inputs(row), duration_s, max_duration_s, found)
 
@@ -353,7 +358,7 @@ class TaskPlacer:
         return len(self._dedicated) == len(self._workers) or (bool(self._dedicated) and is_spent)
 
     def _estimate_duration_s(self, seconds: float | None) -> float:
-        return self._state.attempts.queue_loads[self._task_queue].typical_s if seconds is None else seconds
+        return self._state.attempts.queue_loads[self._queue].typical_s if seconds is None else seconds
 
     @cached_property
     def _slots(self) -> int:

@@ -8,10 +8,10 @@ reservations to each other in their demand messages.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container, Hashable, Iterator
+from collections.abc import Container, Hashable, Iterable, Iterator
 
 from warrener.core.field_types import MAX_DURATION_S
-from warrener.core.task_queues import TaskQueue
+from warrener.core.pools import PoolQueue, get_pool_queue, get_worker_pool
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.control import PeerWorkerReservationNotice
@@ -40,7 +40,7 @@ def _build_reservation_key(row: TaskRow, candidate: PlacementCandidate) -> tuple
     )
 
 
-def can_reserve(tick: Tick, row: TaskRow, candidate: PlacementCandidate, workers: int) -> bool:
+def can_reserve(tick: Tick, queue: PoolQueue, row: TaskRow, candidate: PlacementCandidate, workers: int) -> bool:
     """Return whether a worker may be reserved for a task that is waiting for capacity.
 
     It may not if tasks of equal or higher priority have reserved half of the workers, or if one of them with the same
@@ -48,13 +48,13 @@ def can_reserve(tick: Tick, row: TaskRow, candidate: PlacementCandidate, workers
     """
     ahead = [
         requirement_key
-        for priority, requirement_key in tick.state.attempts.queue_loads[row.task_queue].reservations
+        for priority, requirement_key in tick.state.attempts.queue_loads[queue].reservations
         if priority >= row.priority
     ]
     return _build_reservation_key(row, candidate)[1] not in ahead and 2 * len(ahead) < workers
 
 
-def get_backfill_windows(tick: Tick, task_queue: TaskQueue) -> dict[str, ReservedWorkerBackfillWindow]:
+def get_backfill_windows(tick: Tick, queue: PoolQueue) -> dict[str, ReservedWorkerBackfillWindow]:
     """Return, for each worker that any scheduler has reserved, the time and resources other tasks may still use."""
     found = {
         worker: ReservedWorkerBackfillWindow(
@@ -62,22 +62,28 @@ def get_backfill_windows(tick: Tick, task_queue: TaskQueue) -> dict[str, Reserve
         )
         for demand in tick.state.peers.list_demands(tick.now)
         for worker, reservation in demand.reserved.items()
-        if tick.state.fleet.serves(worker, task_queue)
+        if get_worker_pool(worker) == queue.pool and tick.state.fleet.serves(worker, queue.task_queue)
     }
     return found | {
         reservation.worker: reservation.vacancy.backfill
-        for reservation in tick.state.attempts.queue_loads[task_queue].reservations.values()
+        for reservation in tick.state.attempts.queue_loads[queue].reservations.values()
     }
 
 
 def reserve_worker(
-    tick: Tick, row: TaskRow, candidate: PlacementCandidate, capacity: FreeCapacity, reserved_worker: str | None
+    tick: Tick,
+    queue: PoolQueue,
+    row: TaskRow,
+    candidate: PlacementCandidate,
+    capacity: FreeCapacity,
+    *,
+    reserved_worker: str | None,
 ) -> bool:
     """Reserve the worker that will have capacity for a task soonest, and return whether one was found.
 
     `reserved_worker` is the worker that the task had reserved before, if any.
     """
-    nodes, reservations = capacity.cost_table.nodes, tick.state.attempts.queue_loads[row.task_queue].reservations
+    nodes, reservations = capacity.cost_table.nodes, tick.state.attempts.queue_loads[queue].reservations
     members = [n for _, cohort in capacity.cost_table.get_costs(candidate) for n in cohort.members]
     eligible = {nodes[n].worker: n for n in members if nodes[n].backfill is None or nodes[n].worker == reserved_worker}
     eligible = {
@@ -97,6 +103,14 @@ def reserve_worker(
     return True
 
 
+def cancel_reservations(tick: Tick, row: TaskRow, pools: Iterable[str]) -> None:
+    """Release the workers that these pools have reserved for a task."""
+    for pool in pools:
+        reservations = tick.state.attempts.queue_loads[get_pool_queue(pool, row.task_queue)].reservations
+        for key in [key for key, reservation in reservations.items() if reservation.task == row.ref]:
+            del reservations[key]
+
+
 def _list_expected_releases(tick: Tick, workers: Container[str]) -> dict[str, list[ExpectedRelease]]:
     found: dict[str, list[ExpectedRelease]] = defaultdict(list)
     for row in tick.state.attempts.in_flight.values():
@@ -112,11 +126,14 @@ def _get_remaining_s(tick: Tick, row: TaskRow) -> float:
     )
 
 
-def get_unreserved_backfill_window(tick: Tick, large_task: TaskRow, free: int) -> ReservedWorkerBackfillWindow:
+def get_unreserved_backfill_window(
+    tick: Tick, queue: PoolQueue, large_task: TaskRow, free: int
+) -> ReservedWorkerBackfillWindow:
     """Return the conditions under which other tasks may overtake a task that is waiting for unreserved slots.
 
     Args:
         tick: The current tick.
+        queue: The task queue and the pool whose slots the task waits for.
         large_task: The waiting task. If it needs more than all unreserved slots, it starts when all of them are free.
         free: The number of unreserved slots that are free now.
     """
@@ -128,7 +145,7 @@ def get_unreserved_backfill_window(tick: Tick, large_task: TaskRow, free: int) -
     releases = [
         (_get_remaining_s(tick, row), ResourceVector(row.slots))
         for row in tick.state.attempts.in_flight.values()
-        if row.task_queue == large_task.task_queue and row.scheduling_key.task_class not in held
+        if row.pool_queue == queue and row.scheduling_key.task_class not in held
     ]
     free = max(0, free)
     need = min(large_task.slots, free + sum(taken.slots for _, taken in releases))

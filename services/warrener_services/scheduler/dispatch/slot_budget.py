@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 
-from warrener.core.task_queues import TaskQueue
+from warrener.core.pools import PoolQueue
 from warrener.scheduling.dispatch_credit import choose_next_scheduler, compute_credit, divide_strict_slots
 from warrener.scheduling.ordering import get_share_weight
 from warrener.scheduling.placement.costs import AffinityCost
@@ -25,32 +25,30 @@ After this time, the other schedulers know whose turn it is, and their earlier d
 
 
 class DispatchBudget:
-    """The number of slots that one dispatch pass may still fill in a task queue.
+    """The number of slots that one dispatch pass may still fill in one pool's part of a task queue.
 
     If the queue has reserved slots, nothing is prefetched: a task is dispatched only when a slot is free.
     """
 
-    def __init__(self, tick: Tick, task_queue: TaskQueue, workers: Sequence[WorkerRecord]) -> None:
-        state, load = tick.state, tick.state.attempts.queue_loads[task_queue]
-        self._tick, self._task_queue, self._load, self._workers = tick, task_queue, load, workers
-        self.reserves = state.scheduling.policy.reserves.get(task_queue, {})
-        total_slots = state.count_queue_slots(task_queue, workers, tick.now)
+    def __init__(self, tick: Tick, queue: PoolQueue, workers: Sequence[WorkerRecord]) -> None:
+        state, load = tick.state, tick.state.attempts.queue_loads[queue]
+        self._tick, self._queue, self._load, self._workers = tick, queue, load, workers
+        self.reserves = state.scheduling.policy.reserves.get(queue.task_queue, {})
+        total_slots = state.count_queue_slots(queue, workers, tick.now)
         self.locations = {worker.location for worker in workers}
         self._reserved_slots = {
-            name: entry.slots[task_queue] * len(self.locations) for name, entry in self.reserves.items()
+            name: entry.slots[queue.task_queue] * len(self.locations) for name, entry in self.reserves.items()
         }
         held = {name: slots for name, slots in self._reserved_slots.items() if not self.reserves[name].lend}
         slots = max(1, total_slots - sum(held.values()))  # Reserves always leave at least one slot for other classes.
-        self._in_flight = load.in_flight - count_reserved_in_flight(state, task_queue, len(self.locations))
+        self._in_flight = load.in_flight - count_reserved_in_flight(state, queue, len(self.locations))
         self._available_slots = self._total_slots = total_slots
         self._may_start_exclusively = True
         if state.peers.others:
-            peer_demands = state.peers.get_queue_demands(task_queue, tick.now).values()
+            peer_demands = state.peers.get_queue_demands(queue, tick.now).values()
             self._available_slots -= sum(entry.in_flight for entry in peer_demands)
             share = (
-                self._compute_strict_share(slots)
-                if has_strict_reserve(state, task_queue)
-                else self._compute_share(slots)
+                self._compute_strict_share(slots) if has_strict_reserve(state, queue) else self._compute_share(slots)
             )
             slots = min(share, slots - sum(entry.unreserved_in_flight for entry in peer_demands)) if held else share
         self.credit = compute_credit(
@@ -60,9 +58,9 @@ class DispatchBudget:
         self.dispatched = 0
 
     def _compute_share(self, slots: int) -> int:
-        ready, weight = compute_queue_demand(self._tick.state, self._task_queue)
+        ready, weight = compute_queue_demand(self._tick.state, self._queue)
         return self._tick.state.peers.get_share(
-            self._task_queue, slots, self._load.in_flight + ready, self._tick.now, weight
+            self._queue, slots, self._load.in_flight + ready, self._tick.now, weight
         )
 
     def _compute_strict_share(self, slots: int) -> int:
@@ -71,10 +69,10 @@ class DispatchBudget:
         The share is based only on demand that the other schedulers already know about.
         """
         state, load, now, name = self._tick.state, self._load, self._tick.now, self._tick.state.peers.name
-        known = state.peers.get_propagated_demand(self._task_queue, now)
-        allocations = state.peers.get_reserve_allocations(self._task_queue, slots, now)
+        known = state.peers.get_propagated_demand(self._queue, now)
+        allocations = state.peers.get_reserve_allocations(self._queue, slots, now)
         turn = choose_next_scheduler(allocations)
-        if turn is not None or known < load.in_flight + compute_queue_demand(state, self._task_queue)[0]:
+        if turn is not None or known < load.in_flight + compute_queue_demand(state, self._queue)[0]:
             state.schedule_poll(now + MIN_PUBLISH_INTERVAL)
         load.turn_since = min(load.turn_since or now, now) if turn == name else None
         is_ours = load.turn_since is not None and now - load.turn_since >= _TURN_SETTLE_TIME
@@ -107,7 +105,7 @@ class DispatchBudget:
     def exceeds_open_slots(self, slots: int, task_class: str) -> bool:
         """Return whether a task is so large that it would need slots that are strictly reserved for other classes."""
         return slots > self._tick.state.scheduling.policy.count_usable_slots(
-            self._task_queue, task_class, self._total_slots, len(self.locations)
+            self._queue.task_queue, task_class, self._total_slots, len(self.locations)
         )
 
     def spend(self, slots: int, task_class: str) -> None:
@@ -145,7 +143,7 @@ class DispatchBudget:
     def _unused_reserves(self) -> dict[str, int]:
         """The number of reserved slots at each site that their classes are not using."""
         sites: dict[str | None, str] = {worker.name: worker.site for worker in self._reserve_workers}
-        held = {name: entry.slots[self._task_queue] for name, entry in self.reserves.items() if not entry.lend}
+        held = {name: entry.slots[self._queue.task_queue] for name, entry in self.reserves.items() if not entry.lend}
         used: Counter[tuple[str, str]] = Counter()
         for row in (
             self._tick.state.attempts.in_flight.values() if any(self._load.classes[name] for name in held) else ()
@@ -155,28 +153,32 @@ class DispatchBudget:
         return {site: sum(max(0, n - used[site, name]) for name, n in held.items()) for site in {*sites.values()}}
 
 
-def has_strict_reserve(state: SchedulerState, task_queue: TaskQueue) -> bool:
+def has_strict_reserve(state: SchedulerState, queue: PoolQueue) -> bool:
     """Return whether a task queue has reserved slots that other classes must never use."""
     return any(
-        entry.strict and not entry.lend for entry in state.scheduling.policy.reserves.get(task_queue, {}).values()
+        entry.strict and not entry.lend for entry in state.scheduling.policy.reserves.get(queue.task_queue, {}).values()
     )
 
 
-def count_reserved_in_flight(state: SchedulerState, task_queue: TaskQueue, sites: int) -> int:
+def count_reserved_in_flight(state: SchedulerState, queue: PoolQueue, sites: int) -> int:
     """Return how many of this scheduler's in-flight slots in a task queue are reserved slots."""
-    reserves = state.scheduling.policy.reserves.get(task_queue, {})
-    classes = state.attempts.queue_loads[task_queue].classes
+    reserves = state.scheduling.policy.reserves.get(queue.task_queue, {})
+    classes = state.attempts.queue_loads[queue].classes
     return sum(
-        [min(entry.slots[task_queue] * sites, classes[name]) for name, entry in reserves.items() if not entry.lend]
+        [
+            min(entry.slots[queue.task_queue] * sites, classes[name])
+            for name, entry in reserves.items()
+            if not entry.lend
+        ]
     )
 
 
-def compute_queue_demand(state: SchedulerState, task_queue: TaskQueue) -> tuple[int, float]:
+def compute_queue_demand(state: SchedulerState, queue: PoolQueue) -> tuple[int, float]:
     """Return how many slots a task queue's ready tasks could use, and the total fair-share weight of their owners.
 
     Tasks that are blocked by anything other than a lack of slots are not counted.
     """
-    ready_queues = list(state.ready_queues.iter_waiting_for_slots(task_queue))
+    ready_queues = list(state.ready_queues.iter_waiting_for_slots(queue))
     weight = sum(
         get_share_weight(key, state.ready_queues.share_usage.weights)
         for key in {ready_queue.share_key for ready_queue in ready_queues}

@@ -150,7 +150,7 @@ def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: A
     if row.worker is not None and (mismatch := explain_worker_mismatch(worker, row)) is not None:
         _schedule_requeue(tick, row)
         return f"{message.worker} no longer matches the task ({mismatch})"
-    required = get_required_location(tick, row)
+    required = get_required_location(tick, row, worker.pool)
     location = worker.location if worker.instance_id == message.instance_id else SiteLocation(message.site)
     if required is not None and required != location:
         _schedule_requeue(tick, row)
@@ -166,7 +166,7 @@ def can_be_claimed(tick: Tick, row: TaskRow) -> bool:
     if worker is None:
         return True
     drained = tick.state.fleet.restrictions.find_drain(worker) is not None
-    return not drained and get_required_location(tick, row) in (None, worker.location)
+    return not drained and get_required_location(tick, row, worker.pool) in (None, worker.location)
 
 
 def _schedule_requeue(tick: Tick, row: TaskRow) -> None:

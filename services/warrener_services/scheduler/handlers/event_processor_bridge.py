@@ -183,7 +183,7 @@ def _is_held_back(tick: Tick, row: TaskRow) -> bool:
         return row.state is TaskState.WAITING and not row.unmet_needs and (row.due_at is None or row.due_at > tick.now)
     ready_queue = tick.state.ready_queues.get(row.scheduling_key)
     is_blocked = ready_queue is not None and get_block_condition(ready_queue) not in ("", BLOCKED_BY_CAPACITY)
-    return is_blocked or not tick.state.fleet.list_available(row.task_queue, tick.now)
+    return is_blocked or not tick.state.fleet.list_available_for(row.project, row.task_queue, tick.now)
 
 
 def _complete_deferred_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from warrener.broker.topology import get_dispatch_queue
 from warrener.core.errors import FailureCause
 from warrener.core.ids import NO_ATTEMPT, get_run_shard
+from warrener.core.pools import get_worker_pool
 from warrener.core.task_queues import TaskQueue, get_queue_app
 from warrener.core.task_states import LEASED_STATES, MONITORED_STATES, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
@@ -153,7 +154,8 @@ def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
         tick.outbox.get_replies(heartbeat.worker, heartbeat.instance_id).proof = tick.config.keys.claims.token(
             NO_ATTEMPT, heartbeat.worker, heartbeat.instance_id
         )
-    if heartbeat.site_dir_id and (alert := fleet.site_directories.take_alert(heartbeat.site)) is not None:
+    directories = fleet.get_observations(get_worker_pool(heartbeat.worker)).site_directories
+    if heartbeat.site_dir_id and (alert := directories.take_alert(heartbeat.site)) is not None:
         tick.alert(alert)
     if fleet.restrictions.is_stale:
         tick.state.schedule_poll(tick.now)

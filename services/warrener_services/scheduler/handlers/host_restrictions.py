@@ -23,6 +23,7 @@ import structlog
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
+from warrener.core.pools import split_name
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.reports import AttemptReport
@@ -67,11 +68,12 @@ def _alert_fleet_full(tick: Tick) -> None:
     """Raise an alert when the worker registry is full, and resolve it when there is space again."""
     fleet = tick.state.fleet
     rejected, fleet.rejected_count = fleet.rejected_count, 0
-    if bool(rejected) == fleet.is_full_alerted or (fleet.is_full_alerted and len(fleet) >= fleet.max_workers):
+    if bool(rejected) == fleet.is_full_alerted or (fleet.is_full_alerted and fleet.list_full_pools()):
         return
     fleet.is_full_alerted = bool(rejected)
     text = (
-        f"more than {fleet.max_workers:,} workers are sending heartbeats; new workers get no tasks"
+        f"more than {fleet.max_workers:,} workers are sending heartbeats; new workers get no tasks "
+        f"(pool: {', '.join(fleet.list_full_pools())})"
         if rejected
         else "the number of workers is below the maximum again"
     )
@@ -134,7 +136,7 @@ def clear_quarantine(tick: Tick, host: str) -> None:
     known = restrictions.quarantines.pop(host, None)
     if known is not None and known.quarantine_count:
         tick.alert(Alert(AlertKind.HOST_QUARANTINED, host, f"host {host} is no longer quarantined", resolved=True))
-    tick.state.fleet.host_failures.clear(host)
+    tick.state.fleet.get_observations(split_name(host)[0]).host_failures.clear(host)
     tick.quarantines[host] = None
     restrictions.is_stale = True
 
@@ -158,7 +160,7 @@ def count_worker_crash(tick: Tick, worker: str, instance_id: str, tasks: Collect
     crash in their own shards.
     """
     known = tick.state.fleet.get(worker)
-    if known is None or not tick.state.fleet.host_failures.record_crash(instance_id):
+    if known is None or not tick.state.fleet.get_observations(known.pool).host_failures.record_crash(instance_id):
         return
     quarantine = tick.state.fleet.restrictions.quarantines.get(known.host)
     if quarantine is None or (quarantine.at <= known.get_last_heartbeat(instance_id) and quarantine.at < tick.now):
@@ -170,9 +172,8 @@ def record_attempt_failure(tick: Tick, row: TaskRow, worker: str, report: Attemp
     known = tick.state.fleet.get(worker)
     if known is None or report.cause is None:
         return
-    is_host_fault = report.cause in _HOST_COMPARABLE_CAUSES and tick.state.fleet.host_failures.record_failure(
-        row, known.host, tick.now
-    )
+    history = tick.state.fleet.get_observations(known.pool).host_failures
+    is_host_fault = report.cause in _HOST_COMPARABLE_CAUSES and history.record_failure(row, known.host, tick.now)
     if report.blames_host or is_host_fault:
         _count_host_failure(tick, known.host, {row.ref}, report.message.partition("\n")[0] or str(report.cause))
 
@@ -186,14 +187,14 @@ def record_attempt_success(tick: Tick, row: TaskRow, worker: str) -> None:
     if known is None:
         return
     if row.kind in _HOST_COMPARABLE_CAUSES:
-        tick.state.fleet.host_failures.record_success(row.kind, known.host, tick.now)
+        tick.state.fleet.get_observations(known.pool).host_failures.record_success(row.kind, known.host, tick.now)
     quarantine = quarantines.get(known.host)
     if quarantine is not None and record_host_success(quarantine, tick.now) is None:
         clear_quarantine(tick, known.host)
 
 
 def _count_host_failure(tick: Tick, host: str, tasks: Collection[TaskRef], reason: str) -> None:
-    if not tick.state.fleet.host_failures.record_blame(host, tasks):
+    if not tick.state.fleet.get_observations(split_name(host)[0]).host_failures.record_blame(host, tasks):
         return
     known = tick.state.fleet.restrictions.quarantines.get(host)
     quarantine = record_host_failure(known, host, reason, tick.now)

@@ -109,7 +109,7 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
     held_s = (
         max(seconds, (tick.now - row.dispatched_at).total_seconds()) if report.job and row.dispatched_at else seconds
     )
-    tick.state.attempts.queue_loads[row.task_queue].record_completion(held_s)
+    tick.state.attempts.queue_loads[row.pool_queue].record_completion(held_s)
     # A long direct call is claimed only after it has started, and the start of a queued job is reported late.
     started_at = min(row.started_at or tick.now, tick.now - timedelta(seconds=seconds))
     if row.instance_id and row.dispatched_at:
@@ -356,7 +356,9 @@ def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporte
     worker = state.fleet.get(reporter) if seconds > MIN_RUN_TIME_S else None
     if worker is not None and not worker.jobs_outlive_worker:
         task = row.workflow, row.history_name
-        state.fleet.speeds.record(row.kind, worker.host, task, seconds, get_expected_s(state.history, row))
+        state.fleet.get_observations(worker.pool).speeds.record(
+            row.kind, worker.host, task, seconds, get_expected_s(state.history, row)
+        )
         seconds *= worker.speed
     if row.policy.expected_duration_s is None:
         state.history.record(row.workflow, row.history_name, seconds)

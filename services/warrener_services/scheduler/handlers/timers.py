@@ -34,6 +34,7 @@ from warrener_services.scheduler.lifecycle.start_timeout import (
     limit_wait_for_build,
 )
 from warrener_services.scheduler.lifecycle.successors import approve_task, review_build, start_task
+from warrener_services.scheduler.state.workers.registry import UNRESPONSIVE_PERIOD
 from warrener_services.scheduler.tick.tick import BUILD_REVIEW_DELAY, Tick
 
 _HELD_MESSAGES = {"hold": "the task is held because of `on_lost: hold`", "retry": "its job continues on its target"}
@@ -147,15 +148,30 @@ def _time_out_dispatch(tick: Tick, row: TaskRow) -> bool:
             return True
         if row.worker is not None:
             tick.state.fleet.mark_unresponsive(row.worker, tick.now)
+        if _is_ignored_by_pool(tick, row):
+            tick.state.attempts.queue_loads[row.pool_queue].stalled_until = tick.now + UNRESPONSIVE_PERIOD
     requeue(tick, row, counts=not _has_waited_for_busy_workers(tick, row))
     return False
+
+
+def _is_ignored_by_pool(tick: Tick, row: TaskRow) -> bool:
+    """Return whether a dispatch has timed out although its pool has live workers that should have taken it."""
+    fleet, attempts = tick.state.fleet, tick.state.attempts
+    if len(fleet.pools.active) == 1 or tick.now - (row.dispatched_at or tick.now) < tick.config.dispatch_timeout:
+        return False
+    workers = [
+        worker for worker in fleet.list_available(row.pool_queue, tick.now) if fleet.is_alive(worker.name, tick.now)
+    ]
+    return bool(workers) and (
+        row.worker is not None or not any(worker.name in attempts.used_slots for worker in workers)
+    )
 
 
 def _has_waited_for_busy_workers(tick: Tick, row: TaskRow) -> bool:
     """Return whether a dispatch has timed out while no worker of its task queue has enough free slots for it."""
     if row.dispatched_at is None or tick.now - row.dispatched_at < tick.config.dispatch_timeout:
         return False
-    return all(worker.free < row.slots for worker in tick.state.fleet.list_available(row.task_queue, tick.now))
+    return all(worker.free < row.slots for worker in tick.state.fleet.list_available(row.pool_queue, tick.now))
 
 
 def recall_overbooked(tick: Tick) -> None:

@@ -67,7 +67,7 @@ def is_holder_dead(tick: Tick, row: TaskRow) -> bool:
     silent = tick.config.get_lease(row) * _SILENT_LEASE_FRACTION
     if worker is not None and tick.now - worker.last_heartbeat_at < silent:
         return False
-    last_heartbeat_at = tick.state.fleet.last_heartbeat_at
+    last_heartbeat_at = tick.state.fleet.get_observations(row.pool).last_heartbeat_at
     return last_heartbeat_at is not None and tick.now - last_heartbeat_at < min(silent, _FLEET_HEARTBEAT_WINDOW)
 
 

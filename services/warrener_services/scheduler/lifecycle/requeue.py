@@ -93,3 +93,19 @@ def requeue_lost_dispatches(tick: Tick) -> None:
     tick.current_row = None
     if lost:
         tick.state.schedule_poll(tick.now)
+
+
+def requeue_revoked_dispatches(tick: Tick) -> None:
+    """Requeue a batch of the unclaimed dispatches of revoked pools.
+
+    Claimed attempts keep their leases until these expire, because their workers may still be running them.
+    """
+    pools = tick.state.fleet.pools
+    if len(pools.active) == len(pools.rows):
+        return
+    in_flight = tick.state.attempts.in_flight.values()
+    revoked = [row for row in in_flight if row.state is TaskState.DISPATCHED and row.pool not in pools.active]
+    for row in revoked[:MAX_RECALLS_PER_TICK]:
+        tick.current_row = row.ref
+        requeue(tick, row, f"its worker pool {row.pool} was revoked", counts=False)
+    tick.current_row = None

@@ -117,11 +117,10 @@ def unpin_if_site_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None
         uses_run_directory(row) and row.state in (TaskState.SUCCEEDED, *IN_FLIGHT_STATES) for row in rows
     ):
         return
-    location = tick.state.fleet.site_directories.resolve_location(location)
     if not any(
-        worker.location == location
+        tick.state.fleet.is_at(worker, location)
         for task_queue in SITE_BOUND_QUEUES
-        for worker in tick.state.fleet.list_available(task_queue, tick.now)
+        for worker in tick.state.fleet.list_available_for(run.project, task_queue, tick.now)
     ):
         _unpin(tick, run)
 
@@ -131,16 +130,16 @@ def uses_run_directory(row: TaskRow) -> bool:
     return row.task_queue in SITE_BOUND_QUEUES or row.policy.allows_cross_site
 
 
-def get_required_location(tick: Tick, row: TaskRow) -> SiteLocation | None:
-    """Return the site and directory where a task must run, or None if it can run anywhere."""
+def get_required_location(tick: Tick, row: TaskRow, pool: str) -> SiteLocation | None:
+    """Return the site and directory where a task must run, as a pool's workers name them, or None for anywhere."""
     own = SiteLocation(row.site) if row.site else None
-    location = tick.state.runs.sites.get(row.run)
-    if location is None:
+    pinned = tick.state.runs.sites.get(row.run)
+    if pinned is None:
         return own
-    location = tick.state.fleet.site_directories.resolve_location(location)
+    location = tick.state.fleet.resolve_location(pinned, pool)
     if row.site == location.site or (not row.site and row.task_queue in SITE_BOUND_QUEUES):
         return location
-    return location if row.policy.allows_cross_site and _must_stay_at_site(tick, row, location) else own
+    return location if row.policy.allows_cross_site and _must_stay_at_site(tick, row, pinned) else own
 
 
 def _must_stay_at_site(tick: Tick, row: TaskRow, location: SiteLocation) -> bool:
@@ -150,9 +149,17 @@ def _must_stay_at_site(tick: Tick, row: TaskRow, location: SiteLocation) -> bool
     check can fail only tasks that are still ready. The second rule does not apply with `on_site_lost: wait`.
     """
     fleet, now = tick.state.fleet, tick.now
-    if not row.site and any(worker.location == location for worker in fleet.list_available(row.task_queue, now)):
+    if not row.site and any(
+        fleet.is_at(worker, location) for worker in fleet.list_available_for(row.project, row.task_queue, now)
+    ):
         return True
-    site_workers = (worker for worker in fleet if worker.location == location and worker.kind in SITE_BOUND_KINDS)
+    site_workers = (
+        worker
+        for worker in fleet
+        if fleet.is_at(worker, location)
+        and fleet.pools.serves(worker.pool, row.project)
+        and worker.kind in SITE_BOUND_KINDS
+    )
     return row.policy.on_site_lost != "wait" and not any(fleet.is_alive(worker.name, now) for worker in site_workers)
 
 
@@ -176,23 +183,25 @@ def pin_run_to_site(tick: Tick, row: TaskRow, location: SiteLocation) -> None:
         return
     if named := row.policy.run_site:
         if named != location.site:
-            location = tick.state.fleet.site_directories.get_stable_location(SiteLocation(named))
+            location = tick.state.fleet.get_stable_location(SiteLocation(named), row.project)
     elif row.site or row.task_queue not in SITE_BOUND_QUEUES:
         # The run's other tasks may have no workers at this location.
         task_queues = SITE_BOUND_QUEUES.intersection(
             key.task_queue for key in tick.tx.tasks.list_run_scheduling_keys(run.id) if not key.site
         )
-        eligible = _list_serving_locations(tick, task_queues)
+        eligible = _list_serving_locations(tick, row.project, task_queues)
         location = eligible[0] if eligible and location not in eligible else location
     run.location = tick.state.runs.sites[row.run] = location
 
 
-def _list_serving_locations(tick: Tick, task_queues: Collection[TaskQueue]) -> list[SiteLocation]:
-    """Return the sorted locations that have a live worker for every one of these task queues."""
+def _list_serving_locations(tick: Tick, project: str, task_queues: Collection[TaskQueue]) -> list[SiteLocation]:
+    """Return the sorted locations that have a live worker for a project in every one of these task queues."""
     fleet, served = tick.state.fleet, Counter[SiteLocation]()
     for task_queue in task_queues:
         eligible = (
-            worker for worker in fleet.list_available(task_queue, tick.now) if fleet.is_alive(worker.name, tick.now)
+            worker
+            for worker in fleet.list_available_for(project, task_queue, tick.now)
+            if fleet.is_alive(worker.name, tick.now)
         )
         served.update({build_stable_location(worker.site, worker.directory_id) for worker in eligible})
     return sorted(location for location, count in served.items() if count == len(task_queues))
@@ -206,8 +215,8 @@ def get_cross_site_origin(tick: Tick, row: TaskRow, location: SiteLocation) -> R
     bound = tick.state.runs.sites.get(row.run)
     if bound is None or bound == location or not row.policy.allows_cross_site:
         return None
-    directories = tick.state.fleet.site_directories
-    run_dir = directories.get_stable_location(bound).directory
+    directories = tick.state.fleet.get_observations(row.pool).site_directories
+    run_dir = tick.state.fleet.get_stable_location(bound, row.project).directory
     if run_dir and run_dir == directories.get_stable_location(location).directory:
         return None
     waits = row.policy.on_site_lost == "wait"

@@ -12,7 +12,7 @@ from cachetools import FIFOCache
 
 from warrener.core.clock import MAX_CLOCK_SKEW
 from warrener.core.ids import AttemptRef, RunId, TaskRef
-from warrener.core.task_queues import TaskQueue
+from warrener.core.pools import PoolQueue
 from warrener.core.task_states import LEASED_STATES, TaskState
 from warrener.db.rows.logs_and_messages import StaleReportRow
 from warrener.db.rows.tasks import ConditionalTaskUpdate, ResourceSuggestionRow, TaskRow
@@ -44,7 +44,7 @@ class WorkerReservation(NamedTuple):
 
 @dataclass(slots=True)
 class TaskQueueLoad:
-    """Load statistics of one task queue: its in-flight slots, completion rate and mean run time."""
+    """Load statistics of one task queue in one pool: its in-flight slots, completion rate and mean run time."""
 
     in_flight: int = 0
     per_second: float = 0.0
@@ -55,6 +55,7 @@ class TaskQueueLoad:
     """The recent mean run time. Unlike `mean_s`, it is already accurate after the first few tasks."""
     expected_ends: TaskEndTimeTracker = field(default_factory=TaskEndTimeTracker)
     arrivals: QueueTimeAssigner = field(default_factory=QueueTimeAssigner)
+    """Only that of the pool `default` is used, because a task has no pool when it becomes ready."""
     classes: Counter[str] = field(default_factory=Counter)
     """The number of in-flight slots of each task class."""
     reservations: dict[tuple[int, Hashable], WorkerReservation] = field(default_factory=dict)
@@ -66,6 +67,11 @@ class TaskQueueLoad:
     """The value published as `QueueDemand.idle_since`."""
     turn_since: datetime | None = None
     """Since when the other schedulers have had to wait for this scheduler to dispatch its next task."""
+    stalled_until: datetime | None = None
+    """Until when other pools are preferred, because this pool's idle workers let a dispatch time out."""
+
+    def is_stalled(self, now: datetime) -> bool:
+        return self.stalled_until is not None and now < self.stalled_until
 
     def update_rate(self, elapsed_s: float) -> None:
         """Update the completion rate with the completions since the last update."""
@@ -74,6 +80,7 @@ class TaskQueueLoad:
 
     def record_completion(self, seconds: float) -> None:
         self.completed += 1
+        self.stalled_until = None
         self.mean_s += (seconds - self.mean_s) * 0.05
         self.finished += 1
         self.typical_s += (seconds - self.typical_s) * max(0.05, 1 / self.finished)
@@ -84,12 +91,12 @@ class InFlightAttempts:
     """The in-flight attempts, and the slots and resources that they use.
 
     `queue_loads`, `used_slots`, `resources` and `affinity_tasks` are totals over `in_flight`, which only `add` and
-    `remove` change. A row must therefore be removed before its state, worker, slots or scheduling key change, and added
-    again afterwards. An unreachable attempt keeps its resources but not its slots, until its worker is back.
+    `remove` change. A row must therefore be removed before its state, pool, worker, slots or scheduling key change, and
+    added again afterwards. An unreachable attempt keeps its resources but not its slots, until its worker is back.
     """
 
     in_flight: dict[TaskRef, TaskRow] = field(default_factory=dict)
-    queue_loads: dict[TaskQueue, TaskQueueLoad] = field(default_factory=lambda: defaultdict(TaskQueueLoad))
+    queue_loads: dict[PoolQueue, TaskQueueLoad] = field(default_factory=lambda: defaultdict(TaskQueueLoad))
     used_slots: dict[str, int] = field(default_factory=lambda: defaultdict(int))
     """The slots of each worker that are claimed or assigned by a dispatch."""
     resources: dict[str, ResourceVector] = field(default_factory=dict)
@@ -200,7 +207,7 @@ class InFlightAttempts:
                 self.resources[worker] = taken
         if row.state is TaskState.UNREACHABLE:
             return
-        load, slots = self.queue_loads[key.task_queue], sign * row.slots
+        load, slots = self.queue_loads[row.pool_queue], sign * row.slots
         load.in_flight += slots
         if key.task_class:
             load.classes[key.task_class] += slots

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from warrener.core.task_queues import TaskQueue
+from warrener.core.pools import PoolQueue
 from warrener.messages.control import QueueDemand, SchedulerDemand
 from warrener.scheduling.dispatch_credit import UnreservedSlotShare, divide_slots, weight_demands
 
@@ -46,8 +46,8 @@ class PeerSchedulerDemand:
     has_changes: bool = False
     """Whether a worker reservation has changed since the last published demand."""
     _received: Mapping[str, tuple[datetime, SchedulerDemand]] = field(default_factory=dict)
-    _published: Mapping[TaskQueue, QueueDemand] = field(default_factory=dict)
-    _previously_published: Mapping[TaskQueue, QueueDemand] = field(default_factory=dict)
+    _published: Mapping[PoolQueue, QueueDemand] = field(default_factory=dict)
+    _previously_published: Mapping[PoolQueue, QueueDemand] = field(default_factory=dict)
     _published_at: datetime | None = None
     _used: Counter[str] = field(default_factory=Counter)
     _used_at: datetime | None = None
@@ -93,25 +93,23 @@ class PeerSchedulerDemand:
     def has_echoed_since(self, moment: datetime) -> bool:
         return self._echoes is not None and self._echoes[1] >= moment
 
-    def get_share(self, task_queue: TaskQueue, slots: int, own: int, now: datetime, weight: float = 0.0) -> int:
+    def get_share(self, queue: PoolQueue, slots: int, own: int, now: datetime, weight: float = 0.0) -> int:
         """Return this scheduler's share of a task queue's slots.
 
         `own` is the number of slots that its in-flight and ready tasks need, and `weight` is their fair-share weight.
         """
         if not self.others:
             return slots
-        return self._compute_shares(task_queue, slots, own, now, weight)[self.name]
+        return self._compute_shares(queue, slots, own, now, weight)[self.name]
 
-    def get_reserve_allocations(
-        self, task_queue: TaskQueue, slots: int, now: datetime
-    ) -> dict[str, UnreservedSlotShare]:
+    def get_reserve_allocations(self, queue: PoolQueue, slots: int, now: datetime) -> dict[str, UnreservedSlotShare]:
         """Return each scheduler's share and use of the slots of a task queue that are not reserved for a task class.
 
         Only published demands are used, so that all schedulers compute the same result.
         """
-        own = self._published.get(task_queue, _NO_DEMAND)
-        queue_demands = self.get_queue_demands(task_queue, now) | {self.name: own}
-        assigned = self._compute_shares(task_queue, slots, own.total, now, own.weight)
+        own = self._published.get(queue, _NO_DEMAND)
+        queue_demands = self.get_queue_demands(queue, now) | {self.name: own}
+        assigned = self._compute_shares(queue, slots, own.total, now, own.weight)
         return {
             name: UnreservedSlotShare(assigned[name], queue_demand.unreserved_in_flight)
             if queue_demand.idle_since is None
@@ -119,10 +117,8 @@ class PeerSchedulerDemand:
             for name, queue_demand in queue_demands.items()
         }
 
-    def _compute_shares(
-        self, task_queue: TaskQueue, slots: int, own: int, now: datetime, weight: float
-    ) -> dict[str, int]:
-        others = self.get_queue_demands(task_queue, now)
+    def _compute_shares(self, queue: PoolQueue, slots: int, own: int, now: datetime, weight: float) -> dict[str, int]:
+        others = self.get_queue_demands(queue, now)
         demands = {name: demand.total for name, demand in others.items()} | {self.name: own}
         if weight:
             weights = {name: demand.weight for name, demand in others.items()} | {self.name: weight}
@@ -141,39 +137,39 @@ class PeerSchedulerDemand:
                 self._used.update(demand.used)
         return self._used
 
-    def get_queue_demands(self, task_queue: TaskQueue, now: datetime) -> dict[str, QueueDemand]:
+    def get_queue_demands(self, queue: PoolQueue, now: datetime) -> dict[str, QueueDemand]:
         """Return each other scheduler's demand for a task queue."""
-        return {name: demand.task_queues.get(task_queue, _NO_DEMAND) for name, demand in self._iter_live_demands(now)}
+        return {name: demand.task_queues.get(queue, _NO_DEMAND) for name, demand in self._iter_live_demands(now)}
 
-    def list_toggled_queues(self, task_queues: Mapping[TaskQueue, QueueDemand]) -> list[TaskQueue]:
+    def list_toggled_queues(self, task_queues: Mapping[PoolQueue, QueueDemand]) -> list[PoolQueue]:
         """Return the task queues that got their first task or lost their last since the last published demand."""
         return sorted(task_queues.keys() ^ self._published.keys())
 
-    def is_published(self, task_queues: Mapping[TaskQueue, QueueDemand]) -> bool:
+    def is_published(self, task_queues: Mapping[PoolQueue, QueueDemand]) -> bool:
         """Return whether this demand is the same as the last published one."""
         return self._published == task_queues and not self.has_changes
 
     def get_time_since_publish(self, now: datetime) -> timedelta:
         return _LONG_AGO if self._published_at is None else now - self._published_at
 
-    def mark_published(self, task_queues: Mapping[TaskQueue, QueueDemand], now: datetime) -> None:
+    def mark_published(self, task_queues: Mapping[PoolQueue, QueueDemand], now: datetime) -> None:
         self._previously_published = self._published
         self._published = task_queues
         self._published_at = now
         self.has_changes = False
         self._unanswered_since = self._unanswered_since or now
 
-    def get_published_demand(self, task_queue: TaskQueue) -> int:
+    def get_published_demand(self, queue: PoolQueue) -> int:
         """Return the last published demand for a task queue, in slots."""
-        return self._published.get(task_queue, _NO_DEMAND).total
+        return self._published.get(queue, _NO_DEMAND).total
 
-    def get_propagated_demand(self, task_queue: TaskQueue, now: datetime) -> int:
+    def get_propagated_demand(self, queue: PoolQueue, now: datetime) -> int:
         """Return this scheduler's demand for a task queue's slots as the other schedulers know it by now.
 
         A demand that was published only a moment ago may not have reached them, so the previous one is used then.
         """
         has_arrived = self.get_time_since_publish(now) >= MIN_PUBLISH_INTERVAL
-        return (self._published if has_arrived else self._previously_published).get(task_queue, _NO_DEMAND).total
+        return (self._published if has_arrived else self._previously_published).get(queue, _NO_DEMAND).total
 
     def _iter_live_demands(self, now: datetime) -> Iterator[tuple[str, SchedulerDemand]]:
         for name, (at, demand) in self._received.items():

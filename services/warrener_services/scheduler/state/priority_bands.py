@@ -216,6 +216,8 @@ class ReadyQueue:
     key: SchedulingKey
     share_key: str
     window: InMemoryReadyTasks
+    pools: tuple[str, ...] = ()
+    """The worker pools that may receive the tasks."""
     band: PriorityBand | None = None
     woken_from: PriorityBand | None = None
     """The band of blocked queues that this queue was in before it was woken.
@@ -255,7 +257,7 @@ class _IndexedHeap(Generic[T]):
 
 
 class PriorityBand:
-    """The ready queues with the same task queue, priority tier and class, in scheduling order.
+    """The ready queues with the same task queue, priority tier, class and worker pools, in scheduling order.
 
     `condition` is the condition on which all of them are blocked, or None if they are not blocked.
     """

@@ -15,11 +15,13 @@ from datetime import datetime, timedelta
 from itertools import chain, islice
 
 from warrener.core.ids import TaskRef
+from warrener.core.pools import PoolQueue
 from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Transaction
 from warrener.db.changes import LimitUsageChanges
 from warrener.db.rows.alerts import AlertFilter
 from warrener.db.rows.limits import FairShareUsageRow
+from warrener.db.rows.pools import PoolDirectory
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.ordering import StarvationGuard, TaskSortKey, compute_decay
@@ -45,6 +47,9 @@ BLOCKED_BY_MATCH = "match"
 BLOCKED_BY_PAUSE = "pause"
 BLOCKED_BY_RESERVE = "reserve"
 
+_BandKey = tuple[tuple[str, ...], Hashable]
+"""The worker pools of the ready queues in a band, and whatever else these queues have in common."""
+
 _TOTAL_WINDOW_ROWS = 20_000
 _MIN_WINDOW_ROWS = 32
 """A new ready queue keeps an equal share of `_TOTAL_WINDOW_ROWS` tasks in memory, but at least `_MIN_WINDOW_ROWS`."""
@@ -59,15 +64,18 @@ _REMATCH_BATCH_SIZE, _REMATCH_DELAY_PER_BAND = 100, timedelta(milliseconds=5)
 
 @dataclass(slots=True)
 class ReadyQueueGroup:
-    """The ready queues of one task queue. `bands` holds the unblocked ones, by `SchedulingKey.tier` and class."""
+    """The ready queues of one task queue. `bands` holds the unblocked ones, by worker pools, tier and class."""
 
     share_clock: FairShareClock = field(default_factory=FairShareClock)
-    starvation_guard: StarvationGuard = field(default_factory=StarvationGuard)
+    starvation_guards: dict[str, StarvationGuard] = field(default_factory=lambda: defaultdict(StarvationGuard))
+    """The starvation guard of each worker pool."""
     queues: dict[SchedulingKey, ReadyQueue] = field(default_factory=dict)
-    bands: dict[tuple[int, str], PriorityBand] = field(default_factory=dict)
+    bands: dict[_BandKey, PriorityBand] = field(default_factory=dict)
     dirty: dict[ReadyQueue, None] = field(default_factory=dict)
     """The ready queues whose first task may have changed since they were positioned in their band."""
     keys: Counter[str] = field(default_factory=Counter)
+    pools: Counter[str] = field(default_factory=Counter)
+    """The number of ready queues that each worker pool may serve."""
 
 
 _EPSILON_S = 1e-3
@@ -163,9 +171,12 @@ class ReadyQueues:
         self.share_usage = FairShareUsage(self.groups)
         self.partition_keys: frozenset[str] = frozenset()
         """Which of `owner` and `project` currently get separate ready queues."""
+        self.unmatched_pools: set[tuple[ReadyQueue, str]] = set()
+        """The pools in which no worker has matched a ready queue since `wake_unmatched`, although other pools do."""
+        self._pools = PoolDirectory()
         self._all: dict[SchedulingKey, ReadyQueue] = {}
         self._to_refill: dict[ReadyQueue, None] = {}
-        self._blocked: dict[BlockCondition, dict[Hashable, PriorityBand]] = {}
+        self._blocked: dict[BlockCondition, dict[_BandKey, PriorityBand]] = {}
         # When unmatched queues were last woken, and how long to wait before the next time.
         self._matched: tuple[datetime, timedelta] | None = None
 
@@ -208,9 +219,26 @@ class ReadyQueues:
         if (by := "" if shares is None else shares.by) != self.shared_by:
             self._sort_again(by)
 
+    def set_pools(self, pools: PoolDirectory) -> bool:
+        """Assign the ready queues to these worker pools, and return whether the pools have changed."""
+        if pools.rows == self._pools.rows:
+            return False
+        self._pools = pools
+        self._sort_again(self.shared_by)
+        return True
+
+    def get_pools(self, key: SchedulingKey) -> tuple[str, ...]:
+        """Return the worker pools that may examine the tasks with this scheduling key.
+
+        A key may have no project because it is older than the pools. Any pool then moves its tasks to the right queue.
+        """
+        return self._pools.list_serving(key.project) if key.project else self._pools.active
+
     def update_partition_keys(self, dedications: Iterable[str]) -> None:
-        """Give each owner or project its own ready queues if fair share or dedicated workers distinguish them."""
+        """Give each owner or project its own ready queues if fair share, pools or dedicated workers need that."""
         keys = {self.shared_by, *(dedication.partition("=")[0] for dedication in dedications)}
+        if self._pools.depends_on_project:
+            keys.add("project")
         self.partition_keys = frozenset(keys & {"owner", "project"})
 
     def sync_share_usage(
@@ -241,11 +269,11 @@ class ReadyQueues:
         self.groups[ready_queue.key.task_queue].dirty[ready_queue] = None
         return ready_queue.window
 
-    def list_heads(self, group: ReadyQueueGroup) -> list[tuple[QueueRank, ReadyQueue]]:
-        """Return a task queue's first unblocked ready queue for each priority and task class, with its sort key."""
+    def list_heads(self, group: ReadyQueueGroup, pool: str) -> list[tuple[QueueRank, ReadyQueue]]:
+        """Return the first ready queue of each unblocked band that a worker pool may serve, with its sort key."""
         while group.dirty:
             self._reposition(group, group.dirty.popitem()[0])
-        return [band.peek() for band in group.bands.values() if band]
+        return [band.peek() for (pools, _), band in group.bands.items() if band and pool in pools]
 
     def take_to_refill(self, limit: int) -> list[ReadyQueue]:
         """Remove and return up to `limit` of the ready queues that must load more tasks from the database."""
@@ -261,12 +289,12 @@ class ReadyQueues:
     def block(self, ready_queue: ReadyQueue, condition: BlockCondition, block_key: Hashable = None) -> None:
         """Exclude a ready queue from dispatching until `wake` is called for the condition that blocks its first task.
 
-        Queues with the same priority, class and `block_key` are assumed to be blocked for the same reason.
+        Queues with the same pools, priority, class and `block_key` are assumed to be blocked for the same reason.
         """
         self.restore_skipped(ready_queue)
         task_queue, sort_key = ready_queue.key.task_queue, ready_queue.window.sort_key
         group, bands = self.groups[task_queue], self._blocked.setdefault(condition, {})
-        key = task_queue, ready_queue.key.priority, ready_queue.key.task_class, block_key
+        key = ready_queue.pools, (task_queue, ready_queue.key.priority, ready_queue.key.task_class, block_key)
         if key not in bands:
             bands[key] = PriorityBand(group.share_clock, condition)
         if sort_key is not None:
@@ -284,14 +312,18 @@ class ReadyQueues:
             self.edit_window(ready_queue.key).put_back(ready_queue.skipped)
             ready_queue.skipped.clear()
 
-    def wake(self, condition: BlockCondition) -> bool:
-        """Wake the ready queues that are blocked on a condition, and return whether there were any."""
+    def wake(self, condition: BlockCondition, pool: str | None = None) -> bool:
+        """Wake the ready queues that are blocked on a condition, and return whether there were any.
+
+        With `pool`, only those are woken that this worker pool may serve.
+        """
         bands = {key: band for key, band in self._blocked.pop(condition, {}).items() if band}
         if bands:
             self._blocked[condition] = bands
-        for band in bands.values():
+        woken = [band for (pools, _), band in bands.items() if pool is None or pool in pools]
+        for band in woken:
             self._wake_first(band)
-        return bool(bands)
+        return bool(woken)
 
     def wake_all(self, *condition_types: str) -> None:
         for condition in [blocked for blocked in self._blocked if blocked[0] in condition_types]:
@@ -309,26 +341,31 @@ class ReadyQueues:
         )
         self._matched = now, (band_count - _REMATCH_BATCH_SIZE) * _REMATCH_DELAY_PER_BAND
         self.wake_all(BLOCKED_BY_MATCH)
+        self.unmatched_pools.clear()
         return True
 
-    def iter_waiting_for_slots(self, task_queue: TaskQueue) -> Iterator[ReadyQueue]:
-        """Yield a limited number of a task queue's ready queues that are waiting only for slots."""
+    def iter_waiting_for_slots(self, queue: PoolQueue) -> Iterator[ReadyQueue]:
+        """Yield a limited number of a task queue's ready queues that are waiting only for a pool's slots."""
+        task_queue, pool = queue.task_queue, queue.pool
         bands = (
-            *self.groups[task_queue].bands.values(),
-            *self._blocked.get((BLOCKED_BY_CAPACITY, task_queue), {}).values(),
+            *self.groups[task_queue].bands.items(),
+            *self._blocked.get((BLOCKED_BY_CAPACITY, task_queue), {}).items(),
         )
-        return islice(chain.from_iterable(bands), _MAX_DEMAND_QUEUES)
+        found = islice(chain.from_iterable(band for (pools, _), band in bands if pool in pools), _MAX_DEMAND_QUEUES)
+        return (ready_queue for ready_queue in found if (ready_queue, pool) not in self.unmatched_pools)
 
     def _sort_again(self, shared_by: str) -> None:
-        """Re-sort all ready queues after their share keys or fair-share tags have changed."""
+        """Re-sort all ready queues after their pools, share keys or fair-share tags have changed."""
         self.shared_by, self._blocked = shared_by, {}
         for group in self.groups.values():
             for ready_queue in group.queues.values():
                 ready_queue.share_key = self.get_share_key(ready_queue.key)
+                ready_queue.pools = self.get_pools(ready_queue.key)
                 ready_queue.band = None
                 ready_queue.woken_from = None
             group.bands, group.dirty = {}, dict.fromkeys(group.queues.values())
             group.keys = Counter(ready_queue.share_key for ready_queue in group.queues.values())
+            group.pools = Counter(pool for ready_queue in group.queues.values() for pool in ready_queue.pools)
 
     def get_share_key(self, scheduling_key: SchedulingKey) -> str:
         """Return the owner or project that is charged for tasks with this scheduling key."""
@@ -343,17 +380,20 @@ class ReadyQueues:
     def _create_queue(self, key: SchedulingKey, *, spilled: bool) -> ReadyQueue:
         capacity = _TOTAL_WINDOW_ROWS // (len(self._all) + 1)
         window = InMemoryReadyTasks(min(max(capacity, _MIN_WINDOW_ROWS), WINDOW_CAPACITY), spilled=spilled)
-        ready_queue = self._all[key] = ReadyQueue(key, self.get_share_key(key), window)
+        ready_queue = self._all[key] = ReadyQueue(key, self.get_share_key(key), window, self.get_pools(key))
         group = self.groups[key.task_queue]
         if not group.keys[ready_queue.share_key]:
-            self._reactivate_share(group, ready_queue.share_key)
+            self._reactivate_share(group, ready_queue)
         group.queues[key] = ready_queue
         group.keys[ready_queue.share_key] += 1
+        for pool in ready_queue.pools:
+            group.pools[pool] += 1
         return ready_queue
 
-    def _reactivate_share(self, group: ReadyQueueGroup, key: str) -> None:
-        if key:
-            heads = [band.peek() for band in group.bands.values() if band]
+    def _reactivate_share(self, group: ReadyQueueGroup, reactivated: ReadyQueue) -> None:
+        if key := reactivated.share_key:
+            own_pools = set(reactivated.pools)
+            heads = [band.peek() for (pools, _), band in group.bands.items() if band and own_pools.intersection(pools)]
             # Ignore queues that were just woken, because a blocked key's tag may lag far behind.
             tags = [rank[1] for rank, ready_queue in heads if ready_queue.woken_from is None]
             group.share_clock.reactivate(key, min(tags, default=None))
@@ -367,6 +407,8 @@ class ReadyQueues:
         self._finish_update(ready_queue)
         if sort_key is None and ready_queue.window.is_exhausted and not ready_queue.skipped:
             del self._all[ready_queue.key], group.queues[ready_queue.key]
+            for pool in ready_queue.pools:
+                group.pools[pool] -= 1
             group.keys[ready_queue.share_key] -= 1
             if not group.keys[ready_queue.share_key]:
                 del group.keys[ready_queue.share_key]
@@ -374,8 +416,8 @@ class ReadyQueues:
     def _add_to_band(self, group: ReadyQueueGroup, ready_queue: ReadyQueue, sort_key: TaskSortKey) -> None:
         if ready_queue.share_key and get_block_condition(ready_queue) in (BLOCKED_BY_PAUSE, BLOCKED_BY_MATCH):
             # The key must not get a burst of starts when the block ends.
-            self._reactivate_share(group, ready_queue.share_key)
-        key = ready_queue.key.tier, ready_queue.key.task_class
+            self._reactivate_share(group, ready_queue)
+        key = ready_queue.pools, (ready_queue.key.tier, ready_queue.key.task_class)
         if key not in group.bands:
             group.bands[key] = PriorityBand(group.share_clock)
         group.bands[key].put(ready_queue, sort_key)
@@ -406,11 +448,11 @@ class TaskQueueAlertState:
     unmatched: set[str] = field(default_factory=set)
     """The subjects of the open alerts about requirements that no worker meets."""
     matched_at: datetime | None = None
-    broken_reserves: dict[TaskQueue, tuple[datetime, bool]] = field(default_factory=dict)
+    broken_reserves: dict[PoolQueue, tuple[datetime, bool]] = field(default_factory=dict)
     """For each violated reserve, when the violation began and whether an alert was raised."""
 
     def load(self, tx: Transaction, now: datetime) -> None:
         """Load the open alerts about reserves, and postpone the next check for unmatched tasks."""
         alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.RESERVE_BROKEN]))
-        self.broken_reserves = {TaskQueue(row.alert.subject): (now, True) for row in alerts if row.resolved_at is None}
+        self.broken_reserves = {PoolQueue(row.alert.subject): (now, True) for row in alerts if row.resolved_at is None}
         self.matched_at = None

@@ -19,7 +19,7 @@ from datetime import datetime, timedelta
 import structlog
 
 from warrener.core.ids import TaskRef
-from warrener.core.task_queues import TaskQueue
+from warrener.core.pools import PoolQueue
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, TaskChanges
@@ -149,7 +149,10 @@ class SchedulerState:
 
     def refresh_policy(self, tx: Transaction) -> None:
         """Reload the worker pools and the scheduling policy file. If that cannot be parsed, keep the previous one."""
-        self.fleet.pools = tx.pools.load()
+        self.fleet.set_pools(tx.pools.load())
+        if self.ready_queues.set_pools(self.fleet.pools):
+            for load in self.attempts.queue_loads.values():
+                load.reservations = {}
         try:
             self.scheduling = load_active_policy(tx, self.scheduling)
         except ValueError as error:
@@ -212,12 +215,12 @@ class SchedulerState:
     def owns(self, shard: int) -> bool:
         return shard in self.epochs
 
-    def count_queue_slots(self, task_queue: TaskQueue, available: Iterable[WorkerRecord], now: datetime) -> int:
+    def count_queue_slots(self, queue: PoolQueue, available: Iterable[WorkerRecord], now: datetime) -> int:
         """Return a task queue's capacity: the slots of its available workers, plus busy slots no longer usable.
 
         For example, a drained worker's slots count until their tasks finish.
         """
-        excess = self.fleet.count_excess_slots(task_queue, self.attempts.used_slots, now)
+        excess = self.fleet.count_excess_slots(queue, self.attempts.used_slots, now)
         return sum([worker.slots for worker in available]) + excess
 
     def schedule_poll(self, moment: datetime | None) -> None:
@@ -241,8 +244,8 @@ class SchedulerState:
         self.fleet.remove_expired(now)
         self.lost_queues.remove_expired(now - _LOST_QUEUE_RETENTION)
         self.ready_queues.clean_up()
-        for task_queue, load in list(self.attempts.queue_loads.items()):
-            is_idle = not load.in_flight and task_queue not in self.ready_queues.groups
+        for queue, load in list(self.attempts.queue_loads.items()):
+            is_idle = not load.in_flight and queue.task_queue not in self.ready_queues.groups
             # A queue that still has workers keeps its rate and mean run time.
-            if is_idle and not self.fleet.list_available(task_queue, now):
-                del self.attempts.queue_loads[task_queue]
+            if is_idle and not self.fleet.list_available(queue, now):
+                del self.attempts.queue_loads[queue]

@@ -17,6 +17,7 @@ from typing import Any
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, WorkerName, get_run_shard
+from warrener.core.pools import DEFAULT_POOL, get_pool_queue
 from warrener.core.task_kinds import TaskKind, is_environment_task
 from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskState, TaskTransition, apply_transition
 from warrener.db.base import Transaction
@@ -218,7 +219,7 @@ class Tick:
             self.state.schedule_poll(row.due_at)
 
     def _assign_queue_time(self, row: TaskRow) -> datetime:
-        arrivals = self.state.attempts.queue_loads[row.task_queue].arrivals
+        arrivals = self.state.attempts.queue_loads[get_pool_queue(DEFAULT_POOL, row.task_queue)].arrivals
         if row.policy.queue_order == "lifo":
             return arrivals.assign_lifo(self.now, self.state.scheduling.policy.starvation_timeout)
         return arrivals.assign(row.run, self.now)

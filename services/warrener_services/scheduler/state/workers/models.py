@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from warrener.core.ids import InstanceId, WorkerName
-from warrener.core.pools import DEFAULT_POOL
+from warrener.core.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
@@ -75,6 +75,11 @@ class WorkerRecord:
     def site(self) -> str:
         """The name of the worker's site."""
         return self.location.site
+
+    @property
+    def pool_queues(self) -> list[PoolQueue]:
+        """The worker's task queues, qualified by its pool."""
+        return [get_pool_queue(self.pool, task_queue) for task_queue in self.task_queues]
 
     @property
     def reported_attributes(self) -> HostAttributes | None:

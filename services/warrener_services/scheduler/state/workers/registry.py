@@ -9,13 +9,14 @@ from datetime import datetime, timedelta
 from operator import attrgetter
 
 from warrener.core.ids import RunId
+from warrener.core.pools import PoolQueue, get_pool_queue, get_worker_pool
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_kinds import SITE_BOUND_KINDS
 from warrener.core.task_queues import TaskQueue, get_worker_queue
 from warrener.db.base import Transaction
 from warrener.db.rows.alerts import AlertFilter
 from warrener.db.rows.pools import PoolDirectory
-from warrener.db.rows.workers import WorkerRow
+from warrener.db.rows.workers import WorkerRow, get_qualified_host
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER, HEARTBEAT_TTL, Heartbeat
 from warrener.scheduling.alerts import AlertKind
@@ -41,10 +42,23 @@ _MAX_LOST_ALERTS = 1_000
 _OPEN_HOSTS_TTL = timedelta(seconds=1)
 
 
-class WorkerRegistry:
-    """All workers known to a scheduler, indexed by name and by task queue.
+@dataclass(slots=True)
+class PoolObservations:
+    """What a scheduler has learned from the workers of one pool. It never affects another pool."""
 
-    The size is limited, because any client with write access to the broker can invent workers.
+    site_directories: SiteDirectoryTracker
+    speeds: HostSpeedTracker = field(default_factory=HostSpeedTracker)
+    host_failures: HostFailureHistory = field(default_factory=HostFailureHistory)
+    workers: set[str] = field(default_factory=set)
+    dedications: set[str] = field(default_factory=set)
+    """All selectors, such as `owner=ada`, to which any of the workers is dedicated."""
+    last_heartbeat_at: datetime | None = None
+
+
+class WorkerRegistry:
+    """All workers known to a scheduler, indexed by name and by the task queues of their pools.
+
+    Each pool may have `max_workers` workers. A limit is needed because a pool can invent workers.
     """
 
     def __init__(self, max_workers: int = DEFAULT_MAX_WORKERS) -> None:
@@ -55,10 +69,9 @@ class WorkerRegistry:
         """The number of new workers that were rejected since the last check, because the registry was full."""
         self.is_full_alerted = False
         """Whether an alert about the full registry is open."""
-        self.last_heartbeat_at: datetime | None = None
-        """The time of the latest heartbeat from any worker."""
+        self._observations: dict[str, PoolObservations] = {}
         self._workers: dict[str, WorkerRecord] = {}
-        self._by_task_queue: dict[TaskQueue, dict[str, WorkerRecord]] = defaultdict(dict)
+        self._by_queue: dict[PoolQueue, dict[str, WorkerRecord]] = defaultdict(dict)
         self._failed_at: dict[str, datetime] = {}
         self._returned: dict[str, tuple[datetime, datetime]] = {}
         """The members that gossip reports as alive again, each with the times of its failure and its return."""
@@ -66,13 +79,10 @@ class WorkerRegistry:
         self._left: dict[str, WorkerRow] = {}
         """The last heartbeats of the workers that shut down cleanly."""
         self._closed: set[str] = set()
-        self._open_hosts: dict[TaskQueue, set[str]] = {}
+        self._open_hosts: dict[PoolQueue, set[str]] = {}
         self._open_hosts_at: datetime | None = None
         self.restrictions = HostRestrictions()
-        self.site_directories = SiteDirectoryTracker()
         self.duplicates = DuplicateWorkerDetector()
-        self.speeds = HostSpeedTracker()
-        self.host_failures = HostFailureHistory()
         self.pending_claims = PendingClaimBuffer()
         self.site_monitor = LostSiteMonitor()
         self.alerted_lost: set[str] = set()
@@ -94,6 +104,38 @@ class WorkerRegistry:
     def __len__(self) -> int:
         return len(self._workers)
 
+    def get_observations(self, pool: str) -> PoolObservations:
+        """Return the sites, host statistics and other facts that a pool's workers have reported."""
+        if pool not in self._observations:
+            self._observations[pool] = PoolObservations(SiteDirectoryTracker(pool))
+        return self._observations[pool]
+
+    def set_pools(self, pools: PoolDirectory) -> None:
+        """Replace the known pools, and treat the workers of revoked pools as if they had shut down."""
+        self.pools = pools
+        for pool in self._observations.keys() - pools.active:
+            for name in sorted(self._observations[pool].workers):
+                self._left[name] = self._workers[name].row._replace(state="leaving")
+                self._remove(name)
+
+    def list_full_pools(self) -> list[str]:
+        """Return the pools that have the maximum number of workers."""
+        return sorted(pool for pool, known in self._observations.items() if len(known.workers) >= self.max_workers)
+
+    def resolve_location(self, location: SiteLocation, pool: str) -> SiteLocation:
+        """Convert the location that a run is pinned to into the form by which a pool's workers are matched to tasks."""
+        return self.get_observations(pool).site_directories.resolve_location(location)
+
+    def is_at(self, worker: WorkerRecord, location: SiteLocation) -> bool:
+        """Return whether a worker is at the location that a run is pinned to."""
+        return worker.site == location.site and worker.location == self.resolve_location(location, worker.pool)
+
+    def get_stable_location(self, location: SiteLocation, project: str) -> SiteLocation:
+        """Add the directory to a location, as reported by the first pool that serves a project and has the site."""
+        for pool in self.pools.list_serving(project):
+            location = self.get_observations(pool).site_directories.get_stable_location(location)
+        return location
+
     def load(self, tx: Transaction, now: datetime) -> None:
         """Reload the drains, pauses and lost-worker alerts from the database.
 
@@ -107,30 +149,40 @@ class WorkerRegistry:
             for kind in kinds
         )
 
-    def remove_expired(self, now: datetime, max_silence: timedelta = WORKER_EXPIRY) -> None:
+    def remove_expired(self, now: datetime) -> None:
         """Remove workers that have long been silent, so that names such as container IDs do not accumulate."""
-        for name in [worker.name for worker in self if now - worker.last_heartbeat_at >= max_silence]:
+        for name in [worker.name for worker in self if now - worker.last_heartbeat_at >= WORKER_EXPIRY]:
             self._remove(name)
         self._unresponsive_at = {
             name: at for name, at in self._unresponsive_at.items() if now - at < UNRESPONSIVE_PERIOD
         }
         self._returned = {name: times for name, times in self._returned.items() if now - times[1] < HEARTBEAT_TTL}
         self.dedications = {dedication for worker in self for dedication in worker.dedicated}
-        self._left = {name: row for name, row in self._left.items() if now - row.last_heartbeat_at < max_silence}
+        for known in self._observations.values():
+            known.dedications = {dedication for name in known.workers for dedication in self._workers[name].dedicated}
+        self._left = {name: row for name, row in self._left.items() if now - row.last_heartbeat_at < WORKER_EXPIRY}
         self._disconnected = {name: row for name, row in self._disconnected.items() if not row.is_silent(now)}
 
     def record_disconnection(self, heartbeat: Heartbeat, now: datetime) -> bool:
         """Remember a `disconnected` heartbeat, and return whether it counts. That of a standby does not."""
         name, known = heartbeat.worker, self._workers.get(heartbeat.worker)
-        if known is not None and known.host != heartbeat.host and self.is_alive(name, now):
+        if known is not None and known.host != get_qualified_host(heartbeat) and self.is_alive(name, now):
             return False
-        if name not in self._disconnected and len(self._disconnected) >= self.max_workers:
+        if name not in self._disconnected and self._find_oldest_if_full(self._disconnected, name):
             return False
         row = WorkerRow.from_heartbeat(heartbeat, now) if known is None else known.row
         self._disconnected[name] = row._replace(
             state="disconnected", target_error=heartbeat.target_error, free=0, last_heartbeat_at=now
         )
         return True
+
+    def _find_oldest_if_full(self, rows: Mapping[str, WorkerRow], worker: str) -> str | None:
+        """Return the first name in `rows` from a worker's pool, if that pool has `max_workers` names there."""
+        if len(rows) < self.max_workers:
+            return None
+        pool = get_worker_pool(worker)
+        names = [name for name in rows if get_worker_pool(name) == pool]
+        return names[0] if len(names) >= self.max_workers else None
 
     def get_target_error(self, name: str, now: datetime) -> str | None:
         """Return why a worker cannot reach its target, an empty string if it has just reconnected, or else `None`."""
@@ -154,15 +206,16 @@ class WorkerRegistry:
             self.duplicates.record_shutdown(heartbeat.worker)
             if known is not None and known.instance_id == heartbeat.instance_id:
                 self._remove(heartbeat.worker)
+                if oldest := self._find_oldest_if_full(self._left, heartbeat.worker):
+                    del self._left[oldest]
                 self._left[heartbeat.worker] = self._build_row(heartbeat, known, now)
-                while len(self._left) > self.max_workers:
-                    del self._left[next(iter(self._left))]
             return False
-        if known is None and not self._has_capacity(now):
+        pool = self.get_observations(get_worker_pool(heartbeat.worker))
+        if known is None and not self._has_capacity(pool, now):
             self.rejected_count += 1
             return False
-        if self.site_directories.record(heartbeat.site, heartbeat.site_dir_id, heartbeat.host, now):
-            self._update_locations(heartbeat.site)
+        if pool.site_directories.record(heartbeat.site, heartbeat.site_dir_id, heartbeat.host, now):
+            self._update_locations(pool, heartbeat.site)
         worker = self._build_record(heartbeat, known, now)
         self._put(worker, known)
         self._apply_restriction(worker, now)
@@ -178,7 +231,7 @@ class WorkerRegistry:
             seq=heartbeat.seq,
             kind=row.kind,
             task_queues=row.task_queues,
-            location=self.site_directories.get_location(row.site, heartbeat.site_dir_id),
+            location=self.get_observations(row.pool).site_directories.get_location(row.site, heartbeat.site_dir_id),
             host=row.host,
             member=row.member,
             slots=0,
@@ -203,7 +256,8 @@ class WorkerRegistry:
 
     def _build_row(self, heartbeat: Heartbeat, known: WorkerRecord | None, now: datetime) -> WorkerRow:
         attributes = known.reported_attributes if known is not None and known.digest == heartbeat.digest else None
-        speed = 1.0 if heartbeat.detached_jobs else self.speeds.get_speed(heartbeat.task_kind, heartbeat.host)
+        speeds = self.get_observations(get_worker_pool(heartbeat.worker)).speeds
+        speed = 1.0 if heartbeat.detached_jobs else speeds.get_speed(heartbeat.task_kind, get_qualified_host(heartbeat))
         return WorkerRow.from_heartbeat(heartbeat, now, attributes, speed)
 
     def list_rows(self) -> list[WorkerRow]:
@@ -213,16 +267,17 @@ class WorkerRegistry:
         disconnected = {name: row for name, row in self._disconnected.copy().items() if row.target_error}
         return list((left | {name: worker.row for name, worker in workers.items()} | disconnected).values())
 
-    def _update_locations(self, site: str) -> None:
-        for worker in self:
-            if worker.site == site:
-                worker.location = self.site_directories.get_location(site, worker.directory_id)
+    def _update_locations(self, pool: PoolObservations, site: str) -> None:
+        for name in pool.workers:
+            if (worker := self._workers[name]).site == site:
+                worker.location = pool.site_directories.get_location(site, worker.directory_id)
 
-    def _has_capacity(self, now: datetime) -> bool:
-        """Return whether another worker can be registered, removing silent workers if the registry is full."""
-        if len(self) >= self.max_workers and not self.rejected_count:
-            self.remove_expired(now, HEARTBEAT_TTL)
-        return len(self) < self.max_workers
+    def _has_capacity(self, pool: PoolObservations, now: datetime) -> bool:
+        """Return whether another worker can be registered, removing silent workers if its pool is full."""
+        if len(pool.workers) >= self.max_workers and not self.rejected_count:
+            for name in [name for name in pool.workers if now - self._workers[name].last_heartbeat_at >= HEARTBEAT_TTL]:
+                self._remove(name)
+        return len(pool.workers) < self.max_workers
 
     def _put(self, worker: WorkerRecord, known: WorkerRecord | None) -> None:
         if known is not None:
@@ -233,9 +288,12 @@ class WorkerRegistry:
                 self._remove(worker.name)
         self._workers[worker.name] = worker
         self._left.pop(worker.name, None)
-        for task_queue in worker.task_queues:
-            self._by_task_queue[task_queue][worker.name] = worker
-        self.last_heartbeat_at = worker.last_heartbeat_at
+        for queue in worker.pool_queues:
+            self._by_queue[queue][worker.name] = worker
+        pool = self.get_observations(worker.pool)
+        pool.workers.add(worker.name)
+        pool.last_heartbeat_at = worker.last_heartbeat_at
+        pool.dedications |= worker.dedicated
         self.dedications |= worker.dedicated
         self.has_changed |= (
             known is None
@@ -257,11 +315,12 @@ class WorkerRegistry:
 
     def _remove(self, name: str) -> None:
         worker = self._workers.pop(name, None)
+        self.get_observations(get_worker_pool(name)).workers.discard(name)
         self._requested_at.pop(name, None)
-        for task_queue in worker.task_queues if worker else ():
-            del self._by_task_queue[task_queue][name]
-            if not self._by_task_queue[task_queue]:
-                del self._by_task_queue[task_queue]
+        for queue in worker.pool_queues if worker else ():
+            del self._by_queue[queue][name]
+            if not self._by_queue[queue]:
+                del self._by_queue[queue]
 
     def apply_restrictions(self, now: datetime) -> set[str]:
         """Recompute every worker's slot limit, and return the workers whose limit has just dropped to zero."""
@@ -280,31 +339,31 @@ class WorkerRegistry:
         """Return whether no other host can run this worker's tasks."""
         if self._open_hosts_at is None or now - self._open_hosts_at >= _OPEN_HOSTS_TTL:
             self._open_hosts_at, self._open_hosts = now, self._find_open_hosts(now)
-        return all(self._open_hosts.get(task_queue, set()) <= {worker.host} for task_queue in worker.task_queues)
+        return all(self._open_hosts.get(queue, set()) <= {worker.host} for queue in worker.pool_queues)
 
-    def _find_open_hosts(self, now: datetime) -> dict[TaskQueue, set[str]]:
+    def _find_open_hosts(self, now: datetime) -> dict[PoolQueue, set[str]]:
         """Return, for each task queue, the hosts that can currently run its tasks."""
-        found: dict[TaskQueue, set[str]] = defaultdict(set)
+        found: dict[PoolQueue, set[str]] = defaultdict(set)
         for worker in self:
             quarantine = self.restrictions.quarantines.get(worker.host)
             is_up = worker.state == "up" and now - worker.last_heartbeat_at < HEARTBEAT_TTL
             is_open = quarantine is None or not quarantine.is_quarantined(now)
             if is_up and is_open and self.restrictions.find_drain(worker) is None:
-                for task_queue in worker.task_queues:
-                    found[task_queue].add(worker.host)
+                for queue in worker.pool_queues:
+                    found[queue].add(worker.host)
         return found
 
     def get_host_site(self, host: str) -> str:
         """Return the site of a host's workers, or an empty string if the host has no known worker."""
         return next((worker.site for worker in self if worker.host == host), "")
 
-    def count_excess_slots(self, task_queue: TaskQueue, used: Mapping[str, int], now: datetime) -> int:
+    def count_excess_slots(self, queue: PoolQueue, used: Mapping[str, int], now: datetime) -> int:
         """Return the number of busy slots beyond what workers may currently use, for example because they are drained.
 
         These slots count towards the task queue's capacity, because their tasks count as in flight.
         """
         excess = 0
-        for worker in self._iter_queue_workers(task_queue):
+        for worker in self._iter_queue_workers(queue):
             fillable = worker.slots if self._is_available(worker, now) else 0
             excess += max(0, min(used.get(worker.name, 0), worker.total_slots) - fillable)
         return excess
@@ -346,20 +405,29 @@ class WorkerRegistry:
         """
         return {name for name, worker in self._workers.items() if self._is_lost(worker)}
 
-    def list_available(self, task_queue: TaskQueue, now: datetime) -> list[WorkerRecord]:
+    def list_available(self, queue: PoolQueue, now: datetime) -> list[WorkerRecord]:
         """Return the workers that can accept dispatches from a task queue now."""
-        return [worker for worker in self._iter_queue_workers(task_queue) if self._is_available(worker, now)]
+        return [worker for worker in self._iter_queue_workers(queue) if self._is_available(worker, now)]
 
-    def list_known(self, task_queue: TaskQueue) -> list[WorkerRecord]:
+    def list_known(self, queue: PoolQueue) -> list[WorkerRecord]:
         """Return all workers of a task queue, including those that are unavailable or drained."""
-        return list(self._iter_queue_workers(task_queue))
+        return list(self._iter_queue_workers(queue))
 
-    def count_slots(self, now: datetime) -> Counter[TaskQueue]:
+    def list_known_for(self, project: str, task_queue: TaskQueue) -> list[WorkerRecord]:
+        """Return all workers of a task queue in the pools that serve a project."""
+        pools = self.pools.list_serving(project)
+        return [worker for pool in pools for worker in self.list_known(get_pool_queue(pool, task_queue))]
+
+    def list_available_for(self, project: str, task_queue: TaskQueue, now: datetime) -> list[WorkerRecord]:
+        """Return the workers that can accept a project's dispatches from a task queue now."""
+        return [worker for worker in self.list_known_for(project, task_queue) if self._is_available(worker, now)]
+
+    def count_slots(self, now: datetime) -> Counter[PoolQueue]:
         """Return the total slots of the available workers of each task queue."""
-        found: Counter[TaskQueue] = Counter()
+        found: Counter[PoolQueue] = Counter()
         for worker in self:
             if self._is_available(worker, now):
-                found.update(dict.fromkeys(worker.task_queues, worker.slots))
+                found.update(dict.fromkeys(worker.pool_queues, worker.slots))
         return found
 
     def is_alive(self, name: str, now: datetime) -> bool:
@@ -389,15 +457,16 @@ class WorkerRegistry:
 
     def serves(self, name: str, task_queue: TaskQueue) -> bool:
         """Return whether a worker consumes from a task queue, which may be its own worker queue."""
-        return task_queue == get_worker_queue(name) or name in self._by_task_queue.get(task_queue, ())
+        worker = self._workers.get(name)
+        return task_queue == get_worker_queue(name) or (worker is not None and task_queue in worker.task_queues)
 
     def get_heartbeat_seq(self, name: str) -> int | None:
         """Return the sequence number of a worker's latest heartbeat, or None if the worker is unknown."""
         worker = self._workers.get(name)
         return None if worker is None else worker.seq
 
-    def _iter_queue_workers(self, task_queue: TaskQueue) -> Iterable[WorkerRecord]:
-        known = self._by_task_queue.get(task_queue)
+    def _iter_queue_workers(self, queue: PoolQueue) -> Iterable[WorkerRecord]:
+        known = self._by_queue.get(queue)
         return () if known is None else known.values()
 
     def _is_available(self, worker: WorkerRecord, now: datetime) -> bool:
@@ -439,12 +508,16 @@ class LostSiteMonitor:
             # Start over, because workers may have appeared and expired unnoticed since the last check.
             self._last_heartbeat_at.clear()
         workers = sorted(
-            (worker.last_heartbeat_at, worker.location) for worker in fleet if worker.kind in SITE_BOUND_KINDS
+            (worker.last_heartbeat_at, worker.pool, worker.location)
+            for worker in fleet
+            if worker.kind in SITE_BOUND_KINDS
         )
-        latest = {location: at for at, location in workers}
+        latest = {(pool, location): at for at, pool, location in workers}
         known = {location: self._last_heartbeat_at.get(location, now) for location in set(locations)}
         self._last_heartbeat_at = {
-            location: max(at, latest.get(fleet.site_directories.resolve_location(location), at))
+            location: max(
+                [at, *(latest.get((pool, fleet.resolve_location(location, pool)), at) for pool in fleet.pools.active)]
+            )
             for location, at in known.items()
         }
         self._checked_at = now

@@ -3,6 +3,9 @@
 Each directory is a separate `SiteLocation`. A run is pinned to a *stable* location, which names its directory. Workers
 and tasks are matched by their *current* location, which omits the directory if it is the site's oldest. A task that
 names only a site therefore runs in that directory.
+
+Each worker pool has its own sites, so current locations can be compared only within a pool. A stable location is valid
+in every pool, which lets a run continue after the workers of its directory have moved to another pool.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ from datetime import datetime, timedelta
 
 from cachetools import FIFOCache
 
+from warrener.core.pools import DEFAULT_POOL, qualify_name
 from warrener.core.site_location import SiteLocation
 from warrener.scheduling.alerts import Alert, AlertKind
 
@@ -31,8 +35,9 @@ def build_stable_location(site: str, directory_id: str) -> SiteLocation:
 
 @dataclass(slots=True)
 class SiteDirectoryTracker:
-    """The directories of each site by ID, each with the time and host of its latest heartbeat."""
+    """The directories of each of one pool's sites by ID, each with the time and host of its latest heartbeat."""
 
+    pool: str = DEFAULT_POOL
     _seen: FIFOCache[str, dict[str, tuple[datetime, str]]] = field(default_factory=lambda: FIFOCache(_MAX_SITES))
     _alerted: set[str] = field(default_factory=set)
 
@@ -79,7 +84,10 @@ class SiteDirectoryTracker:
         if site in self._alerted:
             self._alerted.discard(site)
             return Alert(
-                AlertKind.SITE_SPLIT, site, f"all hosts of site {site} share one directory again", resolved=True
+                AlertKind.SITE_SPLIT,
+                qualify_name(self.pool, site),
+                f"all hosts of site {site} share one directory again",
+                resolved=True,
             )
         self._alerted.add(site)
         hosts = [directories[directory_id][1] for directory_id in sorted(directories)]
@@ -88,7 +96,7 @@ class SiteDirectoryTracker:
         )
         return Alert(
             AlertKind.SITE_SPLIT,
-            site,
+            qualify_name(self.pool, site),
             f"site {site} has several separate directories: {others} and {hosts[0]} do not share their files, "
             "so each run is bound to one of them; set a different WARRENER_SITE on hosts that do not share a directory",
             site=site,
