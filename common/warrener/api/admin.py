@@ -9,6 +9,9 @@ from pydantic import Field
 from warrener.api.base import AttributedRequest, ReasonText, RequestModel, ResponseDict, ResponseList, ResponseModel
 from warrener.core.field_types import CpuLoad, Int64, LongString, UtcDatetime
 from warrener.core.json_utils import Json
+from warrener.core.pools import (
+    DEFAULT_POOL,
+)
 from warrener.messages.heartbeats import HostAttributes
 
 
@@ -49,6 +52,7 @@ class WorkerView(ResponseModel):
 
     name: LongString
     instance_id: LongString = Field(default="", description="The ID of the worker's process. A restart changes it.")
+    pool: LongString = Field(default=DEFAULT_POOL, description="The worker pool, which also qualifies name and host.")
     kind: LongString
     apps: ResponseList[LongString] = Field(default=[])
     site: LongString

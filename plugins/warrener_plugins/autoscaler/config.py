@@ -15,6 +15,10 @@ from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
+from warrener.core.pools import (
+    DEFAULT_POOL,
+    POOL_NAME_PATTERN,
+)
 from warrener.core.task_kinds import SERVICE_BY_KIND
 from warrener.core.validation_messages import (
     JsonPath,
@@ -99,6 +103,8 @@ class ScalingGroupConfig(_StrictModel):
     """The task queues whose backlog drives this group: `env`, `stage`, `job` or `call.APP`."""
     site: str | None = None
     """The site of the group's workers (default: `WARRENER_SITE`). Tasks pinned to other sites are not counted."""
+    pool: str = Field(default=DEFAULT_POOL, pattern=f"^{POOL_NAME_PATTERN}$")
+    """The worker pool whose broker user the group's workers have. Only its tasks and workers are counted."""
     minimum: int = Field(default=0, ge=0, le=10_000)
     maximum: int = Field(ge=0, le=10_000)
     slots: int | None = Field(default=None, ge=1, le=100_000)

@@ -6,6 +6,10 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from warrener.api.admin import WorkerView
+from warrener.core.pools import (
+    DEFAULT_POOL,
+    split_name,
+)
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_kind_queues
 from warrener.messages.control import DEMAND_TTL_S, QueueDemand, SchedulerDemand
@@ -20,9 +24,10 @@ MAX_SCHEDULERS = 100
 
 
 class DemandTracker:
-    """Tracks each scheduler's latest report of waiting and running tasks, and the latest list of workers."""
+    """Tracks each scheduler's latest report of one pool's waiting and running tasks, and that pool's workers."""
 
-    def __init__(self, started_s: float) -> None:
+    def __init__(self, started_s: float, pool: str = DEFAULT_POOL) -> None:
+        self._pool = pool
         self._demands: dict[str, tuple[float, SchedulerDemand]] = {}
         self._last_demand_s = started_s
         self._workers: Sequence[WorkerView] = ()
@@ -30,11 +35,15 @@ class DemandTracker:
 
     def record_demand(self, report: SchedulerDemand, now_s: float) -> None:
         if report.scheduler in self._demands or len(self._demands) < MAX_SCHEDULERS:
-            self._demands[report.scheduler] = now_s, report
+            self._demands[report.scheduler] = now_s, report.for_pool(self._pool)
 
     def record_workers(self, workers: Sequence[WorkerView], now_s: float) -> None:
-        """Replace the list of workers, keeping only those that are running."""
-        self._workers = [worker for worker in workers if worker.state not in ("disconnected", "silent", "gone")]
+        """Replace the list of workers, keeping only the pool's running ones, under the names that drivers know."""
+        self._workers = [
+            worker.model_copy(update={"name": worker.name.rpartition(".")[2], "host": split_name(worker.host)[1]})
+            for worker in workers
+            if worker.pool == self._pool and worker.state not in ("disconnected", "silent", "gone")
+        ]
         self._workers_at_s = now_s
 
     def expire(self, now_s: float) -> None:

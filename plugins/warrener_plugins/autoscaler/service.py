@@ -27,6 +27,9 @@ from warrener.core.backoff import compute_backoff_s
 from warrener.core.clock import Clock
 from warrener.core.errors import BrokerUnavailableError, WarrenerError
 from warrener.core.ids import new_token
+from warrener.core.pools import (
+    get_pool_queue,
+)
 from warrener.messages.base import encode
 from warrener.messages.control import AutoscalerStatus, SchedulerDemand
 from warrener.runtime.component_restarts import run_with_restarts
@@ -133,10 +136,11 @@ class AutoscalerService:
             rng,
         )
         self._list_workers = list_workers
-        self._tracker = DemandTracker(self._now_s())
+        self._trackers = {group.pool: DemandTracker(self._now_s(), group.pool) for group in config.groups.values()}
         self._wakeups = {name: asyncio.Event() for name in config.groups}
         self._groups = [
-            _GroupScalingController(name, group, drivers[name], settings, clock=clock, tracker=self._tracker, rng=rng,
+            _GroupScalingController(name, group, drivers[name], settings, clock=clock, rng=rng,
+                    tracker=self._trackers[group.pool],
                     leader_lock=GroupLeaderLock(drivers[name].lock_name, instance_name, broker, self._now_s, rng))
             for name, group in config.groups.items()
         ]  # fmt: skip
@@ -204,13 +208,15 @@ class AutoscalerService:
         is_failing = False
         while True:
             try:
-                self._tracker.record_workers(await self._list_workers(), self._now_s())
+                workers = await self._list_workers()
             except WarrenerError as error:
                 if not is_failing:
                     log.warning("cannot get the list of workers from the gateway, retrying", reason=str(error))
                 is_failing = True
             else:
                 is_failing = False
+                for tracker in self._trackers.values():
+                    tracker.record_workers(workers, self._now_s())
             await asyncio.sleep(_WORKER_POLL_INTERVAL_S)
 
     async def _consume_demand(self) -> None:
@@ -224,13 +230,11 @@ class AutoscalerService:
         await consume_forever(self._broker, [queue], handle_batch, rng=self._rng, prefetch=_PREFETCH)
 
     def _handle_demand(self, body: SchedulerDemand) -> None:
-        self._tracker.record_demand(body, self._now_s())
+        for tracker in self._trackers.values():
+            tracker.record_demand(body, self._now_s())
         for controller in self._groups:
-            if any(
-                body.task_queues[task_queue].queued or body.task_queues[task_queue].ready
-                for task_queue in controller.group.serves
-                if task_queue in body.task_queues
-            ):
+            queues = (get_pool_queue(controller.group.pool, task_queue) for task_queue in controller.group.serves)
+            if any(demand and (demand.queued or demand.ready) for demand in map(body.task_queues.get, queues)):
                 self._wakeups[controller.name].set()
 
 

@@ -103,3 +103,12 @@ def test_metrics_report_time_without_any_scheduler_report() -> None:
     tracker.record_demand(make_demand(), 110)
     assert tracker.get_group_metrics(["job"], "here", make_members(), 111).silent_s is None
     assert tracker.get_group_metrics(["job"], "here", make_members(), 110 + DEMAND_TTL_S).silent_s == DEMAND_TTL_S
+
+
+def test_only_the_demand_and_workers_of_the_groups_pool_are_counted() -> None:
+    tracker, other = DemandTracker(0.0, "lab"), QueueDemand(in_flight=0, ready=9, queued=9)
+    tracker.record_demand(make_demand(job=other, **{"job@lab": QueueDemand(in_flight=1, ready=2, queued=2)}), 1)
+    workers = [make_worker("lab.a", pool="lab", attempts=1), make_worker("a", attempts=3), make_worker("b")]
+    tracker.record_workers(workers, 1)
+    metrics = tracker.get_group_metrics(["job"], "here", make_members("a"), 2)
+    assert metrics == ScalingGroupLoad(queued=2, in_flight=1, busy=1)
