@@ -77,15 +77,15 @@ class CacheProbeClient:
 
     def _list_workers(self, tx: Transaction, task_queue: TaskQueue, near: RunId | None) -> list[WorkerRow]:
         """Return the two best job workers to ask."""
-        now, site = self._gateway.clock.now(), None
+        now, location = self._gateway.clock.now(), None
         if near is not None and (run := tx.runs.load([near]).get(near)) is not None:
-            site = run.site
+            location = run.location
         workers = [
             worker
-            for worker in tx.workers.list_recent(now)
+            for worker in tx.workers.list_serving(self._project, now)
             if worker.kind == TaskKind.JOB and worker.is_responsive(now)
         ]
-        workers.sort(key=lambda worker: (worker.site != site, task_queue not in worker.task_queues, worker.name))
+        workers.sort(key=lambda worker: (not worker.is_at(location), task_queue not in worker.task_queues, worker.name))
         return [worker for worker in workers[:2] if worker.name not in self._silent]
 
     async def _send_probe(self, worker: WorkerRow, request: CacheProbeRequest) -> CacheProbeResponse:

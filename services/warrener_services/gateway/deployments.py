@@ -306,7 +306,7 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
     if request.after not in (None, version.version - 1):
         raise conflict
     needs, problems = list_directory_needs(definition), [*format_problems(find_uses_without_directory(definition))]
-    if problems := problems + await gateway.read(lambda tx: find_unreachable_directory(tx, needs, now)):
+    if problems := problems + await gateway.read(lambda tx: find_unreachable_directory(tx, project, needs, now)):
         raise InvalidWorkflowError(problems)
     warnings = await _validate_next_run(gateway, version, definition)
     if notify := get_notify_spec(definition.definition):

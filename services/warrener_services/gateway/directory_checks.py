@@ -40,9 +40,11 @@ def list_directory_needs(definition: WorkflowDefinition) -> list[DirectoryNeed]:
     ]
 
 
-def find_unreachable_directory(tx: Transaction, needs: Sequence[DirectoryNeed], now: datetime) -> list[str]:
-    """Return an error message for each need that none of the known workers can meet."""
-    workers = tx.workers.list_recent(now) if needs else ()
+def find_unreachable_directory(
+    tx: Transaction, project: str, needs: Sequence[DirectoryNeed], now: datetime
+) -> list[str]:
+    """Return an error message for each need that none of a project's known workers can meet."""
+    workers = tx.workers.list_serving(project, now) if needs else ()
     messages = []
     for directory, task_queue, site, reason in needs:
         advertised = [

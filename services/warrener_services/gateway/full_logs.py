@@ -11,6 +11,7 @@ from warrener.core.errors import BrokerUnavailableError, ConflictError, InvalidM
 from warrener.core.ids import AttemptRef, WorkerName, new_token
 from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Transaction
+from warrener.db.rows.runs import RunRow
 from warrener.db.rows.workers import WorkerRow
 from warrener.messages.base import decode
 from warrener.messages.reports import FullLogPage, FullLogRequest
@@ -31,15 +32,15 @@ async def fetch_full_log_page(
         NotFoundError: If the site keeps no more of the log than the database does.
         ConflictError: If no job worker at the site responds.
     """
-    (ref, number, _), worker, site = await gateway.read(lambda tx: _locate_attempt(tx, run, name, attempt))
+    (ref, number, _), worker, row = await gateway.read(lambda tx: _locate_attempt(tx, run, name, attempt))
     if gateway.read_full_log is not None:
         page = await asyncio.to_thread(gateway.read_full_log, ref, start)
     else:
-        chosen_worker = await gateway.read(lambda tx: choose_job_worker(tx, worker, site, gateway.clock.now()))
+        chosen_worker = await gateway.read(lambda tx: choose_job_worker(tx, worker, row, gateway.clock.now()))
         page = None if chosen_worker is None else await _request_page(gateway, chosen_worker, ref, start)
         if page is None:
             raise ConflictError(
-                f"the full log of {name} is at site {site or '?'}, but no job worker there is responding; "
+                f"the full log of {name} is at site {row.site or '?'}, but no job worker there is responding; "
                 f"see `warrener workers`. In the meantime, {_STORED_LOG_HINT.format(name)}"
             )
     if page is None or not page.available:
@@ -50,8 +51,8 @@ async def fetch_full_log_page(
     return FullLogPageView(attempt=number, chunks=chunks, next=page.next)
 
 
-def _locate_attempt(tx: Transaction, run: str, name: str, attempt: int | None) -> tuple[LogSource, str | None, str]:
-    """Return the attempt, the worker that ran it, and its site."""
+def _locate_attempt(tx: Transaction, run: str, name: str, attempt: int | None) -> tuple[LogSource, str | None, RunRow]:
+    """Return the attempt, the worker that ran it, and its run."""
     row, task = find_task(tx, run, name)
     if task.kind != TaskKind.JOB:
         raise NotFoundError(
@@ -60,22 +61,24 @@ def _locate_attempt(tx: Transaction, run: str, name: str, attempt: int | None) -
     source = find_log_source(tx, task, attempt)
     earlier = {item.attempt: item.worker for item in tx.tasks.list_attempts(task.ref)}
     worker = task.worker if source.is_cached or source.ref.attempt == task.attempt else earlier.get(source.ref.attempt)
-    return source, worker, row.site or ""
+    return source, worker, row
 
 
-def choose_job_worker(tx: Transaction, worker: str | None, site: str, now: datetime) -> WorkerName | None:
+def choose_job_worker(tx: Transaction, worker: str | None, run: RunRow, now: datetime) -> WorkerName | None:
     """Return the name of the worker that `find_job_worker` chooses."""
-    found = find_job_worker(tx, worker, site, now)
+    found = find_job_worker(tx, worker, run, now)
     return None if found is None else found.name
 
 
-def find_job_worker(tx: Transaction, worker: str | None, site: str, now: datetime) -> WorkerRow | None:
+def find_job_worker(tx: Transaction, worker: str | None, run: RunRow, now: datetime) -> WorkerRow | None:
     """Choose the worker that ran the attempt, or else another worker at its site, which shares the same files."""
     live_workers = [
-        item for item in tx.workers.list_recent(now) if item.kind == TaskKind.JOB and item.is_responsive(now)
+        item
+        for item in tx.workers.list_serving(run.project, now)
+        if item.kind == TaskKind.JOB and item.is_responsive(now)
     ]
     own = [item for item in live_workers if item.name == worker]
-    others = [item for item in live_workers if item.site == site]
+    others = [item for item in live_workers if item.is_at(run.location)]
     return (own or others)[0] if own or others else None
 
 

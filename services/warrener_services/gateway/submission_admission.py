@@ -117,7 +117,9 @@ async def _find_policy_violations(gateway: GatewayContext, submission: Validated
     if submission.limits:
         violations += await gateway.read(lambda tx: check_limit_uses(submission.limits, tx.limits.get_maximums()))
     if needs := submission.directory_needs:
-        violations += await gateway.read(lambda tx: find_unreachable_directory(tx, needs, gateway.clock.now()))
+        violations += await gateway.read(
+            lambda tx: find_unreachable_directory(tx, submission.rows[0].project, needs, gateway.clock.now())
+        )
     if submission.windows:
         violations += await gateway.read(lambda tx: [*validate_run_windows(tx, run, submission.windows)])
     return violations
@@ -141,7 +143,7 @@ async def find_unplaceable_tasks(gateway: GatewayContext, submission: ValidatedS
     """Return a message for each task of a submission that no known worker of its task queue could run."""
     if not submission.constrained_tasks:
         return []
-    workers = await gateway.read(lambda tx: tx.workers.list_recent(gateway.clock.now()))
+    workers = await gateway.read(lambda tx: tx.workers.list_serving(submission.rows[0].project, gateway.clock.now()))
     run, messages, budget = submission.rows[0], list[str](), WorkerMatchingBudget()
     by_queue = {
         task_queue: build_placement_nodes(workers, task_queue)

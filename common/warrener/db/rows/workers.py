@@ -15,6 +15,7 @@ from typing import Literal, NamedTuple
 from warrener.core.field_types import CpuLoad
 from warrener.core.ids import InstanceId, RunId, TaskRef, WorkerName
 from warrener.core.pools import get_worker_pool, qualify_name
+from warrener.core.site_location import SiteLocation
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue, get_kind_queues
 from warrener.messages.heartbeats import HEARTBEAT_TTL, Heartbeat, HostAttributes
@@ -69,6 +70,7 @@ class WorkerRow(NamedTuple):
     standby_hosts: Sequence[str]
     cached: Mapping[str, int]
     last_heartbeat_at: datetime
+    site_dir_id: str = ""
 
     @classmethod
     def from_heartbeat(
@@ -99,6 +101,7 @@ class WorkerRow(NamedTuple):
             standby_hosts=heartbeat.standby_hosts,
             cached=heartbeat.cached,
             last_heartbeat_at=now,
+            site_dir_id=heartbeat.site_dir_id,
         )
 
     @property
@@ -110,6 +113,10 @@ class WorkerRow(NamedTuple):
     def task_queues(self) -> tuple[TaskQueue, ...]:
         """The task queues that the worker serves."""
         return get_kind_queues(self.kind, self.apps)
+
+    def is_at(self, location: SiteLocation | None) -> bool:
+        """Return whether the worker uses the site and the directory to which a run is pinned."""
+        return location is not None and self.site == location.site and self.site_dir_id.endswith(location.directory)
 
     def is_silent(self, now: datetime) -> bool:
         """Return whether the worker's last heartbeat is too old for the worker to count as running.

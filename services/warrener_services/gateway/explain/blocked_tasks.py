@@ -13,6 +13,7 @@ from datetime import datetime, timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
+from warrener.core.pools import DEFAULT_POOL, get_pool_queue
 from warrener.core.task_kinds import MAP_GROUP_SUFFIX, TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskState, TaskTransition
 from warrener.db.base import Transaction
@@ -62,11 +63,13 @@ class RunExplanationContext:
     maps: Mapping[TaskRef, MapTaskRow] = field(default_factory=dict)
     waits: Mapping[str, TaskWaitRow] = field(default_factory=dict)
     circuits: Mapping[str | None, Circuit] = field(default_factory=dict)
+    pools: Sequence[str] = (DEFAULT_POOL,)
 
     def describe_open_circuit(self, task: TaskRow) -> Explanation | None:
         """Describe the task's circuit breaker if it is open, and otherwise return `None`."""
-        circuit = self.circuits.get(get_circuit_name(task.task_queue))
-        if circuit is None or not circuit.opened_at:
+        circuits = (self.circuits.get(get_circuit_name(get_pool_queue(pool, task.task_queue))) for pool in self.pools)
+        circuit = next((item for item in circuits if item is not None and item.opened_at), None)
+        if circuit is None:
             return None
         return Explanation(f"Circuit breaker {circuit.name} is open", circuit.describe_block_reason())
 
@@ -89,10 +92,13 @@ class RunExplanationContext:
         )
 
 
-def load_run_explanation_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> RunExplanationContext:
+def load_run_explanation_context(
+    tx: Transaction, run: RunRow, tasks: Sequence[TaskRow], pools: Sequence[str]
+) -> RunExplanationContext:
     """Load the concurrency groups, maps, event waits and circuit breakers that may be blocking these tasks.
 
-    Group usage is counted with the scheduler's own `RunThrottle`, so that both agree.
+    Group usage is counted with the scheduler's own `RunThrottle`, so that both agree. `pools` are the worker pools that
+    serve the run's project.
     """
     may_be_throttled = run.group_limits and any(
         task.for_each if task.state is TaskState.DEFERRED else is_throttled(task) for task in tasks
@@ -110,10 +116,11 @@ def load_run_explanation_context(tx: Transaction, run: RunRow, tasks: Sequence[T
         if item.policy.uses_events
         for wait_type in EVENT_WAIT_TYPES
     )
-    circuits = tx.events.circuits.get(
-        filter(None, (get_circuit_name(item.task_queue) for item in tasks if item.state is TaskState.READY))
-    )
-    return RunExplanationContext(full, maps, waits, circuits)
+    queues = {
+        get_pool_queue(pool, item.task_queue) for pool in pools for item in tasks if item.state is TaskState.READY
+    }
+    circuits = tx.events.circuits.get(filter(None, map(get_circuit_name, queues)))
+    return RunExplanationContext(full, maps, waits, circuits, pools)
 
 
 def is_throttled(task: TaskRow) -> bool:

@@ -16,11 +16,13 @@ from warrener.api.admin import FairShareView, LimitView, WorkerView
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.core.field_types import MAX_DURATION_S
 from warrener.core.ids import RunId, TaskRef, WorkerName
+from warrener.core.pools import get_pool_queue
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
 from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
+from warrener.db.rows.pools import PoolDirectory
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.suspensions import ActiveSuspensions, SuspensionKey, list_worker_suspension_keys
 from warrener.db.rows.tasks import TaskRow
@@ -120,10 +122,15 @@ class PlacementExplainer:
         demands: Sequence[tuple[SchedulerDemand, datetime]] = (),
         *,
         starting_targets: Collection[str] = (),
+        pools: tuple[str, ...] | None = None,
     ) -> None:
-        """Create an explainer. `demands` are the latest reports of the schedulers, each with its time of arrival."""
+        """Create an explainer. `demands` are the latest reports of the schedulers, each with its time of arrival.
+
+        With `pools`, it sees only the workers of these worker pools.
+        """
         self.tx, self.policy, self.now, self._demands = tx, policy, now, demands
-        self._starting_targets = starting_targets
+        self._starting_targets, self._pools = starting_targets, pools
+        self._by_pools: dict[tuple[str, ...], PlacementExplainer] = {}
         self.list_nodes = cache(self._list_nodes)
         self.describe_candidates = cache(self._describe_candidates)
         self.get_mean_durations_s = cache(self._load_mean_durations_s)
@@ -135,9 +142,44 @@ class PlacementExplainer:
             name: (at, reservation) for value, at in demands for name, reservation in value.reserved.items()
         }
 
+    def for_project(self, project: str) -> PlacementExplainer:
+        """Return an explainer that sees only the workers that may receive a project's tasks."""
+        pools = self.pool_directory.list_serving(project)
+        if pools == (tuple(self.pool_directory.rows) if self._pools is None else self._pools):
+            return self
+        if pools not in self._by_pools:
+            self._by_pools[pools] = PlacementExplainer(
+                self.tx, self.policy, self.now, self._demands, starting_targets=self._starting_targets, pools=pools
+            )
+        return self._by_pools[pools]
+
+    @cached_property
+    def pool_directory(self) -> PoolDirectory:
+        return self.tx.pools.load()
+
+    def describe_missing_pool(self, project: str) -> Explanation | None:
+        """Explain that no worker pool serves a project, or return `None` if one does."""
+        if self.pool_directory.list_serving(project):
+            return None
+        revoked = [row.name for row in self.pool_directory.rows.values() if project in (row.projects or ())]
+        cause = f" (revoked: {format_list(revoked)})" if revoked else ""
+        return Explanation(
+            f"No worker pool serves project {project}",
+            f"no worker pool serves its project {project}{cause}; "
+            f"ask an administrator to run `warrener pools add POOL --project {project}`",
+        )
+
+    def describe_pools(self, project: str) -> str:
+        """Return a sentence that names a project's worker pools, or an empty string if there is only `default`."""
+        pools = self.pool_directory.list_serving(project)
+        if len(self.pool_directory.rows) == 1 or not pools:
+            return ""
+        return f" Project {project} uses only the workers of the pool{'s' * (len(pools) > 1)} {format_list(pools)}."
+
     @cached_property
     def _worker_rows(self) -> Sequence[WorkerRow]:
-        return self.tx.workers.list_recent(self.now)
+        rows = self.tx.workers.list_recent(self.now)
+        return rows if self._pools is None else [row for row in rows if row.pool in self._pools]
 
     @cached_property
     def workers(self) -> Sequence[WorkerView]:
@@ -278,10 +320,13 @@ class PlacementExplainer:
         """Return the keys of the queues of ready tasks that may compete with this task for the same workers."""
         served = (worker.task_queues for worker in self._worker_rows)
         task_queues = {task.task_queue}.union(*(value for value in served if task.task_queue in value))
+        pools = set(self.pool_directory.list_serving(task.project))
         return [
             key
             for key in self._ready_queues
-            if key.task_queue in task_queues and (not task.site or key.site in ("", task.site))
+            if key.task_queue in task_queues
+            and (not task.site or key.site in ("", task.site))
+            and pools.intersection(self.pool_directory.list_serving(key.project or task.project))
         ]
 
     def describe_fair_share(self, task_queue: TaskQueue, run: RunRow) -> str:
@@ -299,8 +344,12 @@ class PlacementExplainer:
 
     def _get_placement_methods(self, task_queue: TaskQueue) -> set[str]:
         """Return the names of the algorithms with which the schedulers last assigned a queue's tasks to workers."""
+        queues = {get_pool_queue(pool, task_queue) for pool in self._pools or self.pool_directory.active}
         return {
-            value.task_queues[task_queue].method for value, _ in self._demands if task_queue in value.task_queues
+            value.task_queues[queue].method
+            for value, _ in self._demands
+            for queue in queues
+            if queue in value.task_queues
         } - {""}
 
     def find_best_worker(self, task_queue: TaskQueue, candidate: PlacementCandidate) -> tuple[str, dict[str, int]]:

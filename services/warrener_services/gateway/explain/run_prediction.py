@@ -47,6 +47,7 @@ def build_plan_view(
     dry_run: Sequence[DryRunTaskView] = (),
 ) -> RunPlanView:
     """Build the predicted execution plan of a run. Tasks that `dry_run` shows as cached or skipped take no time."""
+    explainer = explainer.for_project(run.project)
     actions = defaultdict[str, Counter[str]](Counter)
     for predicted in dry_run:
         actions[predicted.name.partition("[")[0].partition("/")[0]][predicted.action] += 1

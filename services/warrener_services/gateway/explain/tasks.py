@@ -94,10 +94,10 @@ def explain_tasks(
     With `is_brief`, leave out the position in the queue and further advice, and name a dependency only if it is the
     last one. The number of queries then does not depend on the number of tasks.
     """
-    tx = explainer.tx
+    tx, explainer = explainer.tx, explainer.for_project(run.project)
     has_limits = any(task.limits and task.state is TaskState.READY for task in tasks)
     limits, progress = explainer.limits if has_limits else {}, get_latest_progress(tx, tasks)
-    context = load_run_explanation_context(tx, run, tasks)
+    context = load_run_explanation_context(tx, run, tasks, explainer.pool_directory.list_serving(run.project))
     if is_brief:
         upstream = tx.tasks.list_upstream(run.id, [task.n for task in tasks if task.unmet_needs == 1], 1)
     else:
@@ -178,7 +178,10 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
             return explain_event_wait(task, context, now) or explain_deferred(task, run, context, now)
         case TaskState.READY:
             if paused := (
-                explainer and explainer.describe_pause(list_pause_selectors(task))
+                explainer
+                and (
+                    explainer.describe_pause(list_pause_selectors(task)) or explainer.describe_missing_pool(run.project)
+                )
             ) or context.describe_open_circuit(task):
                 return paused.extend(f"It has been ready{_format_ready_since(task, now)}, but ", ".")
             taken, rates = describe_full_limit(limits or {}, task), describe_rate_limits(limits or {}, task)
@@ -199,6 +202,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
             if is_brief:
                 return replace(ready, text=ready.text.partition(". ")[0].removesuffix(".") + ".")
             advice = f" In addition, {rates}." if rates else ""
+            advice += "" if explainer is None else explainer.describe_pools(run.project)
             advice += "" if explainer is None else explainer.describe_queue_position(task, run)
             return ready.extend(after=advice + _explain_site_unavailable(task, run, workers))
         case TaskState.DISPATCHED:

@@ -51,5 +51,6 @@ async def close_circuit(name: str, request: CircuitBreakerActionRequest, gateway
 def _validate_name(name: str) -> None:
     if not re.fullmatch(CIRCUIT_NAME_PATTERN, name):
         raise InvalidRequestError(
-            f"'{format_name(name)}' is not a valid circuit name; use target:NAME, external:NAME or host:NAME"
+            f"'{format_name(name)}' is not a valid circuit name; use target:NAME, external:NAME or host:NAME, "
+            "followed by @POOL for a worker pool other than default"
         )

@@ -130,7 +130,7 @@ async def _request_page(gateway: GatewayContext, run: RunRow, path: str, start: 
     if (site := run.site) is None:
         raise NotFoundError(f"run {run.id} has no directory, because none of its tasks has used one")
     for _ in range(_MAX_REQUESTS):  # A busy worker drops requests.
-        worker = await gateway.read(lambda tx: find_job_worker(tx, None, site, gateway.clock.now()))
+        worker = await gateway.read(lambda tx: find_job_worker(tx, None, run, gateway.clock.now()))
         if worker is None:
             break
         request = RunFileRequest(

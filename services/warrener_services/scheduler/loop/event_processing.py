@@ -35,7 +35,7 @@ from warrener_services.scheduler.state.workers.models import WorkerRecord
 _STEP_INTERVAL_S = 1.0
 _MIN_PAUSE_S = 0.002
 _MAX_REQUESTS, _MAX_REQUESTS_PER_TARGET = 64, 4
-"""The maximum number of concurrent sensor requests, in total and per target, so a hung target cannot block others."""
+"""The maximum number of concurrent sensor requests per worker pool and per target, so a hung one blocks no others."""
 
 
 class EventProcessorLoop:
@@ -107,20 +107,21 @@ class EventProcessorLoop:
 
     def _send_sensor_checks(self, tasks: asyncio.TaskGroup) -> None:
         requests, fleet, now = self._processor.sensors.requests, self._engine.state.fleet, self._clock.now()
-        groups = defaultdict[tuple[str, str | None, str | None], list[str]](list)
+        groups = defaultdict[tuple[str, str | None, str | None, str], list[str]](list)
         for name in (name for batch in (*self._in_flight, self._results) for name in batch):
             requests.pop(name, None)
         for name, entry in requests.items():
             groups[entry[1:]].append(name)
-        for (task_queue, site, circuit), names in groups.items():
+        for (task_queue, site, circuit, project), names in groups.items():
             eligible = [
                 entry
-                for entry in fleet.list_known(TaskQueue(task_queue))
+                for entry in fleet.list_known_for(project, TaskQueue(task_queue))
                 if site in (None, entry.site) and fleet.is_alive(entry.name, now)
             ]
-            in_flight = sum(next(iter(batch.values())).circuit == circuit for batch in self._in_flight)
+            pools, sent = fleet.pools.list_serving(project), (next(iter(batch.values())) for batch in self._in_flight)
+            circuits = [entry.circuit for entry in sent if fleet.pools.list_serving(entry.project) == pools]
             capacity = (
-                min(_MAX_REQUESTS_PER_TARGET - in_flight, _MAX_REQUESTS - len(self._in_flight))
+                min(_MAX_REQUESTS_PER_TARGET - circuits.count(circuit), _MAX_REQUESTS - len(circuits))
                 if eligible
                 else len(names)
             )

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, NamedTuple, TypeVar
 
-from warrener.core.ids import RunId
+from warrener.core.ids import DEFAULT_PROJECT, RunId
 from warrener.core.json_utils import Json
 from warrener.db.rows.events import TaskWakeReason
 from warrener.events.journal import EventJournal
@@ -54,6 +54,8 @@ class SensorRequest(NamedTuple):
     task_queue: str
     site: str | None
     circuit: str | None
+    project: str = DEFAULT_PROJECT
+    """The project that waits for the result. Only the worker pools that serve it may run the check."""
 
 
 @dataclass(slots=True)

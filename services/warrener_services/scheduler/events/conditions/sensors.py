@@ -1,6 +1,6 @@
 """The conditions that wait for files, for URLs and for the results of deferred tasks.
 
-Workers run the sensor checks for files and URLs. All waits for the same location share these checks.
+Workers run the sensor checks for files and URLs. A project's waits for the same location share these checks.
 
 A deferred task ends with the first result that it receives. An external job is also polled, and may end through a
 notification. On a timeout or cancellation, the job is cancelled by its ID, and the wait continues until a poll confirms
@@ -17,9 +17,11 @@ from urllib.parse import urlsplit
 
 from warrener.core import task_queues
 from warrener.core.ids import TaskRef
+from warrener.core.pools import qualify_name
 from warrener.core.task_kinds import TaskKind
 from warrener.core.timezones import format_timestamp
 from warrener.db.rows.events import TaskWaitRow, TaskWakeReason
+from warrener.db.rows.pools import PoolDirectory
 from warrener.events.target_circuits import CIRCUIT_TOPIC, grant_probe
 from warrener.events.topics import compute_short_digest, format_deferred_topic, format_topic
 from warrener.events.wait_conditions import (
@@ -53,6 +55,7 @@ def poll_sensor(
     Returns:
         The result, or None if the wait has already seen it, and the condition result to use if the task keeps waiting.
     """
+    request = _assign_to_project(check_context, request, wait.project)
     journal, now, name = check_context.journal, check_context.journal.now, compute_short_digest(repr(request))
     last = progress.seen_at
     pending = WaitConditionResult(
@@ -80,6 +83,13 @@ def poll_sensor(
         del check_context.cache[request.circuit]
     check_context.sensors.requests[name] = request
     return None, pending._replace(recheck_at=now + min(interval, _REQUEST_RETRY_INTERVAL))
+
+
+def _assign_to_project(check_context: WaitCheckContext, request: SensorRequest, project: str) -> SensorRequest:
+    """Return a request with its project, and with a circuit that only the worker pools of that project can open."""
+    pools = check_context.get_or_compute(PoolDirectory, check_context.journal.tx.pools.load).list_serving(project)
+    circuit = qualify_name("+".join(pools), request.circuit) if request.circuit and pools else None
+    return request._replace(project=project, circuit=circuit)
 
 
 def _is_blocked_by_circuit(circuit: Circuit, progress: PollingWaitState, now: datetime) -> bool:
