@@ -5,8 +5,11 @@ See https://www.rabbitmq.com/docs/access-control#authorisation for the operation
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import NamedTuple
+import base64
+import hashlib
+import secrets
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
 
 from warrener.core.pools import qualify_name
 
@@ -53,3 +56,35 @@ SERVICE_PERMISSIONS: Mapping[str, BrokerPermissions] = {
     ),
 }
 """The permissions of each service's broker user. Unlike worker pools, these services are trusted."""
+
+
+class BrokerUser(NamedTuple):
+    """A user to be created in RabbitMQ."""
+
+    name: str
+    password: str
+    permissions: BrokerPermissions
+
+
+def build_definitions(vhost: str, users: Sequence[BrokerUser]) -> dict[str, Any]:
+    """Return the JSON for `rabbitmqctl import_definitions` that gives new users access to an existing virtual host.
+
+    It contains only the hashes of the passwords (https://www.rabbitmq.com/docs/passwords#computing-password-hash).
+    """
+    return {
+        "users": [
+            {
+                "name": user.name,
+                "password_hash": _hash_password(user.password),
+                "hashing_algorithm": "rabbit_password_hashing_sha256",
+                "tags": [],
+            }
+            for user in users
+        ],
+        "permissions": [{"user": user.name, "vhost": vhost, **user.permissions._asdict()} for user in users],
+    }
+
+
+def _hash_password(password: str) -> str:
+    salt = secrets.token_bytes(4)
+    return base64.b64encode(salt + hashlib.sha256(salt + password.encode()).digest()).decode()

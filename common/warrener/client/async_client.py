@@ -19,6 +19,7 @@ from warrener.client.connection import BusyCallback
 from warrener.client.endpoints.admin import AdminApi
 from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
+from warrener.client.endpoints.pools import PoolApi
 from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
@@ -34,7 +35,9 @@ if TYPE_CHECKING:
     from warrener.client.workflow_files import LoadedWorkflow
 
 
-class AsyncClient(RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi, UserApi):
+class AsyncClient(
+    RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi, UserApi, PoolApi
+):
     """An asyncio client for the gateway, with the same methods as `Client`.
 
     Concurrent `submit` calls for the same workflow are combined into shared requests.

@@ -31,6 +31,7 @@ from warrener.client.connection import BlockingGatewayConnection, BusyCallback
 from warrener.client.endpoints.admin import AdminApi
 from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
+from warrener.client.endpoints.pools import PoolApi
 from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
@@ -91,7 +92,9 @@ class Run(BlockingWrapper[AsyncRun]):
                 yield get_result(anext(updates))
 
 
-class _CombinedClientApi(RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi, UserApi):
+class _CombinedClientApi(
+    RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, CodePackageApi, RunFileApi, UserApi, PoolApi
+):
     """The coroutines that `Client` wraps."""
 
     def _create_handle(self, run: SubmittedRun, traced: LoadedWorkflow | None = None) -> Run:
@@ -245,6 +248,11 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     pause_all = blocking(_CombinedClientApi.pause_all)
     resume_all = blocking(_CombinedClientApi.resume_all)
     plan = blocking(_CombinedClientApi.plan)
+    list_pools = blocking(_CombinedClientApi.list_pools)
+    add_pool = blocking(_CombinedClientApi.add_pool)
+    update_pool = blocking(_CombinedClientApi.update_pool)
+    rotate_pool = blocking(_CombinedClientApi.rotate_pool)
+    revoke_pool = blocking(_CombinedClientApi.revoke_pool)
     list_scaling_groups = blocking(_CombinedClientApi.list_scaling_groups)
     list_dead_letters = blocking(_CombinedClientApi.list_dead_letters)
     list_audit_events = blocking(_CombinedClientApi.list_audit_events)

@@ -541,7 +541,7 @@ class GatewaySettings(CommonSettings):
     A higher value bridges longer scheduler outages, but the last runs in the backlog wait longer.
     """
     max_workers: int = Field(default=5_000, ge=1, le=1_000_000)
-    """The maximum number of workers that each scheduler tracks.
+    """The maximum number of workers that each scheduler tracks in each worker pool.
 
     Additional workers receive no work and raise an alert. The limit exists because any process that can publish to the
     broker can announce fake workers. A higher value needs more memory and makes scheduler ticks longer.

@@ -27,6 +27,7 @@ CORE_COMMANDS = {
     "events.sources": "consumers:sources",
     "events.subscriptions": "subscriptions:subscriptions",
     "logs": "tasks:logs",
+    "pools": "pools:pools",
     "projects": "users:projects",
     "report": "report:report",
     "rerun": "rerun:rerun",

@@ -248,3 +248,36 @@ async def test_clean_requires_confirmation(
     assert directory.exists()
     assert "Removed 1 directory" in (await run_cli("admin", "clean", "--older-than", "0s", "--yes")).stdout
     assert not directory.exists()
+
+
+async def test_pool_accepts_only_its_current_broker_users(
+    run_cli: CliInvoker, store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("warrener_services.gateway.routes.pools.PROPAGATION_DELAY_S", 0)
+    broker = ("--broker", "amqps://admin:private@one,two/a%2Fb?queues=quorum")
+
+    async def list_accepted() -> list[int]:
+        pools = await store.read(lambda tx: tx.pools.load())
+        return [n for n in range(5) if pools.get_user_pool(f"pool.lab.{n}", "service") == "lab"]
+
+    assert "need RabbitMQ" in str((await run_cli("pools", "add", "lab", "--project", "a")).exception)
+    added = await run_cli("pools", "add", "lab", "--project", "a", *broker)
+    (password,) = re.findall(r"'amqps://pool\.lab\.1:(.{43})@one,two/a%2Fb\?queues=quorum'", added.stderr)
+    assert password not in added.stdout
+    (permissions,) = parse_json_output(added)["permissions"]
+    assert (permissions["user"], permissions["vhost"], permissions["configure"]) == ("pool.lab.1", "a/b", "^$")
+    assert "already exists" in str((await run_cli("pools", "add", "lab", "--all-projects", *broker)).exception)
+    assert (
+        "serves a. Containers are required" in (await run_cli("pools", "update", "lab", "--require-containers")).stdout
+    )
+    assert "all projects. Containers are required" in (await run_cli("pools", "update", "lab", "--all-projects")).stdout
+    await run_cli("pools", "rotate", "lab", *broker)
+    assert await list_accepted() == [1, 2]
+    assert "rotating" in (await run_cli("pools", "list")).stdout
+    assert "delete_user pool.lab.1" in (await run_cli("pools", "rotate", "lab", "--finish")).stdout
+    assert await list_accepted() == [2]
+    assert "delete_user pool.lab.2" in (await run_cli("pools", "revoke", "lab")).stdout
+    assert "is revoked" in str((await run_cli("pools", "rotate", "lab", *broker)).exception)
+    assert await list_accepted() == []
+    await run_cli("pools", "add", "lab", "--project", "a", *broker)
+    assert await list_accepted() == [3]

@@ -28,6 +28,7 @@ ROUTE_MODULES = {
     "alerts": r"alerts",
     "audit": r"audit-events",
     "cluster_status": r"workers|members|scaling-groups|schema|/health",
+    "pools": r"pools",
     "suspensions": r"suspensions",
     "limits": r"limits",
     "config": r"config",
