@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job, submit_run
 from warrener.core.errors import FailureCause
+from warrener.core.pools import PoolQueue
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_kinds import TaskKind
 from warrener.messages.control import QueueDemand
@@ -144,5 +145,5 @@ def test_demand_lists_only_sites_with_most_work(harness: SchedulerHarness) -> No
     for part in "ab":
         harness.submit({f"t{n}": job(site=f"{part}{n}") for n in range(600)} | {"real": job(site="west")})
     tick = SimpleNamespace(state=harness.engine.state, now=harness.now)
-    sites = _add_scaling_details(tick, "job", QueueDemand(in_flight=0, ready=0), 1).sites
+    sites = _add_scaling_details(tick, PoolQueue("job"), QueueDemand(in_flight=0, ready=0), 1).sites
     assert (len(sites), sites["west"]) == (1_000, 2)
