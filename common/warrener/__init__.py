@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from warrener.core.errors import (
         ClientClosedError,
         ConflictError,
+        ForbiddenError,
         GatewayUnavailableError,
         InvalidRequestError,
         InvalidSettingsError,
@@ -47,6 +48,7 @@ __all__ = [
     "ConflictError",
     "Dataset",
     "File",
+    "ForbiddenError",
     "GatewayUnavailableError",
     "InvalidRequestError",
     "InvalidSettingsError",
@@ -80,7 +82,7 @@ _EXPORT_MODULES = {
     **dict.fromkeys(("last_progress", "progress"), "warrener.sdk.progress"),
     **dict.fromkeys(
         (
-            "ClientClosedError", "ConflictError", "GatewayUnavailableError", "InvalidRequestError",
+            "ClientClosedError", "ConflictError", "ForbiddenError", "GatewayUnavailableError", "InvalidRequestError",
             "InvalidSettingsError", "InvalidWorkflowError", "NotFoundError", "OverloadedError", "TargetDownError",
             "NotificationWarning", "TaskFailedError", "UnavailableError", "WarrenerError",
         ),

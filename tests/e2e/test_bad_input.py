@@ -208,7 +208,6 @@ def test_invalid_settings_are_reported(offline: MistakeTerminal) -> None:
     assert "did you mean WARRENER_SLOTS" in offline.run_expecting_error("up", WARRENER_SLOT="3")
     assert "WARRENER_SLOTS" in offline.run_expecting_error("up", WARRENER_SLOTS="many")
     assert "is not a valid listen address" in offline.run_expecting_error("up", WARRENER_LISTEN="ftp://x")
-    assert "needs a token" in offline.run_expecting_error("up", WARRENER_LISTEN="http://127.0.0.1:1")
     assert "warrener admin keys" in offline.run_expecting_error(
         "serve", "scheduler", WARRENER_BROKER="amqp://127.0.0.1:1/", WARRENER_KEYS="none"
     )

@@ -273,7 +273,7 @@ def test_jobs_use_applications_and_options_from_targets_file(tmp_path: Path, slu
 def test_account_worker_runs_only_jobs_of_its_owner(tmp_path: Path) -> None:
     terminal = Terminal.create(tmp_path)
     terminal.environment.update(WARRENER_TARGET_NAME="hpc", WARRENER_ACCOUNT="ada42")
-    hpc = {"account": "per owner", "trust_owners": True, "accounts": {"ada": "ada42", "bob": "chem"}}
+    hpc = {"account": "per owner", "accounts": {"ada": "ada42", "bob": "chem"}}
     workflow = {"workflow": "own", "tasks": {"t": {"job": {"argv": ["true"], "target": "hpc"}}}}
     workflow["tasks"]["items"] = {**workflow["tasks"]["t"], "for_each": [1, 2]}
     with terminal.run_up(), Client(f"unix:{tmp_path}/state/gateway.sock") as client:

@@ -10,6 +10,7 @@ from random import Random
 
 import pytest
 
+from tests.support.users import create_user
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, StoreUnavailableError
 from warrener.core.ids import RunId, new_run_id
@@ -79,18 +80,19 @@ async def test_restore_returns_installation_to_backed_up_state(settings: Setting
     assert [run for run, _ in RunArchiveReader(settings.archive_dir).iter_runs()] == ["x"]
 
 
-async def test_restore_brings_back_neither_sessions_nor_login_codes(settings: Settings, tmp_path: Path) -> None:
+async def test_restore_brings_back_no_credentials(settings: Settings, tmp_path: Path) -> None:
     def find(tx: Transaction) -> list[object]:
-        return [tx.sessions.find(["session"]), tx.sessions.find_code(["code"])]
+        return [tx.sessions.find(["session"]), tx.sessions.find_code(["code"]), tx.tokens.list_for_user("ada")]
 
     await accept(settings, "one")
     async with open_store(settings.store_url) as store:
         await store.transact(lambda tx: tx.sessions.set(SessionRow("session", NOW, NOW, "ada")))
         await store.transact(lambda tx: tx.sessions.add_code(LoginCodeRow("code", NOW, "ada")))
+        await create_user(store, "ada")
         assert all(await store.read(find))
     await restore_backup(settings, await create_backup(settings, tmp_path / "backup"))
     async with open_store(settings.store_url) as store:
-        assert await store.read(find) == [None, None]
+        assert await store.read(find) == [None, None, []]
 
 
 async def test_damaged_backup_is_rejected_and_changes_nothing(tmp_path: Path) -> None:

@@ -108,9 +108,7 @@ class SetEmailAddressRequest(RequestModel):
     """A request to set the address that receives an owner's `notify` emails."""
 
     address: str = Field(max_length=320)
-    owner: NameText | None = Field(
-        default=None, description="The owner of the address. Omitting it to mean the caller is not supported yet."
-    )
+    owner: NameText | None = Field(default=None, description="The owner of the address. The default is the caller.")
 
 
 class ConfirmEmailAddressRequest(RequestModel):

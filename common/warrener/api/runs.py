@@ -120,7 +120,7 @@ class ApprovalRequest(RunCommandRequest):
 class AuditEntryView(ResponseModel):
     """The record of a command on a run.
 
-    `actor` holds the authenticated caller and the name that the caller gave, such as `token (claims to be 'ada')`.
+    `actor` is the authenticated user or, for the built-in administrator, a text like `token (claims to be 'ada')`.
     """
 
     action: LongString
@@ -190,7 +190,6 @@ class SubmitRequest(RunRequest):
                 {
                     "workflow": "workflow: hello\ntasks:\n  greet:\n    shell: echo hello\n",
                     "key": "hello-2026-11-21",
-                    "owner": "ada",
                 },
                 {
                     "workflow": {
@@ -208,7 +207,9 @@ class SubmitRequest(RunRequest):
     )
 
     workflow: dict[str, Json] | LongString = Field(description="The definition: a JSON object, or YAML text.")
-    owner: NameText = Field(default="local", description="The owner of the run.")
+    owner: NameText | None = Field(
+        default=None, description="The owner, if an administrator or a service account submits for somebody else."
+    )
     runs: list[RunRequest] | None = Field(
         default=None, min_length=1, max_length=MAX_PAGE_SIZE, description="The runs of a batch submission."
     )
@@ -305,6 +306,9 @@ class RunView(ResponseModel):
     id: LongString
     workflow: LongString
     owner: LongString
+    submitted_by: LongString | None = Field(
+        default=None, description="The user who submitted it for its owner, if any."
+    )
     project: LongString = DEFAULT_PROJECT
     key: LongString
     state: LongString

@@ -24,7 +24,8 @@ class DeployRequest(AttributedRequest):
 
     workflow: dict[str, Json] | LongString = Field(description="The definition: a JSON object, or YAML text.")
     owner: NameText | None = Field(
-        default=None, description="The owner of the workflow's runs. The default is the previous owner, or else `by`."
+        default=None,
+        description="The owner of the workflow's runs. The default is the caller; for admins, the previous owner.",
     )
     after: int | None = Field(
         default=None,

@@ -50,6 +50,7 @@ class AsyncClient(
         gateway: str | GatewayAddress | None = None,
         *,
         token: str | None = None,
+        project: str | None = None,
         profile: str | None = None,
         overload_timeout_s: float = OVERLOAD_TIMEOUT_S,
         on_busy: BusyCallback | None = None,
@@ -61,17 +62,18 @@ class AsyncClient(
                 gateway, or else a running `warrener up`, or else the embedded server of the project in or above the
                 current directory. That server is started on demand, and keeps running until the runs that this client
                 submits have finished.
-            token: The gateway's bearer token. The default is the setting `token`.
+            token: An API token, or the gateway's own token. The default is the setting `token`.
+            project: The project of the requests that name none. The default is the setting `project`.
             profile: The profile of `warrener.toml` to use. The default is `WARRENER_PROFILE`.
             overload_timeout_s: How many seconds to keep retrying a request while the gateway is overloaded. After that,
                 the method raises `OverloadedError`.
             on_busy: Called before each such retry, with the error and the seconds that the client will wait.
         """
-        address = resolve_gateway_address(gateway, token, profile)
+        address = resolve_gateway_address(gateway, token, profile).select_project(project)
         super().__init__(AsyncGatewayConnection(address, overload_timeout_s, on_busy))
         self._batcher = RunSubmissionBatcher(self._connection.send)
         self.calls = FunctionCallManager(
-            self._connection.send, self._batcher, owner=self._owner, overload_timeout_s=overload_timeout_s
+            self._connection.send, self._batcher, owner=self._run_owner, overload_timeout_s=overload_timeout_s
         )
 
     async def __aenter__(self) -> Self:
@@ -132,5 +134,5 @@ class AsyncClient(
     def _create_handle(self, run: SubmittedRun, traced: LoadedWorkflow | None = None) -> AsyncRun:
         return AsyncRun(self, self._connection, run, traced)
 
-    async def _submit_run(self, definition: str, owner: str, run: RunRequest) -> SubmittedRun:
+    async def _submit_run(self, definition: str, owner: str | None, run: RunRequest) -> SubmittedRun:
         return await self._batcher.submit(definition, owner, run)

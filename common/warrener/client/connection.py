@@ -14,6 +14,7 @@ from warrener.client.responses import RequestRetrier, build_unavailable_error, p
 from warrener.client.transport import BlockingHttpTransport, HttpResponse
 from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError, describe_error
 from warrener.core.json_utils import Json
+from warrener.core.users import is_api_token
 
 if TYPE_CHECKING:
     from warrener.api.admin import GatewayHealthView
@@ -36,6 +37,11 @@ class GatewayConnection(ABC):
     def is_embedded(self) -> bool:
         """Whether the last request went to an embedded server."""
         return self._session is not None and self._session.is_embedded
+
+    @property
+    def has_api_token(self) -> bool:
+        """Whether the client authenticates as a user, and not as the built-in administrator."""
+        return is_api_token(self._configured_address.token)
 
     def expect_workflow(self, *, submits: bool = False) -> None:
         """Prepare for sending a workflow, which creates a project if there is no server.
@@ -107,7 +113,10 @@ class GatewayConnection(ABC):
         else:
             gateway = self._session.live_gateway or await self.run_blocking(self._session.get_gateway)
         if gateway is not None and gateway != self._local_gateway:
-            self._address = parse_gateway_url(gateway, self._address.token)
+            configured = self._configured_address
+            # An embedded server has no users, so an API token is meant for another installation.
+            token = "" if self.is_embedded and self.has_api_token else configured.token
+            self._address = parse_gateway_url(gateway, token).select_project(configured.project)
             self._open()
             self._local_gateway = gateway
 

@@ -114,7 +114,7 @@ class FunctionCallManager:
         send: Callable[[HttpRequest], Awaitable[Json]],
         batcher: RunSubmissionBatcher,
         *,
-        owner: str,
+        owner: str | None,
         overload_timeout_s: float,
     ) -> None:
         """Create the manager. A call retries its submission for `overload_timeout_s` while the gateway is down."""

@@ -16,7 +16,9 @@ from warrener.client.state_directory import GATEWAY_SOCKET, SERVER_LOCK, get_def
 from warrener.config.client_settings import read_client_settings
 from warrener.config.config_file import NO_CONFIGURATION, load_configuration
 from warrener.core.errors import InvalidRequestError
+from warrener.core.ids import is_project_name
 from warrener.core.redaction import redact_secrets
+from warrener.core.users import PROJECT_HEADER
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
@@ -34,10 +36,21 @@ class GatewayAddress:
     """Whether a gateway address or a broker is configured, which means that `warrener up` is not in use."""
     session: LocalServerSession | None = field(default=None, compare=False, repr=False)
     """Finds or starts a server on this host. If it has one, that server's address replaces this address."""
+    project: str = ""
+    """The project of the requests that name none. If it is empty, the gateway chooses it."""
+
+    def __post_init__(self) -> None:
+        if self.project and not is_project_name(self.project):
+            raise InvalidRequestError(f"project: {self.project[:80]!r} is not a valid name; use only a-z, 0-9 and -")
+
+    def select_project(self, project: str | None) -> GatewayAddress:
+        """Return this address with another project, if one is given."""
+        return replace(self, project=project) if project else self
 
     @property
     def headers(self) -> dict[str, str]:
-        return {"Authorization": f"Bearer {self.token}"} if self.token else {}
+        headers = {"Authorization": self.token and f"Bearer {self.token}", PROJECT_HEADER: self.project}
+        return {name: value for name, value in headers.items() if value}
 
     @property
     def uses_tls(self) -> bool:
@@ -110,7 +123,7 @@ def _build_address(
     address = parse_gateway_url(url, settings.get("token", "").partition(",")[0].strip() if token is None else token)
     has_broker = not settings.get("broker", "memory:").startswith("memory:")
     is_distributed = bool(settings.get("gateway") or settings.get("join") or has_broker)
-    return replace(address, is_distributed=is_distributed, session=session)
+    return replace(address, is_distributed=is_distributed, session=session, project=settings.get("project", ""))
 
 
 def parse_gateway_url(url: str, token: str) -> GatewayAddress:

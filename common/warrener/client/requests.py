@@ -135,7 +135,7 @@ def load_definition(workflow: WorkflowSource) -> dict[str, Json]:
 def build_submission(
     workflow: WorkflowSource,
     *,
-    owner: str,
+    owner: str | None,
     runs: Sequence[RunRequest | Mapping[str, Any]],
 ) -> HttpRequest:
     """Build the request that submits runs of a workflow. Invalid input raises `InvalidWorkflowError`."""
@@ -211,7 +211,7 @@ def encode_json_body(value: Json) -> bytes:
     return _encode_body(_dump_json(value, "the request"))
 
 
-def build_raw_submission(definition: str, owner: str, runs: Sequence[str]) -> HttpRequest:
+def build_raw_submission(definition: str, owner: str | None, runs: Sequence[str]) -> HttpRequest:
     """Build a submission from a definition in JSON text and runs that were serialized by `serialize_run`."""
     # A single run is sent without the list, so that its error messages have no `runs[0]` prefix.
     runs_json = runs[0][1:-1] if len(runs) == 1 else f'"runs":[{",".join(runs)}]'

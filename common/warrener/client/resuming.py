@@ -196,14 +196,15 @@ class RunStarter:
         """
         self._is_target_chosen, self._target_description = is_target_chosen, target_description
         self._follower, self._client, self._workflow, self._options = follower, follower.client, workflow, options
-        self._owner = options.get("owner") or get_default_owner()
+        self._identity = self._client.get_identity() if self._client.has_api_token else None
+        self._owner = options.get("owner") or (self._identity.user if self._identity else get_default_owner())
         self._place = _digest(self._owner, workflow.directory.resolve())
         self._work = _digest(
             self._place,
             workflow.definition.digest,
             workflow.params,
             options.get("logical_time"),
-            options.get("project"),
+            options.get("project") or (self._identity and self._identity.project),
         )
         project = state_dir.parent.resolve()
         is_own_state = state_dir.name == STATE_DIR_NAME and workflow.directory.resolve().is_relative_to(project)
@@ -298,7 +299,10 @@ class RunStarter:
         return is_interrupted(self._client.get_status(run.id, max_tasks=0))
 
     def _list_runs(self, tag: str, states: Sequence[str] = (), limit: int = 1) -> list[RunView]:
-        return self._client.list_runs(tags=[tag], state=states, limit=limit).runs
+        project = self._options.get("project")
+        runs = self._client.list_runs(tags=[tag], state=states, limit=limit, project=project).runs
+        # Any member of the project can put these tags on a run.
+        return [run for run in runs if self._identity is None or self._identity.user in (run.owner, run.submitted_by)]
 
     def _find_latest(self, tag: str) -> RunDetailView | None:
         return next((self._client.get_status(run.id, max_tasks=0) for run in self._list_runs(tag)), None)

@@ -36,11 +36,11 @@ class RunSubmissionBatcher:
 
     def __init__(self, send_request: Callable[[HttpRequest], Awaitable[Json]]) -> None:
         self._send_request = send_request
-        self._queues: dict[tuple[str, str], list[_QueuedRunSubmission]] = {}
+        self._queues: dict[tuple[str, str | None], list[_QueuedRunSubmission]] = {}
         self._send_tasks: set[asyncio.Task[None]] = set()
 
     async def submit(
-        self, definition: str, owner: str, run: RunRequest, *, on_abandoned: Callable[[str], None] | None = None
+        self, definition: str, owner: str | None, run: RunRequest, *, on_abandoned: Callable[[str], None] | None = None
     ) -> SubmittedRun:
         """Submit one run, and return when it is committed.
 
@@ -74,7 +74,7 @@ class RunSubmissionBatcher:
         for queue in self._queues.values():
             _fail_batch(queue, _build_closed_error())
 
-    async def _send_all(self, definition: str, owner: str, queue: list[_QueuedRunSubmission]) -> None:
+    async def _send_all(self, definition: str, owner: str | None, queue: list[_QueuedRunSubmission]) -> None:
         batch: Sequence[_QueuedRunSubmission] = ()
         try:
             while queue:
@@ -84,7 +84,7 @@ class RunSubmissionBatcher:
             del self._queues[definition, owner]
             _fail_batch((*batch, *queue), _build_closed_error())  # This does not affect runs that have a result.
 
-    async def _send(self, definition: str, owner: str, batch: Sequence[_QueuedRunSubmission]) -> None:
+    async def _send(self, definition: str, owner: str | None, batch: Sequence[_QueuedRunSubmission]) -> None:
         """Submit a batch. If the gateway rejects individual runs, resubmit the others."""
         batch = [
             pending for pending in batch if not pending.future.done()

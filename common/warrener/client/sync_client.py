@@ -109,6 +109,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
         gateway: str | GatewayAddress | None = None,
         *,
         token: str | None = None,
+        project: str | None = None,
         profile: str | None = None,
         overload_timeout_s: float = OVERLOAD_TIMEOUT_S,
         on_busy: BusyCallback | None = None,
@@ -120,13 +121,14 @@ class Client(BlockingWrapper[_CombinedClientApi]):
                 gateway, or else a running `warrener up`, or else the embedded server of the project in or above the
                 current directory. That server is started on demand, and keeps running until the runs that this client
                 submits have finished.
-            token: The gateway's bearer token. The default is the setting `token`.
+            token: An API token, or the gateway's own token. The default is the setting `token`.
+            project: The project of the requests that name none. The default is the setting `project`.
             profile: The profile of `warrener.toml` to use. The default is `WARRENER_PROFILE`.
             overload_timeout_s: How many seconds to keep retrying a request while the gateway is overloaded. After that,
                 the method raises `OverloadedError`.
             on_busy: Called before each such retry, with the error and the seconds that the client will wait.
         """
-        address = resolve_gateway_address(gateway, token, profile)
+        address = resolve_gateway_address(gateway, token, profile).select_project(project)
 
         def create_async_client() -> AsyncClient:
             from warrener.client.async_client import AsyncClient
@@ -150,6 +152,11 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     def is_embedded(self) -> bool:
         """Whether the client's requests have gone to an embedded server, which runs only while it is needed."""
         return self._connection.is_embedded
+
+    @property
+    def has_api_token(self) -> bool:
+        """Whether the client authenticates as a user, and not as the built-in administrator."""
+        return self._connection.has_api_token
 
     def close(self) -> None:
         """Close the client's connections. The runs of unfinished function calls continue."""

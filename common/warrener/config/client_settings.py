@@ -16,7 +16,7 @@ from warrener.config.config_file import JOB_VARIABLE, Configuration
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
 from warrener.core.errors import InvalidSettingsError
 
-CLIENT_SETTINGS = frozenset({"broker", "gateway", "join", "listen", "state", "token"})
+CLIENT_SETTINGS = frozenset({"broker", "gateway", "join", "listen", "project", "state", "token"})
 """The settings that locate the gateway. Any text that is not empty is valid for them."""
 _NAMES = {f"WARRENER_{name.upper()}": name for name in CLIENT_SETTINGS}
 _MAX_DIGESTS = 50

@@ -30,8 +30,8 @@ from warrener.db.tables import format_creation_key, metadata, restore_points, to
 
 _EPOCH = datetime(2026, 1, 1, tzinfo=UTC)
 _MAX_POLLS = 10
-_END_SESSIONS = "DELETE FROM sessions; DELETE FROM login_codes;"
-"""A backup may contain sessions that have since been ended, and login codes that have since been used."""
+_REVOKE_CREDENTIALS = "DELETE FROM sessions; DELETE FROM login_codes; DELETE FROM api_tokens;"
+"""A backup may contain sessions, login codes and API tokens that have since been ended, used or revoked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +155,7 @@ def _restore_sqlite(path: Path, copy: Path, now: datetime) -> int:
         )
         connection.execute(_build_restore_point_insert(number, now))
         connection.commit()
-        connection.executescript(_END_SESSIONS)
+        connection.executescript(_REVOKE_CREDENTIALS)
     with draft.open("rb") as file:
         os.fsync(file.fileno())
     if path.exists():
@@ -256,7 +256,7 @@ def _restore_postgresql(tools: _PostgresqlTools, dump: Path, last_number: int, n
         tools.run("pg_restore", "--no-owner", "--no-privileges", f"--file={directory / 'tables.sql'}", str(dump))
         insert_statement = _build_restore_point_insert(number, now)
         (directory / "after.sql").write_text(
-            f"SELECT set_config('search_path', 'public', false);\n{insert_statement};\n{_END_SESSIONS}\n"
+            f"SELECT set_config('search_path', 'public', false);\n{insert_statement};\n{_REVOKE_CREDENTIALS}\n"
         )
         parts = [f"--file={directory / part}.sql" for part in ("before", "tables", "after")]
         tools.run("psql", "--no-psqlrc", "--quiet", "--single-transaction", "--set=ON_ERROR_STOP=1", *parts)

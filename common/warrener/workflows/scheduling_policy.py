@@ -238,11 +238,6 @@ class SchedulingPolicy(SpecModel):
             if quota.max_running is not None
         }
 
-    @property
-    def trusts_owners(self) -> bool:
-        """Whether the policy has shares, quotas or access lists, which trust a client's stated owner or project."""
-        return bool(self.shares or self.quotas or any(task_class.allow for task_class in self.classes.values()))
-
     @cached_property
     def reserves(self) -> Mapping[str, Mapping[str, SlotReservationSpec]]:
         """The slot reservations, by task queue and then by task class."""

@@ -151,17 +151,11 @@ class TargetSpec(SpecModel):
     """Whether all jobs run under one service account, or each job runs under the account of its run's owner."""
     accounts: dict[SingleLine, Annotated[str, AfterValidator(_validate_account)]] = Field(default={}, max_length=10_000)
     """The account on the target for each owner who has one."""
-    trust_owners: bool = Field(default=False, strict=True)
 
     @model_validator(mode="after")
     def _validate_accounts(self) -> TargetSpec:
         if self.account == "service" and self.accounts:
             raise ValueError("`accounts` requires `account: per owner`; without it, all jobs run under one account")
-        if self.account == "per owner" and not self.trust_owners:
-            raise ValueError(
-                "owners are not authenticated, so anyone who can submit could run jobs under any of these "
-                "accounts; if you trust all submitters, add `trust_owners: true`"
-            )
         if self.account == "per owner" and not self.accounts:
             raise ValueError("`account: per owner` needs the account of each owner: accounts: {ada: ada42}")
         return self

@@ -15,7 +15,7 @@ from warrener.core.errors import InvalidRequestError, NotificationWarning, Warre
 from warrener_services.cli.command_groups import ExtensibleCommandGroup, load_command_app, skip_trivial_conversions
 from warrener_services.cli.core_commands import CORE_COMMANDS
 from warrener_services.cli.formatting.terminal import print_error, print_stderr
-from warrener_services.cli.options import ProfileOption, select_profile
+from warrener_services.cli.options import ProfileOption, ProjectOption, select_profile
 
 _EPILOG = "Start with `warrener workflows init` or `warrener run FILE`. See COMMAND --help."
 
@@ -34,6 +34,8 @@ _MORE_COMMANDS = (
     "serve",
 )
 """The order of the other commands in the help. Commands that are not listed follow in alphabetical order."""
+_SHARED_COMMANDS = ("login", "logout", "whoami", "tokens", "projects", "pools")
+"""The commands that a single user does not need. They share one line of the help."""
 
 
 class _RootCommandGroup(ExtensibleCommandGroup):
@@ -53,12 +55,15 @@ class _RootCommandGroup(ExtensibleCommandGroup):
         del formatter  # Like Typer's own help, this is printed directly.
         lines = ["Usage: warrener COMMAND [ARGS]...", self.help or ""]
         headings = {0: "Common commands:", len(_COMMON_COMMANDS): "More commands:"}
-        for index, name in enumerate(self.list_commands(ctx)):
+        for index, name in enumerate(name for name in self.list_commands(ctx) if name not in _SHARED_COMMANDS):
             if index in headings:
                 lines.append(typer.style(headings[index], bold=True))
             summary = (self._get_description(name) or "").partition("\n")[0]
             lines.append(f"  {name:<10} {summary}")
-        options = ", ".join(max(option.opts, key=len) for option in self.get_params(ctx))
+        shared = [name for name in _SHARED_COMMANDS if name in self.commands]
+        lines.append(typer.style("Shared installations: ", bold=True) + ", ".join(shared))
+        params = (param for param in self.get_params(ctx) if param.name != "show_completion")
+        options = ", ".join(max(param.opts, key=len) for param in params)
         lines += [f"Options: {options}", self.epilog or ""]
         typer.echo("\n".join(lines))
 
@@ -108,9 +113,12 @@ def _top(
         bool, typer.Option("--version", help="Show the version.", callback=_print_version, is_eager=True)
     ] = False,
     profile: ProfileOption = None,
+    project: ProjectOption = None,
 ) -> None:
     del version  # Its callback handles it.
     select_profile(profile)
+    if project is not None:
+        os.environ["WARRENER_PROJECT"] = project
     warnings.filterwarnings("ignore", category=NotificationWarning)  # Commands print all of the gateway's warnings.
 
 

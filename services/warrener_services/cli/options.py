@@ -58,10 +58,6 @@ ParamOption = Annotated[
 WorkflowArgument = Annotated[str, typer.Argument(metavar="WORKFLOW", help="The name of a deployed workflow.")]
 WorkflowProjectOption = Annotated[str | None, typer.Option(help="The project of the workflow.")]
 
-UNVERIFIED_OWNER_NOTE = (
-    "Shares, quotas and `allow` rely on the owner or project that a client claims. They are not a security boundary."
-)
-
 _INTERRUPTED_NOTE = (
     "note: this project's unfinished runs were interrupted, and nothing is running them. "
     "`warrener runs` lists them. To resume them, repeat the `warrener run` that started them, or start `warrener up`."
@@ -89,12 +85,12 @@ def open_client(directory: Path | str | None = None, *, submits: bool = False, *
     return Client(_find_gateway(directory, submits=submits), **options)
 
 
-def open_run_reader() -> RunReader:
+def open_run_reader(project: str | None = None) -> RunReader:
     """Like `open_client`, for a command that only reads runs. It starts much faster."""
     from warrener_services.cli.run_reader import RunReader
 
     skip_collection_at_exit()
-    return RunReader(_find_gateway(None, submits=False))
+    return RunReader(_find_gateway(None, submits=False).select_project(project))
 
 
 def _find_gateway(directory: Path | str | None, *, submits: bool) -> GatewayAddress:

@@ -173,7 +173,7 @@ class ParameterSweep:
     definition: WorkflowDefinition
     file: Path
     run: RunRequest
-    owner: str = field(default_factory=get_default_owner)
+    owner: str | None = None
 
     def submit(self, *, as_json: bool = False) -> None:
         """Validate all rows, then submit their runs.
@@ -222,7 +222,7 @@ class ParameterSweep:
             yield replace(row, params={**self.run.params, **row.params})
 
     def _validate_params(self, params: Mapping[str, Json], budget: TemplateCostBudget) -> list[str]:
-        facts = RunAttributes("0" * 16, self.owner, self.run.logical_time, self.run.priority)
+        facts = RunAttributes("0" * 16, self.owner or get_default_owner(), self.run.logical_time, self.run.priority)
         try:
             self.definition.plan(params, run=facts, eval_budget=budget)
         except InvalidWorkflowError as error:

@@ -71,6 +71,7 @@ from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.directory_checks import find_unreachable_directory, list_directory_needs
 from warrener_services.gateway.notify_checks import check_recipients
+from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.submission_admission import (
     admit_submission,
@@ -138,7 +139,9 @@ async def validate_scheduled_run(
     Raises:
         InvalidWorkflowError: If the run would be rejected.
     """
-    submission = await _validate_run(gateway, deployed, logical_time, {}, workflow=definition, **extra)
+    submission = await _validate_run(
+        gateway, deployed, logical_time, {}, keeps_owner=True, workflow=definition, **extra
+    )
     await enforce_policies(gateway, submission)
     return await find_unplaceable_tasks(gateway, submission)
 
@@ -153,8 +156,10 @@ async def trigger_run(gateway: GatewayContext, name: str, request: TriggerRunReq
     if (definition := await gateway.read(lambda tx: load_deployed_definition(tx, deployed))) is None:
         raise ConflictError(f"{deployed.workflow} was removed by {format_name(deployed.by)}; deploy it again")
     logical_time = now.replace(microsecond=0)
+    # A user chooses the parameters, and must not run them with the quota and the cluster account of another.
+    keeps_owner = current_access.get().caller.is_built_in
     submission = await _validate_run(
-        gateway, deployed, logical_time, request.params, workflow=definition, key=request.key
+        gateway, deployed, logical_time, request.params, keeps_owner=keeps_owner, workflow=definition, key=request.key
     )
     (run,) = submission.rows
     run.origin = SCHEDULE_ORIGIN  # Later occurrences then count this run as one of the schedule's runs.
@@ -172,6 +177,8 @@ async def _validate_run(
     deployed: WorkflowDeploymentRow,
     logical_time: datetime,
     params: Mapping[str, Json],
+    *,
+    keeps_owner: bool,
     **extra: Any,
 ) -> ValidatedSubmission:
     rule = deployed.rule
@@ -182,9 +189,12 @@ async def _validate_run(
             lambda: render_schedule_params(load_schedule(rule), logical_time, TemplateCostBudget())
         )
     )
-    run = {"owner": deployed.owner, "logical_time": logical_time.isoformat()}
+    run = {"owner": deployed.owner if keeps_owner else None, "logical_time": logical_time.isoformat()}
     return await validate_submission(
-        gateway, deployed.project, json.dumps({**run, "params": {**schedule_params, **params}, **extra}).encode()
+        gateway,
+        deployed.project,
+        json.dumps({**run, "params": {**schedule_params, **params}, **extra}).encode(),
+        has_stored_owner=keeps_owner,
     )
 
 
@@ -375,13 +385,22 @@ def _build_next_version(
     old: WorkflowDeploymentRow | None, name: str, definition: WorkflowDefinition, request: DeployRequest, now: datetime
 ) -> WorkflowDeploymentRow:
     rule = serialize_schedule(definition.definition)
+    owner = _choose_owner(old, definition, request)
     if old is None:
-        owner = request.by if "by" in request.model_fields_set and is_valid_name(request.by) else "local"
-        return WorkflowDeploymentRow(name, 1, definition.digest, rule, now, request.owner or owner, request.by, now)
+        return WorkflowDeploymentRow(name, 1, definition.digest, rule, now, owner, request.by, now)
     since = old.since if has_same_times(old.rule, rule) else now
-    return WorkflowDeploymentRow(
-        name, old.version + 1, definition.digest, rule, since, request.owner or old.owner, request.by, now
-    )
+    return WorkflowDeploymentRow(name, old.version + 1, definition.digest, rule, since, owner, request.by, now)
+
+
+def _choose_owner(old: WorkflowDeploymentRow | None, definition: WorkflowDefinition, request: DeployRequest) -> str:
+    """Return the owner of a new version. A user who changes the deployment of another takes it over."""
+    caller = current_access.get().caller
+    if request.owner is None:
+        if old is not None and (caller.is_admin or caller.owns(old.owner) or old.digest == definition.digest):
+            return old.owner
+        if caller.is_built_in and "by" in request.model_fields_set and is_valid_name(request.by):
+            return request.by
+    return caller.resolve_owner(request.owner)
 
 
 async def _validate_next_run(

@@ -23,6 +23,7 @@ from warrener.db.rows.run_commands import TICKET_FIELD, CommandAction, NewRunCom
 from warrener.db.rows.runs import RunRow
 from warrener.runtime.crash_points import crash_point, register_crash_points
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import build_run_view, find_run, is_resume_pending
 
 COMMAND_TIMEOUT_S = 5.0
@@ -79,6 +80,8 @@ async def submit_run_command(
 
 def format_actor(name: str) -> str:
     """Return the caller of a command as the audit log records it, given the name that the caller claims."""
+    if not (caller := current_access.get().caller).is_built_in:
+        return caller.user
     return f"token (claims to be {name!r})" if name else "token"
 
 

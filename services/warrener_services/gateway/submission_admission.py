@@ -13,7 +13,7 @@ from functools import partial
 from warrener.api.runs import SubmitResponse
 from warrener.broker.base import MAX_PRIORITY
 from warrener.core.cpu_limit import CpuClock, CpuTimeLimit
-from warrener.core.errors import ConflictError, InvalidWorkflowError, OverloadedError
+from warrener.core.errors import ConflictError, ForbiddenError, InvalidWorkflowError, OverloadedError
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import WorkflowDefinitionRow
 from warrener.events.workflow_links import validate_run_windows
@@ -25,6 +25,7 @@ from warrener.workflows.worker_matching import WorkerMatchingBudget, build_plann
 from warrener_services.gateway.audit import add_audit_project
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.directory_checks import find_unreachable_directory
+from warrener_services.gateway.middleware.auth import BUILT_IN_ADMIN, ApiCaller
 from warrener_services.gateway.notify_checks import check_recipients
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.workers import build_placement_nodes
@@ -125,6 +126,19 @@ async def _find_policy_violations(gateway: GatewayContext, submission: Validated
     return violations
 
 
+async def check_cluster_account(gateway: GatewayContext, owner: str) -> None:
+    """Raise `ForbiddenError` if, by changing what an owner's run executes, the caller could use their account."""
+    caller = current_access.get().caller
+    if caller.is_admin or caller.owns(owner):
+        return
+    for name, target in (await gateway.get_admin_files()).targets.targets.items():
+        if target.accounts.get(owner) not in (None, target.accounts.get(caller.user)):
+            raise ForbiddenError(
+                f"{owner} has a personal account on the target {name}, so changing what this run executes needs the "
+                "role admin; submit a run of your own instead"
+            )
+
+
 def check_code_package(tx: Transaction, projects: Sequence[str], definition: WorkflowDefinitionRow) -> list[str]:
     """Return an error message for each of the projects to which the workflow's code package has not been uploaded."""
     if definition.package is None:
@@ -185,22 +199,27 @@ def _check_run_quotas(
         raise OverloadedError(message, retry_after_s=_QUOTA_RETRY_AFTER_S)
 
 
-async def validate_submission(gateway: GatewayContext, project: str, body: bytes) -> ValidatedSubmission:
+async def validate_submission(
+    gateway: GatewayContext, project: str, body: bytes, *, has_stored_owner: bool = False
+) -> ValidatedSubmission:
     """Validate a submission on the event loop, in a thread or in a subprocess, so as not to block other requests.
+
+    With `has_stored_owner`, the owner in `body` is that of an existing run or deployment, and is not checked.
 
     Raises:
         MalformedRequestError: If the body does not match the API schema.
         InvalidWorkflowError: If the workflow or a run is invalid. The error lists every problem.
         NotFoundError: If the caller is not a member of a run's project.
-        ForbiddenError: If the caller may not submit to a run's project.
+        ForbiddenError: If the caller may not submit to a run's project, or for its owner.
     """
     now, shards, files = gateway.clock.now(), gateway.get_shard_count(), await gateway.get_admin_files()
-    run_check, submission = partial(parse_submission, body, now, shards, project, files), None
+    caller = BUILT_IN_ADMIN if has_stored_owner else current_access.get().caller
+    run_check, submission = partial(parse_submission, body, now, shards, project, files, caller=caller), None
     # With YAML anchors, a short text can expand into a very large document.
     if len(body) <= _MAX_INLINE_BYTES and b"&" not in body:
         submission = _validate_with_cpu_limit(run_check, CpuTimeLimit(gateway.cpu_clock, _INLINE_CPU_LIMIT_S))
     submission = submission or await asyncio.to_thread(_validate_in_thread, body, run_check, gateway.cpu_clock)
-    submission = submission or await _validate_in_subprocess(body, now, shards, project, files)
+    submission = submission or await _validate_in_subprocess(body, now, shards, project, files, caller=caller)
     for named_project in sorted({row.project for row in submission.rows}):
         current_access.get().check(named_project)
     return submission
@@ -229,7 +248,7 @@ def _validate_with_cpu_limit(
 
 
 async def _validate_in_subprocess(
-    body: bytes, now: datetime, shards: int, project: str, files: TargetsAndSchedulingPolicy
+    body: bytes, now: datetime, shards: int, project: str, files: TargetsAndSchedulingPolicy, *, caller: ApiCaller
 ) -> ValidatedSubmission:
     """Validate a large submission in a subprocess, whose memory is released when it exits."""
     process = await asyncio.create_subprocess_exec(
@@ -237,14 +256,16 @@ async def _validate_in_subprocess(
         stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
     )  # fmt: skip
     try:
-        output, _ = await process.communicate(pickle.dumps((body, files)))
+        output, _ = await process.communicate(pickle.dumps((body, files, caller)))
     finally:
         await kill_and_wait(process)
     if process.returncode:
         raise InvalidWorkflowError(["workflow: validation ran out of memory; split the workflow into smaller ones"])
     # Unpickling is safe, because the gateway's own subprocess wrote the data.
-    submission: ValidatedSubmission | SerializedError = await asyncio.to_thread(pickle.loads, output)
+    submission: ValidatedSubmission | ForbiddenError | SerializedError = await asyncio.to_thread(pickle.loads, output)
     if isinstance(submission, ValidatedSubmission):
         return submission
+    if isinstance(submission, ForbiddenError):
+        raise submission
     error_type, problems = submission
     raise error_type(problems)

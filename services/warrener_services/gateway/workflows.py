@@ -42,6 +42,7 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import build_schedule_view, load_schedule_details, trigger_run
 from warrener_services.gateway.explain.placement import PlacementExplainer
 from warrener_services.gateway.explain.runs import add_wait_reasons
+from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import build_views, find_run, load_run_views
 from warrener_services.gateway.submission_admission import accept_submission
 
@@ -165,7 +166,8 @@ async def start_run(gateway: GatewayContext, project: str, name: str, request: S
     if source.run is None:
         trigger = TriggerRunRequest(by=request.by, key=request.key, params=params)
         return await trigger_run(gateway, build_schedule_name(project, name), trigger)
-    fields = json.dumps({"owner": source.run.owner, "key": request.key, "params": params})
+    owner = source.run.owner if current_access.get().caller.is_built_in else None
+    fields = json.dumps({"owner": owner, "key": request.key, "params": params})
     definition = await gateway.read(lambda tx: _get_definition(tx, digest))
     body = f'{{"workflow":{definition},{fields.removeprefix("{")}'  # This avoids parsing a large definition twice.
     return (await accept_submission(gateway, source.run.project, body.encode())).runs[0]

@@ -12,12 +12,12 @@ from warrener import AsyncClient, InvalidRequestError, NotFoundError
 from warrener.db.base import Store
 
 
-async def test_address_change_requires_admin_and_latest_confirmation_code(client: AsyncClient, store: Store) -> None:
+async def test_address_change_requires_owner_and_latest_confirmation_code(client: AsyncClient, store: Store) -> None:
     async def code_for(address: str) -> str:
         await client.set_email_address(address, owner="ada")
         return json.loads((await store.read(lambda tx: tx.notifications.list_by_group("code:ada")))[-1].content)["code"]
 
-    with pytest.raises(InvalidRequestError, match="cannot change their own"):
+    with pytest.raises(InvalidRequestError, match="name the owner"):
         await client.set_email_address("ada@example.org")
     with pytest.raises(InvalidRequestError, match="not an email address"):
         await code_for("ada@example.org\nBcc: eve@example.org")

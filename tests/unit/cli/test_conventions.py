@@ -61,7 +61,8 @@ def test_top_level_help_fits_on_one_screen_with_common_commands_first() -> None:
     assert max(map(len, lines)) <= 80
     listed = [line.split()[0] for line in lines if line.startswith("  ")]
     assert listed[:11] == ["run", "status", "logs", "why", "cancel", "rerun", "runs", "validate", "deploy", "ui", "up"]
-    assert sorted(listed) == sorted(cast("TyperGroup", typer.main.get_command(app)).commands)
+    shared = lines[-3].removeprefix("Shared installations: ").split(", ")
+    assert sorted(listed + shared) == sorted(cast("TyperGroup", typer.main.get_command(app)).commands)
     assert len(listed) <= 22
 
 

@@ -14,7 +14,7 @@ from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.targets_config import EMPTY_TARGETS_CONFIG, apply_targets, parse_targets_config
 from warrener_services.cli.doctor.targets import evaluate_accounts
 
-HPC = {"account": "per owner", "trust_owners": True, "accounts": {"ada": "ada42", "bob@example.org": "chem"}}
+HPC = {"account": "per owner", "accounts": {"ada": "ada42", "bob@example.org": "chem"}}
 TARGETS_CONFIG = parse_targets_config({"targets": {"hpc": HPC, "plain": {}}})
 
 
@@ -53,7 +53,6 @@ def test_job_cannot_select_account_through_target_name(config):
 
 
 @pytest.mark.parametrize(("targets", "description"), [
-    ({"hpc": HPC | {"trust_owners": False}}, "add `trust_owners: true`"),
     ({"hpc": HPC | {"account": "service"}}, "requires `account: per owner`"),
     ({"hpc": HPC | {"accounts": {}}}, "needs the account of each owner"),
     ({"hpc": HPC | {"accounts": {"ada": "a.#"}}}, "is not a valid account name"),
@@ -68,8 +67,8 @@ def test_invalid_account_configuration_is_rejected(targets, description):
 @pytest.mark.parametrize(
     ("target", "account", "faults"), [("hpc", "chem", 0), ("hpc", "", 1), ("plain", "", 0), ("plain", "chem", 1)]
 )
-def test_doctor_warns_of_trusted_owners_and_reports_mismatched_account(target, account, faults):
+def test_doctor_reports_mismatched_account(target, account, faults):
     found = [
         finding.status for finding in evaluate_accounts(TARGETS_CONFIG, Settings(target_name=target, account=account))
     ]
-    assert (found.count("warning"), found.count("fault")) == (1, faults)
+    assert (found.count("warning"), found.count("fault")) == (0, faults)

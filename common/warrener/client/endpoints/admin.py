@@ -314,7 +314,9 @@ class AdminApi(CodePackageApi):
             InvalidWorkflowError: If the workflow or the parameters are invalid.
         """
         workflow, params = await self._prepare_python_run(workflow, params, None, upload=False)
-        submission = build_submission(workflow, owner=owner or self._owner, runs=[build_run_request(params, **extra)])
+        submission = build_submission(
+            workflow, owner=owner or self._run_owner, runs=[build_run_request(params, **extra)]
+        )
         return await self._send(RunPlanView, replace(submission, path="/plans"))
 
     async def list_scaling_groups(self) -> list[ScalingGroupView]:

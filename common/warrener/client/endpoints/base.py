@@ -33,6 +33,7 @@ class ClientApiBase:
     def __init__(self, connection: GatewayConnection) -> None:
         self._connection = connection
         self._owner = get_default_owner()
+        self._run_owner = None if connection.has_api_token else self._owner  # The gateway knows a user's name.
 
     async def _get(self, view: type[V], path: str, /, **query: Any) -> V:
         return await self._send(view, HttpRequest("GET", path, query))

@@ -39,6 +39,7 @@ class RunQueryApi(ClientApiBase):
         *,
         state: Sequence[str] = (),
         owner: str | None = None,
+        project: str | None = None,
         workflow: str | None = None,
         parent: str | None = None,
         tags: Sequence[str] = (),
@@ -62,6 +63,7 @@ class RunQueryApi(ClientApiBase):
         Args:
             state: The run states to list. The default is all states.
             owner: List only the runs of this owner.
+            project: List only the runs of this project. The default is the client's project, if it has one.
             workflow: List only the runs of the workflow with this name.
             parent: List only the child runs of the run with this full ID.
             tags: List only runs that have all of these tags.
@@ -80,6 +82,7 @@ class RunQueryApi(ClientApiBase):
             "/runs",
             state=as_list(state),
             owner=owner,
+            project=project,
             workflow=workflow,
             parent=parent,
             tag=as_list(tags),

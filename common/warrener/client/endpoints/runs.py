@@ -133,7 +133,7 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue,
             force=force, **extra,
         )  # fmt: skip
-        run = await self._submit_run(serialize_definition(workflow), owner or self._owner, run_request)
+        run = await self._submit_run(serialize_definition(workflow), owner or self._run_owner, run_request)
         warn_of_undeliverable(run.note.splitlines())
         return self._create_handle(run, traced)
 
@@ -163,7 +163,9 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
             for project in {validate_run_request(run).project for run in runs}:
                 await self.upload_package(traced.package, project=project)
         workflow = workflow if traced is None else traced.definition.definition
-        response = await self._send(SubmitResponse, build_submission(workflow, owner=owner or self._owner, runs=runs))
+        response = await self._send(
+            SubmitResponse, build_submission(workflow, owner=owner or self._run_owner, runs=runs)
+        )
         warn_of_undeliverable(response.runs[0].note.splitlines())
         return RowList(self._create_handle(run, traced) for run in response.runs)
 
@@ -189,7 +191,7 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
         self._connection.expect_workflow()
         workflow, params = await self._prepare_python_run(workflow, params, extra.get("project"))
         run_request = build_run_request(params, force=force, **extra)
-        submission = build_submission(workflow, owner=owner or self._owner, runs=[run_request])
+        submission = build_submission(workflow, owner=owner or self._run_owner, runs=[run_request])
         return await self._send(DryRunView, replace(submission, path="/dry-runs", timeout_s=LARGE_TIMEOUT_S))
 
     async def get_run(self, run: str) -> RunHandle:
@@ -608,7 +610,7 @@ class RunApi(RunQueryApi, CodePackageApi, RunFileApi, ABC, Generic[RunHandle]):
     @abstractmethod
     def _create_handle(self, run: SubmittedRun, traced: LoadedWorkflow | None = None) -> RunHandle: ...
 
-    async def _submit_run(self, definition: str, owner: str, run: RunRequest) -> SubmittedRun:
+    async def _submit_run(self, definition: str, owner: str | None, run: RunRequest) -> SubmittedRun:
         response = await self._send(SubmitResponse, build_raw_submission(definition, owner, [serialize_run(run)]))
         return response.runs[0]
 

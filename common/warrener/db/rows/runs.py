@@ -116,6 +116,8 @@ class RunRow:
     """Whether a data set or an event has started the run."""
     target: str | None = None
     """The name of the target for the jobs that do not name one. `None` stands for `local`."""
+    submitted_by: str | None = None
+    """The administrator or the service account that submitted the run on behalf of its owner."""
     revised: bool = field(default=False, init=False)
     """Whether the run's definition, parameters, priority or limits have changed since the row was read."""
 

@@ -84,3 +84,7 @@ def restore(
     )
     lease_s = settings.lease.total_seconds()
     print_line(f"They wait up to {lease_s:.0f} s for attempts started after the backup to stop, then start new work.")
+    if not settings.is_single_user:
+        print_line(
+            "All API tokens are revoked. Run `warrener admin users bootstrap NAME`, and review users and members."
+        )

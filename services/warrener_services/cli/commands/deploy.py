@@ -53,7 +53,7 @@ commit are uploaded for the jobs. All workflows are validated before any is depl
 def deploy(
     files: Annotated[list[str], typer.Argument(metavar="FILE", help="YAML or Python files, or - for stdin.")],
     *,
-    owner: Annotated[str | None, typer.Option(help="The owner of the runs. Default: unchanged, or you.")] = None,
+    owner: Annotated[str | None, typer.Option(help="The owner of the runs. Default: you (admins: unchanged).")] = None,
     project: WorkflowProjectOption = None,
     code_dir: CodeDirOption = None,
     env: EnvOption = None,

@@ -40,10 +40,10 @@ def list_addresses(*, as_json: JsonOption = False) -> None:
 def set_address(
     address: Annotated[str, typer.Argument(metavar="ADDRESS", help="For example, ada@example.org.")],
     *,
-    owner: Annotated[str | None, typer.Option(help="The owner whose address this is.")] = None,
+    owner: Annotated[str | None, typer.Option(help="The owner whose address this is. Default: you.")] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Set an owner's address, and email it a confirmation code (admins only).
+    """Set an owner's address, and email it a confirmation code.
 
     The previous address stays in use until the new one is confirmed.
 
@@ -77,7 +77,7 @@ def confirm(
 def delete(
     owner: Annotated[str, typer.Argument(metavar="OWNER", help="The owner's name.")], *, as_json: JsonOption = False
 ) -> None:
-    """Delete an owner's addresses (admins only).
+    """Delete an owner's addresses.
 
     Example: warrener admin emails delete ada
     """

@@ -19,7 +19,6 @@ from warrener_services.cli.formatting.terminal import (
     print_table,
 )
 from warrener_services.cli.options import (
-    UNVERIFIED_OWNER_NOTE,
     JsonOption,
     PublicReasonOption,
     open_client,
@@ -63,8 +62,6 @@ def list_limits(*, as_json: JsonOption = False) -> None:
     numbers = ("MAX", "RATE", "IN USE", "WAITING")
     empty = "There are no limits. To create one: warrener admin limits set licence 5"
     print_list(found, ("NAME", *numbers, "BY", "REASON"), rows, right=numbers, empty=empty, as_json=as_json)
-    if not as_json and any(item.name.startswith("quota:") for item in found):
-        print_line(UNVERIFIED_OWNER_NOTE)
 
 
 @limits.command("set")

@@ -17,7 +17,7 @@ from warrener_services.cli.formatting.terminal import (
     print_stderr,
     print_table,
 )
-from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE, JsonOption, PreviewChangesOption, open_client
+from warrener_services.cli.options import JsonOption, PreviewChangesOption, open_client
 
 if TYPE_CHECKING:
     from warrener.api.admin import SchedulingPolicyView
@@ -128,8 +128,6 @@ def _print_policy(found: SchedulingPolicyView) -> None:
         if found.version
         else "No policy file has been applied yet."
     )
-    if policy.trusts_owners:
-        print_stderr(UNVERIFIED_OWNER_NOTE)
 
 
 def _format_policy_lines(policy: SchedulingPolicy) -> Iterator[str]:

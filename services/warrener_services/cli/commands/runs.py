@@ -24,6 +24,7 @@ from warrener_services.cli.formatting.terminal import (
 )
 from warrener_services.cli.options import (
     JsonOption,
+    ProjectOption,
     RunArgument,
     RunOrTaskArgument,
     RunReasonOption,
@@ -101,6 +102,7 @@ def list_runs(
     until: Annotated[str | None, typer.Option(metavar="TIME", help="Only runs that ended before this time.")] = None,
     state: Annotated[list[str] | None, typer.Option(help="Only runs in this state. Repeatable.")] = None,
     owner: Annotated[str | None, typer.Option(help="Only runs of this owner.")] = None,
+    project: ProjectOption = None,
     workflow: Annotated[str | None, typer.Option(help="Only runs of this workflow.")] = None,
     parent: Annotated[str | None, typer.Option(metavar="RUN", help="Only the child runs of this run.")] = None,
     tag: Annotated[list[str] | None, typer.Option(help="Only runs with this tag. Repeatable.")] = None,
@@ -124,7 +126,7 @@ def list_runs(
     if begin and end and begin >= end:
         raise InvalidRequestError(f"--since {since} is not earlier than --until {until}")
     only_failed = {*states} == {RunState.FAILED}
-    with open_run_reader() as client:
+    with open_run_reader(project) as client:
         if before is not None and not is_run_id(before) and "-" not in before:
             before = client.get_status(
                 before, max_tasks=0

@@ -58,7 +58,7 @@ With --watch, the exit code is 0 if the run succeeds and 1 otherwise. Ctrl-C sto
 
 ParamsFileOption = Annotated[Path | None, typer.Option(dir_okay=False, help="A YAML file of parameters.")]
 OwnerOption = Annotated[str | None, typer.Option(help="The owner of the run. Default: your user name.")]
-RunProjectOption = Annotated[str | None, typer.Option(help="The run's project, for fair shares and dedicated workers.")]
+RunProjectOption = Annotated[str | None, typer.Option(help="The run's project.")]
 ClassOption = Annotated[str | None, typer.Option("--class", help="The class of all tasks, e.g. urgent or batch.")]
 _SweepFileOption = Annotated[
     Path | None,
@@ -154,7 +154,6 @@ def submit(
         raise InvalidRequestError(
             "--watch cannot be combined with --param-file, which starts many runs; use `warrener runs` to list them"
         )
-    from warrener.client.gateway_address import get_default_owner
     from warrener.client.requests import build_run_request
     from warrener_services.cli.sweep import ParameterSweep
 
@@ -162,7 +161,7 @@ def submit(
         with open_client() as client:
             client.upload_package(workflow.package, project=project)
     request = build_run_request(workflow.params, **options)
-    ParameterSweep(workflow.definition, param_file, request, owner or get_default_owner()).submit(as_json=as_json)
+    ParameterSweep(workflow.definition, param_file, request, owner).submit(as_json=as_json)
 
 
 def submit_loaded_workflow(

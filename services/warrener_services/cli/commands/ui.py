@@ -29,7 +29,7 @@ _EPILOG = """
   warrener ui k7f2/plot        # the page of a task
   warrener ui --no-browser     # only print the link
 
-The link logs one browser in. Whoever opens it first gets full access, so do not share it.
+The link logs one browser in. Whoever opens it first is logged in as you, so do not share it.
 """
 _NO_STATE = (
     "there is nothing to show, because no workflow has run in this directory and no server is running. Change to "

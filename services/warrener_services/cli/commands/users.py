@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener.core.users import DEFAULT_TOKEN_LIFETIME, USER_NAME_RULE, is_user_name
-from warrener_services.cli.command_groups import create_group
+from warrener.core.users import BUILT_IN_USER, DEFAULT_TOKEN_LIFETIME, USER_NAME_RULE, is_user_name
+from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.formatting.terminal import print_json, print_line, print_list, print_result, print_stderr
 from warrener_services.cli.options import JsonOption, fetch_all_pages, open_client
 
@@ -30,11 +30,8 @@ _IssuerOption = Annotated[str | None, typer.Option(metavar="URL", help="The user
 _SubjectOption = Annotated[str | None, typer.Option(metavar="ID", help="The user's ID at that provider.")]
 
 
-whoami = typer.Typer(add_completion=False, rich_markup_mode="rich")
-
-
-@whoami.command("whoami")
-def show_identity(*, as_json: JsonOption = False) -> None:
+@command()
+def whoami(*, as_json: JsonOption = False) -> None:
     """Show your user name, project and roles.
 
     Example: warrener whoami
@@ -290,6 +287,7 @@ def bootstrap(name: _UserArgument, *, as_json: JsonOption = False) -> None:
     from warrener.api.users import NewTokenView
     from warrener.config.settings import Settings
     from warrener.core.durations import parse_duration
+    from warrener.db.rows.audit import AuditEventRow
     from warrener.db.rows.users import UserRow
     from warrener.db.store import open_store
     from warrener_services.cli.local_settings import read_settings
@@ -301,6 +299,7 @@ def bootstrap(name: _UserArgument, *, as_json: JsonOption = False) -> None:
         tx.users.add(UserRow(name, now))
         tx.users.update(name, is_admin=True, is_disabled=False)
         secret, row = tx.tokens.create(name, "bootstrap", now=now, lifetime=parse_duration(DEFAULT_TOKEN_LIFETIME))
+        tx.audit.add([AuditEventRow(now, BUILT_IN_USER, "", "", "", "CLI", f"admin users bootstrap {name}", 201)])
         return NewTokenView.from_row(row, token=secret)
 
     async def create_admin(settings: Settings) -> NewTokenView:

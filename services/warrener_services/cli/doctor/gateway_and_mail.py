@@ -20,8 +20,6 @@ from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
 from warrener.core.errors import ConflictError, InvalidSettingsError, WarrenerError, describe_error
 from warrener.core.redaction import redact_secrets
-from warrener.workflows.scheduling_policy import parse_scheduling_policy
-from warrener_services.cli.options import UNVERIFIED_OWNER_NOTE
 
 if TYPE_CHECKING:
     from warrener_services.gossip.alerting.routing import AlertRouter
@@ -42,10 +40,6 @@ async def check_gateway(settings: Settings) -> list[DoctorFinding]:
             health = await client.get_health()
             listed = await client.list_workers() if health.store else []
             workers = sum(worker.state not in ("disconnected", "silent", "gone") for worker in listed)
-            is_same_version = health.store and health.version == version("warrener")
-            trusts = (
-                is_same_version and parse_scheduling_policy((await client.get_scheduling_policy()).file).trusts_owners
-            )
     except WarrenerError as error:
         if settings.gateway or settings.listen:
             return [
@@ -66,10 +60,9 @@ async def check_gateway(settings: Settings) -> list[DoctorFinding]:
                 "start `warrener up`; set WARRENER_STATE if it uses another directory, or WARRENER_BROKER for a fleet",
             )
         ]
-    found = evaluate_gateway(
+    return evaluate_gateway(
         health, workers, where=redact_secrets(settings.gateway_url), own_version=version("warrener")
     )
-    return [*found, *([skipped("scheduling", UNVERIFIED_OWNER_NOTE)] if trusts else [])]
 
 
 def evaluate_gateway(

@@ -41,10 +41,7 @@ def evaluate_accounts(targets_config: TargetsConfig, settings: Settings) -> Iter
     subject = "accounts"
     for name, target in targets_config.targets.items():
         if target.accounts:
-            message = f"jobs on {name} run under their owners' accounts, but owner names are not verified"
-            yield warning(
-                subject, message, "give the gateway's token and the right to submit over AMQP only to administrators"
-            )
+            yield ok(subject, f"jobs on target {name} run under their owners' accounts")
         else:
             yield ok(subject, f"all jobs on target {name} run under one account, and can read one another's files")
         if name == settings.target_name and settings.account not in (target.accounts.values() or ("",)):

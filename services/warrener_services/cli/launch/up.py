@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 import resource
+import secrets
 import shlex
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Sequence
@@ -37,6 +38,7 @@ from warrener.core.errors import (
     describe_error,
 )
 from warrener.core.task_kinds import SERVICE_BY_KIND, TaskKind
+from warrener.core.users import is_api_token
 from warrener.db.base import Store, Transaction
 from warrener.db.store import open_store
 from warrener.fs.safe_io import close_on_fork
@@ -160,7 +162,7 @@ def run_all_in_one(
                 _warn(line)
         if is_project or len(os.fsencode(settings.health_dir / "up.sock")) > MAX_PATH_BYTES:
             settings = _use_socket_dir(settings, claim)
-        return _run(settings, claim, ControlServer(claim), apps, plugin_workers)
+        return _run(_use_own_token(settings), claim, ControlServer(claim), apps, plugin_workers)
 
 
 def run_embedded(claim: ServerClaim, control: ControlServer, state: Path, project: Path, *, slots: int | None) -> int:
@@ -169,7 +171,7 @@ def run_embedded(claim: ServerClaim, control: ControlServer, state: Path, projec
     if claim.record.mode == "read-only":
         # Looking at a cloned project must not open the ports, or create keys in the places, that its file names.
         settings = settings.model_copy(update={"listen": "", "health": "", "gateway": "", "keys": None})
-    settings = _use_socket_dir(settings, claim)
+    settings = _use_own_token(_use_socket_dir(settings, claim))
     if "stop_timeout" not in settings.model_fields_set:
         settings = settings.model_copy(update={"stop_timeout": _EMBEDDED_STOP_TIMEOUT})
     if claim.record.mode == "read-only":
@@ -304,6 +306,14 @@ def _use_socket_dir(settings: Settings, claim: ServerClaim) -> Settings:
     listen = settings.listen or f"unix:{directory}/{states.GATEWAY_SOCKET}"
     health = settings.health or f"unix:{directory}/{states.HEALTH_SOCKET}"
     return settings.model_copy(update={"listen": listen, "health": health})
+
+
+def _use_own_token(settings: Settings) -> Settings:
+    """Make sure that this process can be a client of its own gateway, which on TCP needs a token."""
+    token = "" if is_api_token(settings.token) else settings.token
+    if not token and not settings.listen_url.startswith("unix:"):
+        token = secrets.token_hex(32)
+    return settings.model_copy(update={"token": token})
 
 
 @contextmanager

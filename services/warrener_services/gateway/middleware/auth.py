@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from warrener.core.errors import InvalidSettingsError
-from warrener.core.ids import DEFAULT_PROJECT
+from warrener.core.errors import ForbiddenError, InvalidSettingsError, InvalidWorkflowError
+from warrener.core.ids import DEFAULT_PROJECT, is_valid_name
 from warrener.core.users import BUILT_IN_USER, OWNER_SEPARATOR, Role, is_api_token
 
 MIN_TOKEN_LENGTH = 32
@@ -126,6 +126,29 @@ class ApiCaller:
         if self.is_service_account and (self.can_impersonate or owner.startswith(self.user + OWNER_SEPARATOR)):
             return True
         return owner == self.user
+
+    def resolve_owner(self, requested: str | None) -> str:
+        """Return the owner of something that the caller creates, given the owner that its request names, if any.
+
+        A service account's own users get its name as a prefix, so that none of them can have the quota, the cluster
+        account or the runs of a user of the installation.
+
+        Raises:
+            ForbiddenError: If the caller may not act for that owner.
+            InvalidWorkflowError: If the name is too long with the prefix.
+        """
+        if requested is None or self.is_admin or self.owns(requested):
+            return requested or self.user
+        if not self.is_service_account:
+            raise ForbiddenError(
+                f"owner: you are {self.user}, and acting for {requested} needs the role admin or a service account; "
+                "omit the owner"
+            )
+        if not is_valid_name(owner := self.user + OWNER_SEPARATOR + requested):
+            raise InvalidWorkflowError(
+                [f"owner: {owner} is not a valid name of up to 64 characters; use a shorter one"]
+            )
+        return owner
 
 
 BUILT_IN_ADMIN = ApiCaller(BUILT_IN_USER, is_admin=True)

@@ -1,6 +1,6 @@
 """Routes for the email addresses of run owners.
 
-An administrator sets an owner's address, and the recipient confirms it with a code that is sent to that address. No
+An owner or an admin sets the address, and the recipient confirms it with a code that is sent to that address. No
 response ever contains the code.
 """
 
@@ -14,32 +14,36 @@ from typing import Annotated
 
 from warrener.api.alerts import ConfirmEmailAddressRequest, EmailAddressView, SetEmailAddressRequest
 from warrener.api.base import MAX_PAGE_SIZE
-from warrener.core.errors import InvalidRequestError, NotFoundError
+from warrener.core.errors import ConflictError, ForbiddenError, InvalidRequestError, NotFoundError
 from warrener.core.field_types import SanitizeForStorage, validate_email_address
 from warrener.core.ids import new_token
 from warrener.core.json_utils import dump_json
 from warrener.db.base import Transaction
 from warrener.db.rows.alerts import CONFIRMATION_GROUP_PREFIX, EmailAddressRow, NotificationRow
 from warrener.messages.base import NameText
+from warrener_services.gateway.middleware.auth import ApiCaller
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, create_router
 
 router = create_router(prefix="/email-addresses", tags=["alerts"])
 
 _CODE_TTL = timedelta(days=1)
-_ADMIN_ONLY_MESSAGE = (
-    "owners cannot change their own email address yet, because the gateway does not authenticate "
-    "individual users; ask an administrator to run `warrener admin emails set ADDRESS --owner NAME`"
-)
+_CODE_INTERVAL = timedelta(minutes=1)
 
 
 @router.get("", summary="List owners' email addresses")
 async def list_email_addresses(
-    gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = ""
+    caller: CallerDep, gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = ""
 ) -> list[EmailAddressView]:
-    """List the email addresses of up to 1,000 owners, starting after the owner `after`."""
-    return await gateway.read(
-        lambda tx: _build_views(tx, tx.email_addresses.list_page(after, MAX_PAGE_SIZE), gateway.clock.now())
-    )
+    """List the email addresses of up to 1,000 owners, starting after the owner `after`. Users see only their own."""
+
+    def read(tx: Transaction) -> list[EmailAddressView]:
+        if caller.is_admin:
+            found = tx.email_addresses.list_page(after, MAX_PAGE_SIZE)
+        else:
+            found = [row for row in tx.email_addresses.get_by_owners([caller.user]).values() if row.owner > after]
+        return _build_views(tx, found, gateway.clock.now())
+
+    return await gateway.read(read)
 
 
 @router.post("", status_code=202, summary="Set an owner's email address")
@@ -50,8 +54,7 @@ async def set_email_address(
 
     The previous address remains in use until the new one is confirmed. Any previous code becomes invalid.
     """
-    if (owner := request.owner) is None or not caller.is_admin:
-        raise InvalidRequestError(_ADMIN_ONLY_MESSAGE)
+    owner = _resolve_owner(caller, request.owner)
     try:
         pending_address = validate_email_address(request.address)
     except ValueError as error:
@@ -61,6 +64,7 @@ async def set_email_address(
     def write(tx: Transaction) -> EmailAddressView:
         tx.notifications.lock()
         old = tx.email_addresses.get_by_owners([owner]).get(owner)
+        _check_code_interval(caller, old, now)
         new = EmailAddressRow(owner, None if old is None else old.address, pending_address, _hash_code(code), now)
         tx.email_addresses.put(new)
         email = NotificationRow(
@@ -93,19 +97,34 @@ async def confirm_email_address(request: ConfirmEmailAddressRequest, gateway: Ga
 @router.delete("/{owner}", summary="Delete an owner's email addresses")
 async def remove_email_address(owner: NameText, caller: CallerDep, gateway: GatewayDep) -> EmailAddressView:
     """Delete an owner's confirmed and pending email addresses. Notifications that are already queued are still sent."""
-    if not caller.is_admin:
-        raise InvalidRequestError(_ADMIN_ONLY_MESSAGE)
+    owner = _resolve_owner(caller, owner)
 
     def write(tx: Transaction) -> None:
         tx.notifications.lock()
-        if not tx.email_addresses.get_by_owners([owner]):
+        if (old := tx.email_addresses.get_by_owners([owner]).get(owner)) is None:
             raise NotFoundError(
                 f"{owner} has no email address; `warrener admin emails list` lists the owners who have one"
             )
+        _check_code_interval(caller, old, gateway.clock.now())
         tx.email_addresses.remove(owner)
 
     await gateway.write(write)
     return EmailAddressView(owner=owner)
+
+
+def _resolve_owner(caller: ApiCaller, requested: str | None) -> str:
+    if caller.limited_to is not None:  # The address also receives the notifications of other projects.
+        raise ForbiddenError("a token that is limited to a project cannot change email addresses; use another token")
+    if caller.is_built_in and requested is None:
+        raise InvalidRequestError("name the owner of the address: `warrener admin emails set ADDRESS --owner NAME`")
+    # Impersonation applies only in the service account's projects, whereas an address applies in all of them.
+    return replace(caller, can_impersonate=False).resolve_owner(requested)
+
+
+def _check_code_interval(caller: ApiCaller, old: EmailAddressRow | None, now: datetime) -> None:
+    """Keep a user from flooding a mailbox with codes."""
+    if not caller.is_admin and old is not None and old.pending_address and now < old.set_at + _CODE_INTERVAL:
+        raise ConflictError("a confirmation code was sent less than a minute ago; try again in a minute")
 
 
 def _hash_code(code: str) -> str:

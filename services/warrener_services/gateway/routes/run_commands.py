@@ -24,6 +24,7 @@ from warrener_services.gateway.rescue_files import get_output_size_error
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 from warrener_services.gateway.routes.run_revisions import rerun_with_definition
 from warrener_services.gateway.run_commands import check_run_state, submit_run_command
+from warrener_services.gateway.submission_admission import check_cluster_account
 
 router = create_router(prefix="/runs/{run}", tags=["run commands"])
 
@@ -65,6 +66,8 @@ async def skip(run: RunIdParam, request: SkipTaskRequest, gateway: GatewayDep) -
     if request.output is not None and not request.succeeded:
         raise ConflictError("output: only a task that is marked as succeeded can have an output; add succeeded: true")
     _check_output_size(request.output, "output")
+    if request.output is not None:  # An output can become a part of later commands.
+        await check_cluster_account(gateway, await gateway.read(lambda tx: find_run(tx, run).owner))
     output = (
         await gateway.read(lambda tx: _validate_skip_output(tx, find_run(tx, run), request))
         if request.succeeded

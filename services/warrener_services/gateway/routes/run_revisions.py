@@ -35,7 +35,12 @@ from warrener_services.gateway.queries.runs import check_output_size, find_run, 
 from warrener_services.gateway.rescue_files import compute_task_digests, list_completed_tasks
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 from warrener_services.gateway.run_commands import submit_run_command
-from warrener_services.gateway.submission_admission import check_code_package, enforce_policies, validate_submission
+from warrener_services.gateway.submission_admission import (
+    check_cluster_account,
+    check_code_package,
+    enforce_policies,
+    validate_submission,
+)
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
 _MAX_DEFINITION_CHARS = 1_000_000
@@ -82,6 +87,7 @@ async def drive(run: RunIdParam, request: DriveRunRequest, gateway: GatewayDep) 
     found = await gateway.read(lambda tx: find_run(tx, run))
     detail: dict[str, Json] = {"result": request.result}
     if request.tasks:
+        await check_cluster_account(gateway, found.owner)
         text = await gateway.read(lambda tx: tx.runs.get_definition(found.digest)) or "{}"
         if len(text) + len(dump_json(request.tasks)) > _MAX_DEFINITION_CHARS:
             message = f"the tasks and the run's definition exceed {_MAX_DEFINITION_CHARS:,} characters"
@@ -144,6 +150,8 @@ async def _revise_run(
     tasks: list[str] | None = None,
 ) -> RunCommandResponse:
     found, text = await gateway.read(lambda tx: _load_revisable_run(tx, prefix, action))
+    if added is not None or change.workflow is not None or change.params or change.fields:
+        await check_cluster_account(gateway, found.owner)
     if len(text) > _MAX_DEFINITION_CHARS:
         message = f"is too large to change: it has {len(text):,} characters (limit: {_MAX_DEFINITION_CHARS:,})"
         hint = f"`warrener rerun {found.id} --rescue-to DONE`, then `warrener submit FILE --rescue DONE`"
@@ -202,7 +210,7 @@ async def _validate_for_run(
         "task_class": None if run.parent else run.task_class,
         "logical_time": None if run.logical_time is None else run.logical_time.isoformat(),
     }
-    validated = await validate_submission(gateway, run.project, dump_json(submission).encode())
+    validated = await validate_submission(gateway, run.project, dump_json(submission).encode(), has_stored_owner=True)
     await enforce_policies(gateway, validated)
     return validated
 

@@ -56,7 +56,9 @@ async def start_run(
     """Start a run of a workflow that is deployed or has been run before. The response is sent once it is committed.
 
     A run of the deployed definition starts as with `POST /schedules/{workflow}/trigger`. Any other run gets the
-    definition, the owner and the project of its source run, but not its tags or logical time, and only the parameter
+    definition and the project of its source run, but not its tags or logical time, and only the parameter
     values named in `copied_params`. Each problem with a parameter starts with `params.NAME`.
+
+    The run belongs to the caller. Only for the built-in administrator, it gets the owner of its source.
     """
     return await workflows.start_run(gateway, project, name, request)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from warrener.api.runs import RunRequest, SubmitRequest
 from warrener.core.caches import TextCache
-from warrener.core.errors import InvalidWorkflowError
+from warrener.core.errors import ForbiddenError, InvalidWorkflowError
 from warrener.core.ids import new_token
 from warrener.core.json_utils import dump_json
 from warrener.core.task_queues import LOCAL_TARGET
@@ -40,6 +40,7 @@ from warrener.workflows.targets_config import (
     validate_sub_workflow_jobs,
 )
 from warrener_services.gateway.directory_checks import DirectoryNeed, list_directory_needs
+from warrener_services.gateway.middleware.auth import ApiCaller
 from warrener_services.gateway.request_errors import MalformedRequestError, parse_body
 from warrener_services.gateway.rescue_files import (
     RescuePlan,
@@ -93,15 +94,18 @@ SerializedError = tuple[type[InvalidWorkflowError | MalformedRequestError], Sequ
 
 
 def parse_submission(
-    body: bytes, now: datetime, shards: int, project: str, files: TargetsAndSchedulingPolicy
+    body: bytes, now: datetime, shards: int, project: str, files: TargetsAndSchedulingPolicy, *, caller: ApiCaller
 ) -> ValidatedSubmission:
     """Parse and validate a submission. `project` is the default project for its runs.
 
     Raises:
         MalformedRequestError: If the body does not match the API schema.
         InvalidWorkflowError: If the workflow or a run is invalid. The error lists every problem.
+        ForbiddenError: If the caller may not submit for the owner.
     """
     submission = parse_body(SubmitRequest, body)
+    owner = caller.resolve_owner(submission.owner)
+    submitted_by = None if caller.is_built_in or owner == caller.user else caller.user
     definition = _parse_definition(submission.workflow)
     run_requests = _list_run_requests(submission)
     planner = SubmissionPlanner(definition)
@@ -132,9 +136,10 @@ def parse_submission(
         prefix = "" if submission.runs is None else f"runs[{n}]: "
         try:
             row = planner.create_run(
-                submission.owner, request, now=now, shards=shards, rng=_rng, project=run_request.project or project
+                owner, request, now=now, shards=shards, rng=_rng, project=run_request.project or project
             )
             row.target = _choose_target(run_request.target, files)
+            row.submitted_by = submitted_by
             rows.append(row)
             annotations += build_annotations(row.id, run_request.tags, run_request.note)
             if run_request.rescue is None:
@@ -259,10 +264,12 @@ def main() -> None:
     """Validate the submission on standard input. This is the entry point of the subprocess that `admission` starts."""
     gc.disable()  # The process is short-lived, and garbage collection is slow with 100,000 tasks in memory.
     moment, shards, project = sys.argv[1:]
-    found: ValidatedSubmission | SerializedError
+    found: ValidatedSubmission | ForbiddenError | SerializedError
     try:
-        body, files = pickle.load(sys.stdin.buffer)  # noqa: S301 - the gateway wrote this data
-        found = parse_submission(body, datetime.fromisoformat(moment), int(shards), project, files)
+        body, files, caller = pickle.load(sys.stdin.buffer)  # noqa: S301 - the gateway wrote this data
+        found = parse_submission(body, datetime.fromisoformat(moment), int(shards), project, files, caller=caller)
+    except ForbiddenError as error:
+        found = error
     except (InvalidWorkflowError, MalformedRequestError) as error:
         found = type(error), error.problems
     pickle.dump(found, sys.stdout.buffer)

@@ -185,6 +185,7 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
         parent.owner, definition, request, now=tick.now, shards=tick.config.shards, rng=tick.config.rng,
         project=parent.project,
     )  # fmt: skip
+    child.submitted_by = parent.submitted_by
     child.shard = parent.shard  # The same scheduler must manage both runs.
     if previous is not None:  # The ID must increase, because a task's latest child run is the one with the greatest ID.
         child.accepted_at = max(tick.now, previous.accepted_at + timedelta(milliseconds=2))

@@ -20,6 +20,7 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.spec import workflow as workflow_spec
 from warrener.workflows.templates.filters import TemplateCostBudget
+from warrener_services.gateway.middleware.auth import BUILT_IN_ADMIN
 from warrener_services.gateway.submissions.validation import TargetsAndSchedulingPolicy, parse_submission
 
 MANY_FEATURES = """
@@ -117,7 +118,7 @@ def test_gateway_validates_repeated_definition_once(to_source: Any, parser: Mock
     workflow = to_source({"workflow": "validated-once", "tasks": {"a": call()}})
     for key in "abc":
         body = json.dumps({"owner": "me", "workflow": workflow, "key": key}).encode()
-        parse_submission(body, datetime.now(UTC), 1, "default", TargetsAndSchedulingPolicy())
+        parse_submission(body, datetime.now(UTC), 1, "default", TargetsAndSchedulingPolicy(), caller=BUILT_IN_ADMIN)
     assert parser.call_count == 1
 
 

@@ -53,7 +53,7 @@ def test_conda_environment_of_a_function_gets_python(tmp_path: Path) -> None:
 
 def test_there_is_one_task_for_each_place_with_the_account_and_setup_of_its_jobs(tmp_path: Path) -> None:
     planned = plan(tmp_path, *[{}, {"site": "west"}, {"target": "hpc"}] * 3, defaults={"pip": ["a"]})
-    hpc = {"init": ["setup"], "account": "per owner", "trust_owners": True, "accounts": {"ada": "ada42"}}
+    hpc = {"init": ["setup"], "account": "per owner", "accounts": {"ada": "ada42"}}
     tasks = apply_targets(planned, parse_targets_config({"targets": {"hpc": hpc}})).tasks
     assert [task.needs for task in tasks[:9]] == [(9,), (10,), (11,)] * 3
     places = [(task.scheduling_key.task_queue, task.scheduling_key.site, task.spec.get("init")) for task in tasks[9:]]

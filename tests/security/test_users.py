@@ -1,0 +1,334 @@
+"""Users act only under their own names, and lose their access when it is revoked."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, suppress
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from importlib import import_module
+from pathlib import Path
+from pkgutil import iter_modules
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+from unittest import mock
+
+import httpx
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from pydantic import create_model
+
+import warrener.api
+from tests.support.browser_sessions import read_csrf_token
+from tests.support.databases import POSTGRESQL, SHARDS, open_database
+from tests.support.gateway import TOKEN, WORKFLOW, make_settings, run_gateway
+from tests.support.users import bearer, create_user
+from warrener.api.base import RequestModel, attribute_requests_to
+from warrener.client.async_client import AsyncClient
+from warrener.core.errors import ForbiddenError, InvalidRequestError, NotFoundError
+from warrener.core.users import MemberKind, hash_token, is_user_name
+from warrener.db.base import Store, Transaction
+from warrener_services.gateway import submission_admission
+from warrener_services.gateway.app import create_app
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.middleware import request_limits, users
+from warrener_services.gateway.middleware.auth import ApiCaller, TokenAuthenticator
+from warrener_services.gateway.middleware.browsers import BrowserAccess, UiAddress
+from warrener_services.gateway.middleware.request_guard import AsgiApp, Receive, RequestGuardMiddleware, Scope, Send
+from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
+from warrener_services.gateway.middleware.sessions import SessionManager
+
+ON_BOTH_DATABASES = pytest.mark.parametrize("gateway", ["sqlite", POSTGRESQL], indirect=True)
+REVOCATION_DELAY = timedelta(seconds=5 - users.CHECK_INTERVAL_S)
+
+
+class Gateway:
+    """A gateway whose clock stands still until a test moves it."""
+
+    def __init__(self, store: Store) -> None:
+        self.store, self.now = store, datetime.now(UTC)
+        clock: Any = SimpleNamespace(now=lambda: self.now)
+        self.context = GatewayContext(store, mock.Mock(), clock, Random(1), "gateway", shards=SHARDS)
+        browsers = BrowserAccess(UiAddress(), SessionManager(self.context, [TOKEN]))
+        app = create_app(
+            self.context, tokens=TokenAuthenticator(TOKEN), rejections=RejectedRequestLogger(), browsers=browsers
+        )
+        self.http = httpx.AsyncClient(
+            transport=httpx.ASGITransport(app), base_url="http://localhost", headers={"Sec-Fetch-Site": "same-origin"}
+        )
+
+    async def call(self, token: str | None, route: str, status: int = 200, **body: Any) -> Any:
+        """Send a request with a token, or else with the session, and check its status."""
+        method, path = route.split()
+        response = await self.http.request(method, f"/api/v1{path}", json=body or None, headers=token and bearer(token))
+        assert response.status_code == status, response.text
+        return response.json()
+
+    async def create_code(self, token: str) -> dict[str, str]:
+        return {"code": (await self.call(token, "POST /login-codes", 201, path="/"))["url"].partition("#code=")[2]}
+
+    async def log_in(self, token: str) -> None:
+        (await self.http.post("/login", json=await self.create_code(token))).raise_for_status()
+        self.http.headers["X-CSRF-Token"] = await read_csrf_token(self.http)
+
+    def guard(self, app: AsgiApp) -> RequestGuardMiddleware:
+        api_tokens = users.ApiTokenAuthenticator(self.context)
+        return RequestGuardMiddleware(
+            app, tokens=TokenAuthenticator(TOKEN), rejections=RejectedRequestLogger(), api_tokens=api_tokens
+        )
+
+
+@pytest.fixture
+async def gateway(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Gateway]:
+    is_postgresql = getattr(request, "param", "") == "postgresql"
+    url = request.getfixturevalue("postgresql_url") if is_postgresql else f"sqlite:///{tmp_path / 'store.db'}"
+    with open_database(url) as open_store:
+        async with open_store() as store:
+            await store.migrate(shards=SHARDS)
+            async with (created := Gateway(store)).http:
+                yield created
+
+
+def build_scope(token: str, method: str = "GET", path: str = "/api/v1/runs") -> Scope:
+    headers = [(b"authorization", f"Bearer {token}".encode())]
+    return {"type": "http", "method": method, "path": path, "headers": headers, "query_string": b""}
+
+
+@ON_BOTH_DATABASES
+@pytest.mark.parametrize("end", ["revoked", "expired", "disabled"])
+async def test_token_ends_together_with_its_sessions_and_login_codes(gateway: Gateway, end: str) -> None:
+    await gateway.call(TOKEN, "POST /users", 201, name="ada")
+    await gateway.call(TOKEN, "POST /users", 409, name="ada", is_admin=True)
+    created = await gateway.call(TOKEN, "POST /tokens", 201, name="laptop", user="ada", lifetime="1h")
+    await gateway.log_in(token := created["token"])
+    unused = await gateway.create_code(token)
+    assert token not in str(await gateway.store.read(lambda tx: tx.tokens.list_for_user("ada")))
+    await gateway.call(f"wrn_{hash_token(token)}", "GET /me", 401)
+    for credential in (token, None):
+        assert (await gateway.call(credential, "GET /me")).items() >= {"user": "ada", "is_admin": False}.items()
+
+    if end == "revoked":
+        await gateway.call(token, f"DELETE /tokens/{created['id']}")
+    elif end == "disabled":
+        await gateway.call(TOKEN, "PATCH /users/ada", is_disabled=True)
+        await gateway.call(TOKEN, "PATCH /users/ada", is_disabled=False)
+    gateway.now += timedelta(hours=1) if end == "expired" else REVOCATION_DELAY
+    for credential in (token, None):
+        await gateway.call(credential, "GET /me", 401)
+    assert (await gateway.http.post("/login", json=unused)).status_code == 403
+
+
+@ON_BOTH_DATABASES
+async def test_user_has_the_highest_of_own_and_group_roles(gateway: Gateway) -> None:
+    token = await create_user(gateway.store, "ada", {"red": "submitter"}, oidc_groups='["/lab/staff"]')
+    await gateway.call(TOKEN, "PUT /projects/default/members/group/ada", role="maintainer")
+    for granted, held in (("maintainer", "maintainer"), ("viewer", "submitter")):
+        await gateway.call(TOKEN, "PUT /projects/red/members/group/%2Flab%2Fstaff", role=granted)
+        gateway.now += REVOCATION_DELAY
+        assert (await gateway.call(token, "GET /me"))["roles"] == {"red": held}
+    await gateway.call(TOKEN, "DELETE /projects/red/members/user/ada")
+    gateway.now += REVOCATION_DELAY
+    assert await gateway.call(token, "GET /projects") == [{"name": "red", "description": "", "role": "viewer"}]
+    await gateway.call(TOKEN, "PUT /projects/red/members/user/ada", 422, role="admin")
+    await gateway.call(TOKEN, "PUT /projects/red/members/user/nobody", 404, role="viewer")
+
+
+async def test_limited_token_and_its_session_cannot_get_more_permissions(gateway: Gateway) -> None:
+    full = await create_user(gateway.store, "ada", {"red": "viewer", "blue": "viewer"}, is_admin=True)
+    limited = await gateway.call(full, "POST /tokens", 201, name="ci", project="red")
+    await gateway.log_in(limited["token"])
+    for credential in (limited["token"], None):
+        me = await gateway.call(credential, "GET /me")
+        assert (me["is_admin"], me["roles"], me["project"]) == (False, {"red": "maintainer"}, "red")
+        await gateway.call(credential, "POST /tokens", 403, name="longer", project="red")
+        await gateway.call(credential, "POST /email-addresses", 403, address="eve@example.org")
+        await gateway.call(credential, f"DELETE /tokens/{(await gateway.call(full, 'GET /me'))['token_id']}", 404)
+        assert [item["id"] for item in await gateway.call(credential, "GET /tokens")] == [limited["id"]]
+
+
+async def test_users_manage_only_their_own_tokens_and_addresses(gateway: Gateway) -> None:
+    ada, bob = await create_user(gateway.store, "ada", {"red": "viewer"}), await create_user(gateway.store, "bob")
+    await gateway.call(bob, "GET /tokens?user=ada", 403)
+    await gateway.call(bob, "POST /tokens", 403, name="x", user="ada")
+    await gateway.call(bob, "POST /tokens", 404, name="x", project="red")
+    await gateway.call(bob, "POST /tokens", 422, name="x", lifetime="367d")
+    await gateway.call(bob, f"DELETE /tokens/{(await gateway.call(ada, 'GET /me'))['token_id']}", 404)
+    assert (await gateway.call(ada, "POST /email-addresses", 202, address="ada@example.org"))["owner"] == "ada"
+    await gateway.call(ada, "POST /email-addresses", 409, address="ada@example.org")
+    await gateway.call(bob, "POST /email-addresses", 403, address="bob@example.org", owner="ada")
+    await gateway.call(bob, "DELETE /email-addresses/ada", 403)
+    assert [len(await gateway.call(token, "GET /email-addresses")) for token in (ada, bob, TOKEN)] == [1, 0, 1]
+
+
+async def test_cached_permissions_cannot_undo_their_own_removal(gateway: Gateway) -> None:
+    token = await create_user(gateway.store, "ada", is_admin=True)
+    await gateway.call(token, "PATCH /users/ada", is_admin=False)
+    await gateway.call(token, "PATCH /users/ada", 403, is_admin=True)
+    await gateway.call(token, "POST /users", 403, name="eve", is_admin=True)
+    await gateway.call(token, "PUT /projects/default/members/user/ada", 403, role="maintainer")
+    await gateway.call(token, "POST /tokens", 403, name="another")
+
+
+REVOCATIONS: dict[str, Callable[[Transaction], object]] = {
+    "token": lambda tx: tx.tokens.delete_for_user("ada"),
+    "role": lambda tx: tx.projects.delete_member("red", MemberKind.USER, "ada"),
+}
+
+
+@pytest.mark.parametrize("revoked", REVOCATIONS)
+@pytest.mark.parametrize("content_type", [b"", b"text/event-stream", b"text/plain"], ids=["poll", "stream", "download"])
+async def test_revocation_ends_idle_responses(
+    gateway: Gateway, monkeypatch: pytest.MonkeyPatch, revoked: str, content_type: bytes
+) -> None:
+    monkeypatch.setattr(users, "CHECK_INTERVAL_S", 0.01)
+    token, sent = await create_user(gateway.store, "ada", {"red": "viewer"}), mock.AsyncMock()
+
+    async def route(_scope: Scope, _receive: Receive, send: Send) -> None:
+        if content_type:
+            await send({"type": "http.response.start", "status": 200, "headers": [(b"content-type", content_type)]})
+        await gateway.store.transact(REVOCATIONS[revoked])
+        gateway.now += REVOCATION_DELAY
+        await asyncio.Event().wait()
+
+    scope = build_scope(token) if content_type else build_scope(token, "POST", "/api/v1/runs/results")
+    async with asyncio.timeout(60):
+        await gateway.guard(route)(scope, mock.AsyncMock(), sent)
+    assert sent.await_args_list[0].args[0]["status"] == (200 if content_type else {"token": 401, "role": 503}[revoked])
+    assert sent.await_count == (1 if content_type == b"text/plain" else 2)  # A download must not look complete.
+
+
+async def test_token_is_checked_again_after_a_slow_body(gateway: Gateway) -> None:
+    scope = build_scope(await create_user(gateway.store, "ada"), "POST")
+    scope["headers"] += [(b"content-length", b"2"), (b"content-type", b"application/json")]
+
+    async def receive() -> dict[str, Any]:
+        await gateway.store.transact(REVOCATIONS["token"])
+        gateway.now += REVOCATION_DELAY
+        return {"type": "http.request", "body": b"{}"}
+
+    await gateway.guard(route := mock.AsyncMock())(scope, receive, sent := mock.AsyncMock())
+    assert (route.await_count, sent.await_args_list[0].args[0]["status"]) == (0, 401)
+
+
+async def test_flood_of_one_user_costs_one_read_and_leaves_room_for_others(gateway: Gateway) -> None:
+    ada, bob = await create_user(gateway.store, "ada"), await create_user(gateway.store, "bob")
+    outcomes, release = asyncio.Queue[int](), asyncio.Event()
+
+    async def route(*_: Any) -> None:
+        outcomes.put_nowait(200)
+        await release.wait()
+
+    async def send(event: Any) -> None:
+        if "status" in event:
+            outcomes.put_nowait(event["status"])
+
+    guard = gateway.guard(route)
+    with mock.patch.object(GatewayContext, "read", autospec=True, side_effect=GatewayContext.read) as read:
+        async with asyncio.TaskGroup() as tasks:
+            for token, count, expected in ((ada, request_limits.MAX_REQUESTS, {200, 429}), (bob, 1, {200})):
+                for _ in range(count):
+                    tasks.create_task(guard(build_scope(token), outcomes.get, send))
+                assert {await outcomes.get() for _ in range(count)} == expected
+            release.set()
+    assert read.call_count == 2
+
+
+async def test_unavailable_database_is_not_reported_as_invalid_token(gateway: Gateway) -> None:
+    token, gateway.context.shards = await create_user(gateway.store, "ada"), None
+    await gateway.call(token, "GET /me", 503)
+
+
+def test_api_token_in_the_gateways_setting_is_not_its_own_token() -> None:
+    assert TokenAuthenticator(f"wrn_{TOKEN},{TOKEN}").accepted == [TOKEN]
+
+
+def test_every_request_model_replaces_a_stated_name() -> None:
+    modules = [import_module(f"warrener.api.{module.name}") for module in iter_modules(warrener.api.__path__)]
+    classes = {value for module in modules for value in vars(module).values() if isinstance(value, type)}
+    models = [model for model in classes if issubclass(model, RequestModel) and "by" in model.model_fields]
+    assert len(models) > 10
+    with attribute_requests_to("ada"):
+        for model in models:
+            field = model.model_fields["by"]
+            probe = create_model("Probe", by=(field.annotation, field))
+            assert probe(by="bob").by == "ada", model
+            assert field.is_required() or probe().by == "ada", model
+
+
+@given(
+    st.lists(st.text("ab-", min_size=1, max_size=3).filter(is_user_name), min_size=2, max_size=2, unique=True),
+    st.text("ab-", min_size=1, max_size=7),
+)
+def test_service_account_never_gets_an_owner_of_another_user(names: list[str], requested: str) -> None:
+    first, second = (ApiCaller(name, is_service_account=True) for name in names)
+    for name in (requested, second.user, f"{second.user}--{requested}"):
+        with suppress(InvalidRequestError):
+            owner = first.resolve_owner(name)
+            assert (first.owns(owner), second.owns(owner)) == (True, False)
+
+
+Connect = Callable[..., Awaitable[AsyncClient]]
+
+
+@pytest.fixture
+async def connect(tmp_path: Path) -> AsyncIterator[Connect]:
+    """Run a gateway, and yield a function that adds a maintainer of the project `red` and returns their client."""
+    settings = make_settings(tmp_path)
+    async with run_gateway(settings) as admin, AsyncExitStack() as stack:
+        await admin.create_project("red")
+
+        async def add_user(name: str, project: str | None = None, **fields: bool) -> AsyncClient:
+            await admin.create_user(name, **fields)
+            await admin.set_project_member("red", name, "maintainer")
+            token = (await admin.create_token("test", user=name)).token
+            return await stack.enter_async_context(AsyncClient(settings.listen_url, token=token, project=project))
+
+        yield add_user
+
+
+async def test_owner_of_a_submission_is_verified(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+    bob, root = await connect("bob"), await connect("root", "red", is_admin=True)
+    portal = await connect("portal", is_service_account=True)
+    trusted = await connect("trusted", is_service_account=True, can_impersonate=True)
+    for client, owner, expected in (
+        (bob, None, ("bob", None)),
+        (portal, None, ("portal", None)),
+        (portal, "bob", ("portal--bob", "portal")),
+        (trusted, "ada", ("ada", "trusted")),
+        (root, "carl", ("carl", "root")),
+    ):
+        run = await (await client.submit(WORKFLOW, owner=owner, key="same")).status()
+        assert (run.owner, run.submitted_by, run.project) == (*expected, "red")
+    for send in (bob.submit, bob.dry_run, bob.deploy):
+        with pytest.raises(ForbiddenError, match="you are bob"):
+            await send(WORKFLOW, owner="ada")
+    monkeypatch.setattr(submission_admission, "_validate_with_cpu_limit", lambda *_: None)  # Use the subprocess.
+    with pytest.raises(ForbiddenError, match="you are bob"):
+        await bob.submit(WORKFLOW, owner="ada")
+    with pytest.raises(NotFoundError, match="'default'"):
+        await (await connect("eve", "default")).list_schedules()
+
+
+async def test_nobody_runs_their_own_input_under_the_name_of_another(connect: Connect) -> None:
+    ada, bob, root = await connect("ada"), await connect("bob"), await connect("root", is_admin=True)
+    original = await ada.submit(WORKFLOW)
+    repeated = await bob.start_run("plots", source_run=original.id)
+    assert [(await client.deploy(WORKFLOW)).owner for client in (ada, bob)] == ["ada", "ada"]
+    for run in (repeated, await bob.trigger("plots")):
+        assert (await bob.get_status(run.id)).owner == "bob"
+    edited = {**WORKFLOW, "tasks": {"steal": {"job": {"argv": ["id"]}}}}
+    assert (await bob.deploy(edited, by="ada")).owner == "bob"
+    assert {version.by for version in (await bob.get_schedule("plots")).versions} == {"ada", "bob"}
+
+    await root.apply_targets({"targets": {"hpc": {"account": "per owner", "accounts": {"ada": "ada42"}}}}, after=0)
+    for attempt in (
+        partial(bob.change, params={"day": "x"}),
+        partial(bob.change, task="plot", fields={"argv": ["id"]}),
+        partial(bob.add, workflow=edited),
+        partial(bob.skip, task="plot", succeeded=True, output="x"),
+    ):
+        with pytest.raises(ForbiddenError, match="personal account"):
+            await attempt(original.id)
