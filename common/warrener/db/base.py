@@ -98,7 +98,7 @@ class Transaction:
 
         This covers runs, archived runs, backfills, alerts, and the lists and statistics of tasks across runs. Rows that
         are reached through one of these, such as a run's tasks and logs, need no check of their own. The counts behind
-        quotas and shared capacity still include all projects.
+        quotas and shared capacity still include all projects. A worker is visible if its pool serves a visible project.
         """
         for queries in vars(self).values():
             if isinstance(queries, BaseQueries):

@@ -1,7 +1,7 @@
 """List and describe workflows, whether they are deployed or have only been run, and start runs of them.
 
 A workflow that was never deployed is known only from its runs, and a new run of it copies the definition of one of
-them. Runs are found by their workflow's name in all projects, as in a list of runs. Deployments belong to a project.
+them. Runs are found by their workflow's name in the projects that the request may see, as in a list of runs.
 """
 
 from __future__ import annotations

@@ -169,7 +169,7 @@ def _to_alert_row(row: Row[Any]) -> AlertRow:
 
 
 _MAX_TASKS = 20_000
-_RUN_COLUMNS = runs.c["id", "workflow", "owner", "site", "state", "accepted_at", "unfinished", "tasks"]
+_RUN_COLUMNS = runs.c["id", "workflow", "owner", "site", "state", "accepted_at", "unfinished", "tasks", "project"]
 
 
 class OverdueWorkQueries(BaseQueries):
@@ -192,7 +192,7 @@ class OverdueWorkQueries(BaseQueries):
         ).c
         query = select(
             first.run, first.n, first.name, first.workflow, runs.c.owner, func.coalesce(runs.c.site, ""), first.state,
-            first.deadline_at,
+            first.deadline_at, runs.c.project,
         ).join(runs, runs.c.id == first.run)  # fmt: skip
         return self._fetch_all(OverdueTask, query.order_by(first.deadline_at, first.run, first.n))
 
@@ -249,7 +249,7 @@ class OverdueWorkQueries(BaseQueries):
             UnfinishedRun(
                 run=row.id, workflow=row.workflow, owner=row.owner, site=row.site or "", state=row.state,
                 accepted_at=row.accepted_at, last_activity_at=max([row.accepted_at, *activity.get(row.id, ())]),
-                unfinished=row.unfinished, tasks=row.tasks,
+                unfinished=row.unfinished, tasks=row.tasks, project=row.project,
             )
             for row in rows
         ]  # fmt: skip

@@ -46,6 +46,10 @@ class WorkerQueries(BaseQueries):
                 found.append(_decoded_rows.get(row.name, tuple(row), partial(_decode, row)))
             except (ValueError, RecursionError) as error:  # The worker's next heartbeat replaces the row.
                 log.warning("skipped a worker row that cannot be read", worker=row.name, reason=str(error))
+        if self.visible_projects is not None:
+            pools = PoolQueries(self._connection).load()
+            serving = {pool for project in self.visible_projects for pool in pools.list_serving(project)}
+            found = [worker for worker in found if worker.pool in serving]
         return sorted(found, key=lambda worker: (worker.kind, worker.name))
 
     def list_serving(self, project: str, now: datetime) -> list[WorkerRow]:

@@ -131,6 +131,7 @@ class OverdueTask:
     site: str
     state: str
     deadline_at: datetime
+    project: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,6 +147,7 @@ class UnfinishedRun:
     last_activity_at: datetime
     unfinished: int
     tasks: int
+    project: str
 
 
 @dataclass(frozen=True, slots=True)

@@ -43,6 +43,7 @@ from warrener_services.gateway.explanation_formatting import (
     format_since,
     format_time,
 )
+from warrener_services.gateway.queries.visibility import hide_shared_error
 
 _MAX_STARTED_TASKS = 10_000
 """The maximum number of started tasks that are read to determine which groups are full."""
@@ -71,6 +72,8 @@ class RunExplanationContext:
         circuit = next((item for item in circuits if item is not None and item.opened_at), None)
         if circuit is None:
             return None
+        if circuit.next_try_at is not None:  # Otherwise an administrator has opened it, and has given the reason.
+            circuit = circuit._replace(reason=hide_shared_error(circuit.reason))
         return Explanation(f"Circuit breaker {circuit.name} is open", circuit.describe_block_reason())
 
     def find_full_group(self, task: TaskRow) -> str | None:

@@ -23,6 +23,7 @@ from warrener.db.rows.monitoring import FailedAttempt, summarize_error
 from warrener.db.rows.runs import RunFilter
 from warrener.scheduling.alerts import get_alert_kind_info
 from warrener_services.gateway.explanation_formatting import format_list
+from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import build_listed_run_views, build_views
 from warrener_services.gateway.queries.workers import build_worker_views, has_live_leader
 
@@ -53,7 +54,7 @@ def build_overview(tx: Transaction, since: datetime, now: datetime, broker_error
         has_more_failures=cursor is not None,
         hourly=[*_iter_hourly_runs(tx, now)][::-1],
         open_alerts=open_alerts,
-        dead_letters=tx.diagnostics.count_dead_letters(),
+        dead_letters=tx.diagnostics.count_dead_letters() if current_access.get().caller.is_admin else 0,
         services=[
             ServiceHealthView(name="database", is_healthy=True),
             ServiceHealthView(name="broker", is_healthy=not broker_error, detail=broker_error),

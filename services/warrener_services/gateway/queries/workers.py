@@ -21,6 +21,7 @@ from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.placement.costs import PlacementNode, get_host_cost_ms
 from warrener.workflows.worker_matching import get_worker_attributes
 from warrener_services.gateway.explanation_formatting import format_time
+from warrener_services.gateway.queries.visibility import hide_shared_error, is_visible_name
 
 _views = LatestResultCache[WorkerView](MAX_CACHED_WORKERS)
 """Most live pages need all workers about once a second, but an idle worker's row changes only every 10 s."""
@@ -91,7 +92,7 @@ def build_placement_nodes(workers: Sequence[WorkerRow], task_queue: TaskQueue) -
                     location=SiteLocation(worker.site),
                     attributes=get_worker_attributes(worker),
                     delay_ms=get_host_cost_ms(worker.load),
-                    dedicated=frozenset(worker.dedicated),
+                    dedicated=frozenset(map(_hide_foreign_selector, worker.dedicated)),
                     cached=worker.cached,
                     speed=worker.speed,
                 )
@@ -108,6 +109,8 @@ def _build_restricted_view(
     row: WorkerRow, suspensions: ActiveSuspensions, quarantine: HostQuarantine | None, now: datetime
 ) -> WorkerView:
     worker, keys = _get_view(row, now), list_worker_suspension_keys(row)
+    if worker.dedicated:
+        worker = worker.model_copy(update={"dedicated": [*map(_hide_foreign_selector, worker.dedicated)]})
     if worker.state == "disconnected":
         return worker.model_copy(update={"note": row.target_error})
     if (drain := suspensions.find_active(keys)) is not None:
@@ -127,21 +130,27 @@ def _build_restricted_view(
     return worker
 
 
+def _hide_foreign_selector(selector: str) -> str:
+    kind, _, name = selector.partition("=")
+    return "another project" if kind == "project" and not is_visible_name(kind, name) else selector
+
+
 def _apply_quarantine(worker: WorkerView, quarantine: HostQuarantine, now: datetime) -> WorkerView:
     allowed_slots = get_allowed_slots(quarantine, worker.slots, now, is_only_host=worker.limit != 0)
     if allowed_slots is None:
         return worker
+    reason = hide_shared_error(quarantine.reason)
     if quarantine.is_quarantined(now):
         until = f"quarantined until {quarantine.until:%H:%M:%S} UTC"
         status = until if allowed_slots == 0 else f"{until}, but running one task at a time because no other host can"
         state = "quarantined" if allowed_slots == 0 else worker.state
-        return worker.model_copy(update={"state": state, "note": f"{status}: {quarantine.reason}"})
+        return worker.model_copy(update={"state": state, "note": f"{status}: {reason}"})
     capacity = (
         "on probation with one task at a time"
         if quarantine.failure_count >= QUARANTINE_THRESHOLD
         else f"limited to {allowed_slots} of {worker.slots} slots"
     )
-    return worker.model_copy(update={"note": f"{capacity} after failures: {quarantine.reason}"})
+    return worker.model_copy(update={"note": f"{capacity} after failures: {reason}"})
 
 
 def _format_drain_end(drain: SuspensionRow, now: datetime) -> str:

@@ -40,6 +40,7 @@ from warrener_services.gateway.dry_run import predict_tasks
 from warrener_services.gateway.explain.placement import list_fair_share_views
 from warrener_services.gateway.explain.run_prediction import build_plan_view
 from warrener_services.gateway.queries.runs import build_views
+from warrener_services.gateway.queries.visibility import is_visible_name, list_visible_suspensions
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, create_router
 from warrener_services.gateway.submission_admission import enforce_policies, find_unplaceable_tasks, validate_submission
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
@@ -51,12 +52,22 @@ _MAX_PLAN_CHARS = 2 * 1024 * 1024
 
 @router.get("/targets", tags=["targets"], summary="Get the targets file")
 async def get_targets(gateway: GatewayDep) -> TargetsFileView:
-    """Return the current targets file. Its version is 0 if no file has been applied yet."""
+    """Return the current targets file. Its version is 0 if no file has been applied yet.
+
+    Only administrators get the accounts of other owners.
+    """
     now = gateway.clock.now()
     row, suspensions = await gateway.read(lambda tx: (tx.targets.get_latest(), tx.suspensions.load(now).list_all()))
     paused = {item.name: item.format_origin() for item in suspensions if item.scope == "target"}
     fields = _get_file_view_fields(row)
-    return TargetsFileView(**fields, paused=paused, targets=_build_target_views(fields.get("file", {})))
+    views = _build_target_views(file := fields.get("file", {}))
+    for target in (file.get("targets") or {}).values():
+        if target and target.get("accounts"):
+            accounts = target["accounts"].items()
+            target["accounts"] = {owner: account for owner, account in accounts if is_visible_name("owner", owner)}
+            if not target["accounts"]:
+                del target["account"]  # Clients parse the file, and `per owner` is invalid without accounts.
+    return TargetsFileView(**fields, paused=paused, targets=views)
 
 
 def _build_target_views(file: Mapping[str, Json]) -> list[TargetView]:
@@ -98,8 +109,11 @@ async def get_scheduling_policy(gateway: GatewayDep) -> SchedulingPolicyView:
     now, policy = gateway.clock.now(), (await gateway.get_admin_files()).scheduling
 
     def read(tx: Transaction) -> SchedulingPolicyView:
-        shares = list_fair_share_views(tx, policy, now)[:MAX_PAGE_SIZE]
-        paused = build_views(tx.suspensions.load(now).list_all(), SuspensionView.from_row)
+        # The queues page shows the shares and the pauses to all members.
+        kind = policy.shares.by if policy.shares else ""
+        shares = [share for share in list_fair_share_views(tx, policy, now) if is_visible_name(kind, share.key)]
+        del shares[MAX_PAGE_SIZE:]
+        paused = build_views(list_visible_suspensions(tx, now), SuspensionView.from_row)
         alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.RESERVE_BROKEN]))
         broken = sorted({row.alert.subject for row in alerts if row.resolved_at is None})
         return SchedulingPolicyView(

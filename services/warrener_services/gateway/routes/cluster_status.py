@@ -17,6 +17,7 @@ from warrener.db.base import Transaction
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.workflows.spec.json_schema import build_json_schema
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.workers import add_worker_tasks, build_worker_views
 from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
@@ -63,8 +64,19 @@ async def _read_workers(gateway: GatewayContext, name: str | None = None, *, wit
 
 @router.get("/members", summary="List the members of the gossip pool")
 async def list_members(gateway: GatewayDep) -> Sequence[GossipMemberView]:
-    """List the hosts in the gossip pool. Failed hosts remain listed for a day, and hosts that left for an hour."""
-    return gateway.members.list(gateway.clock.now())
+    """List the hosts in the gossip pool. Failed hosts remain listed for a day, and hosts that left for an hour.
+
+    A caller who is not an administrator gets only the hosts of the workers that serve their projects.
+    """
+    members = gateway.members.list(now := gateway.clock.now())
+    if not members or current_access.get().caller.is_admin:
+        return members
+    visible = {worker.name for worker in await gateway.read(lambda tx: tx.workers.list_recent(now))}
+    return [
+        member.model_copy(update={"workers": names})
+        for member in members
+        if (names := [name for name in member.workers if name in visible])
+    ]
 
 
 @router.get("/scaling-groups", summary="List scaling groups")

@@ -24,6 +24,7 @@ from warrener.scheduling.limits import (
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.queries.limits import build_limit_detail, list_hold_views, list_limit_views
+from warrener_services.gateway.queries.visibility import filter_limits
 from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
 router = create_router(prefix="/limits", tags=["limits"])
@@ -41,7 +42,7 @@ HoldIdParam = Annotated[str, Path(pattern=r"^[a-z0-9-]{1,40}$", description="The
 @router.get("", summary="List limits")
 async def list_limits(gateway: GatewayDep) -> list[LimitView]:
     """List every limit that has been set, or that an unfinished task uses."""
-    return await gateway.read(list_limit_views)
+    return await gateway.read(lambda tx: filter_limits(tx, list_limit_views(tx)))
 
 
 @router.get("/{name}", summary="Get a limit")
@@ -150,7 +151,7 @@ async def _read_limit_view(gateway: GatewayContext, name: str) -> LimitView:
 
 
 def _get_limit_view(tx: Transaction, name: str) -> LimitView:
-    views = {view.name: view for view in list_limit_views(tx)}
+    views = {view.name: view for view in filter_limits(tx, list_limit_views(tx))}
     if name not in views:
         raise NotFoundError(
             f"there is no limit {format_name(name)!r}; `warrener admin limits` lists them{suggest_name(name, views)}"

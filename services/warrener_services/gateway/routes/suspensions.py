@@ -18,6 +18,7 @@ from warrener.db.rows.suspensions import WORKER_SCOPES, SuspensionRow, Suspensio
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, get_limit_maximum
 from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext
 from warrener_services.gateway.queries.runs import build_views
+from warrener_services.gateway.queries.visibility import list_visible_suspensions
 from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
 router = create_router(prefix="/suspensions", tags=["suspensions"])
@@ -32,7 +33,7 @@ NameParam = Annotated[
 async def list_suspensions(gateway: GatewayDep) -> list[SuspensionView]:
     """List the drains and pauses that are active or scheduled."""
     return build_views(
-        await gateway.read(lambda tx: tx.suspensions.load(gateway.clock.now()).list_all()), SuspensionView.from_row
+        await gateway.read(lambda tx: list_visible_suspensions(tx, gateway.clock.now())), SuspensionView.from_row
     )
 
 

@@ -254,6 +254,7 @@ def _build_deadline_alert(task: OverdueTask) -> Alert:
         f"finished; it is {task.state}.",
         site=task.site,
         owner=task.owner,
+        project=task.project,
         cause="The task or one of its dependencies took longer than expected, or waited for a free worker.",
         suggested_command=f"warrener why {quote(f'{task.run}/{task.name}')}",
     )
@@ -279,6 +280,7 @@ def _build_stuck_alert(run: UnfinishedRun, now: datetime) -> Alert:
         f"Run {run.run} of {run.workflow} has made no progress for {hours:.1f} h; {done}.",
         site=run.site,
         owner=run.owner,
+        project=run.project,
         cause="A task has been running or held for a long time, or no worker is available for it.",
         suggested_command=f"warrener why {run.run}",
     )

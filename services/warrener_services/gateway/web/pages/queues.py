@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from fastapi import APIRouter, Request, Response
 
+from warrener_services.gateway.permissions import current_access, is_allowed
 from warrener_services.gateway.queries.runs import load_run_views
 from warrener_services.gateway.routes import admin_files, circuits, cluster_status, limits, monitoring
 from warrener_services.gateway.routes.dependencies import GatewayDep
@@ -18,6 +19,8 @@ async def show_queues(request: Request, gateway: GatewayDep, search: str = "") -
     """Show the queues, limits, fair shares and targets whose names contain `search`, the most contended first."""
     text = search.strip().lower()
     policy, targets = await admin_files.get_scheduling_policy(gateway), await admin_files.get_targets(gateway)
+    may_see_circuits = is_allowed(current_access.get().caller, "GET /api/v1/circuits")
+    all_circuits = await circuits.list_circuits(gateway) if may_see_circuits else []
     found_limits = [limit for limit in await limits.list_limits(gateway) if text in limit.name.lower()]
     return render(
         request,
@@ -30,7 +33,7 @@ async def show_queues(request: Request, gateway: GatewayDep, search: str = "") -
         pauses=[pause for pause in policy.paused if pause.scope not in ("worker", "host")],
         targets=[target for target in targets.targets if text in target.name.lower()],
         paused_targets=targets.paused,
-        open_circuits=[circuit for circuit in await circuits.list_circuits(gateway) if circuit.opened_at],
+        open_circuits=[circuit for circuit in all_circuits if circuit.opened_at],
     )
 
 
