@@ -36,6 +36,7 @@ x-service: &service
 x-settings: &settings
   WARRENER_BROKER_FILE: /run/secrets/broker
   WARRENER_KEYS: /run/secrets
+  WARRENER_TRUST_NETWORK: "true" # The container networks never leave this machine, so they have no TLS.
   WARRENER_HEALTH: http://0.0.0.0:9464 # It also serves /metrics. The port is not published.
 
 # The name `warrener-metrics` resolves to all Warrener services, which is how monitoring/prometheus.yml finds them.
@@ -181,7 +182,6 @@ services:
       <<: *settings
       WARRENER_STORE_FILE: /run/secrets/store
       WARRENER_LISTEN: http://0.0.0.0:8080
-      WARRENER_TRUST_NETWORK: "true" # Trusts the container network. The host publishes the port on loopback only.
       WARRENER_TOKEN_FILE: /run/secrets/token
       WARRENER_PUBLIC_URL: &public-url http://127.0.0.1:${STACK_PORT:-8080}
     volumes: ["gateway:/var/lib/warrener"]

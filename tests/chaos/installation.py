@@ -114,7 +114,7 @@ class ChaosInstallation:
         """The settings for a client of this installation."""
         return Settings.read(
             state=self.directory, keys=self.keys, listen=f"unix:{self.socket}", broker=self.broker_url,
-            store=self.store_url,
+            store=self.store_url, trust_network=True,
         )  # fmt: skip
 
     def _start_database(self, directory: Path) -> str:
@@ -177,6 +177,7 @@ class ChaosInstallation:
             "WARRENER_LISTEN": f"unix:{self.socket}",
             "WARRENER_BROKER": self.broker_url,
             "WARRENER_STORE": self.store_url,
+            "WARRENER_TRUST_NETWORK": "true",
             "WARRENER_GOSSIP": self.agents[host.name].rpc_url if host.name in self.agents else "static://",
             "WARRENER_WORKER": name,
             "WARRENER_HOST": host.name,

@@ -212,7 +212,7 @@ def test_invalid_settings_are_reported(offline: MistakeTerminal) -> None:
         "serve", "scheduler", WARRENER_BROKER="amqp://127.0.0.1:1/", WARRENER_KEYS="none"
     )
     assert "is not a valid RabbitMQ URL" in offline.run_expecting_error(
-        "serve", "env_setup", WARRENER_BROKER="amqp://a:b@h:99999/"
+        "serve", "env_setup", WARRENER_BROKER="amqps://a:b@h:99999/"
     )
     assert "WARRENER_BROKER is not set" in offline.run_expecting_error("serve", "scheduler")
 

@@ -71,7 +71,7 @@ def release(
             "broker": release.create_secret("broker", {"url": release.forward_url(amqp_url)}),
             "workflowSecrets": release.create_secret("workflows", {"word": "twelve chars"}),
             "volume": {"existingClaim": namespace.create_claim(tmp_path / "data")},
-            "common": {**small, "settings": {"shards": 4}},
+            "common": {**small, "settings": {"shards": 4, "trust_network": True}},
             "scheduler": small,
             "workers": {"default": {**small, "replicas": 1}},
             "kubernetes": {"enabled": True, "config": small},

@@ -1,23 +1,25 @@
-"""Connections to PostgreSQL and RabbitMQ use TLS and verify the server's certificate if the URL requests it."""
+"""Connections to PostgreSQL and RabbitMQ use TLS and verify the server's certificate."""
 
 from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.support.mail_server import CertificateAuthority
 from tests.support.servers.postgresql import PostgreSQLServer
-from tests.support.servers.rabbitmq import RabbitMQNode
-from tests.support.waiting import wait_until_sync
+from tests.support.servers.process import find_free_port, is_listening, run_server
+from tests.support.servers.rabbitmq import RabbitMQNode, build_tls_config
+from tests.support.terminal import Terminal
+from tests.support.waiting import wait_until, wait_until_sync
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.broker.topology import SUBMISSIONS_QUEUE
 from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError, StoreUnavailableError
 from warrener.db.store import open_store
+from warrener.messages.signing import create_keys
 
 
 @pytest.fixture
@@ -51,9 +53,11 @@ async def test_database_connection_uses_tls_and_verifies_certificate(
         encrypted = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
         assert await store.read_raw(lambda connection: connection.exec_driver_sql(encrypted).scalar())
     other_authority = _make_other_authority(tmp_path)
-    async with open_store(f"{tls_database_url}?sslmode=verify-full&sslrootcert={other_authority.file}") as store:
-        with pytest.raises(StoreUnavailableError, match="certificate"):
-            await store.now()
+    other_name = tls_database_url.replace("127.0.0.1", "localhost")
+    for url, file in ((tls_database_url, other_authority.file), (other_name, authority.file)):
+        async with open_store(f"{url}?sslmode=verify-full&sslrootcert={file}") as store:
+            with pytest.raises(StoreUnavailableError, match="certificate"):
+                await store.now()
 
 
 def test_unsupported_url_parameter_is_rejected() -> None:
@@ -61,40 +65,55 @@ def test_unsupported_url_parameter_is_rejected() -> None:
         open_store("postgresql://hare@db/warrener?ssl=require")
 
 
+@pytest.mark.rabbitmq
 async def test_broker_connection_uses_tls_and_verifies_certificate(
-    rabbitmq: RabbitMQNode, amqp_url: str, authority: CertificateAuthority, tmp_path: Path
+    authority: CertificateAuthority, tmp_path: Path
 ) -> None:
-    async with _run_tls_proxy(rabbitmq.port, authority) as port:
-        url = amqp_url.replace("amqp:", "amqps:").replace(f":{rabbitmq.port}", f":{port}")
-        async with RabbitMQBroker.connect(f"{url}?cafile={authority.file}", name="test") as broker:
+    port = find_free_port()
+    config = build_tls_config(port, authority.issue_certificate("127.0.0.1"))
+    async with run_server(RabbitMQNode(tmp_path / "rabbitmq", extra_config=config)) as node:
+        await wait_until(lambda: is_listening(port))
+        address = node.url.replace("amqp:", "amqps:").replace(f":{node.port}", f":{port}")
+        url = f"{address}?cafile={authority.file}"
+        async with RabbitMQBroker.connect(url, name="test") as broker:
             await broker.declare([SUBMISSIONS_QUEUE])
-        other_authority = _make_other_authority(tmp_path)
-        async with RabbitMQBroker.connect(f"{url}?cafile={other_authority.file}", name="test", timeout_s=2) as broker:
-            with pytest.raises(BrokerUnavailableError, match="certificate"):
-                await broker.declare([SUBMISSIONS_QUEUE])
+
+        async def expect_refusal(url: str, reason: str) -> None:
+            async with RabbitMQBroker.connect(url, name="test", timeout_s=3) as broker:
+                with pytest.raises(BrokerUnavailableError, match=reason):
+                    await broker.declare([SUBMISSIONS_QUEUE])
+
+        await asyncio.gather(
+            expect_refusal(address, "not trusted: unable to get local issuer"),
+            expect_refusal(f"{address}?cafile={_make_other_authority(tmp_path).file}", "not trusted"),
+            expect_refusal(url.replace("127.0.0.1", "localhost"), "not trusted: Hostname mismatch"),
+            expect_refusal(url.replace(f":{port}", f":{node.port}"), "does not use TLS on this port"),
+        )
+    with pytest.raises(InvalidSettingsError, match="gives as cafile: /absent"):
+        RabbitMQBroker.connect(f"{address}?cafile=/absent", name="test")
+
+
+@pytest.mark.parametrize(
+    ("command", "variable"),
+    [
+        ("serve scheduler", "BROKER"),
+        ("serve gateway", "STORE"),
+        ("serve data_staging", "BROKER"),
+        ("serve job_submission", "GATEWAY"),
+        ("admin migrate", "STORE"),
+        ("workers", "GATEWAY"),
+    ],
+)
+def test_command_refuses_an_unencrypted_connection(command: str, variable: str, tmp_path: Path) -> None:
+    create_keys(tmp_path / "state/keys")
+    scheme = {"BROKER": "amqp", "STORE": "postgresql", "GATEWAY": "http"}[variable]
+    terminal = Terminal.create(tmp_path, WARRENER_BROKER="amqp://127.0.0.1:1/")
+    done = terminal.run(*command.split(), **{f"WARRENER_{variable}": f"{scheme}://server.invalid/w"})
+    assert done.returncode == 2
+    assert f"WARRENER_{variable}: a connection to another host needs TLS" in done.stderr
 
 
 def _make_other_authority(directory: Path) -> CertificateAuthority:
     """Return a certificate authority that did not issue the servers' certificates."""
     (directory / "other-authority").mkdir()
     return CertificateAuthority(directory / "other-authority")
-
-
-@asynccontextmanager
-async def _run_tls_proxy(port: int, authority: CertificateAuthority) -> AsyncIterator[int]:
-    """Run a TLS-terminating proxy in front of `port`, and provide the proxy's port."""
-
-    async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with suppress(ConnectionError):
-            while data := await reader.read(65536):
-                writer.write(data)
-                await writer.drain()
-        writer.close()
-
-    async def connect(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        there, back = await asyncio.open_connection("127.0.0.1", port)
-        await asyncio.gather(pass_on(reader, back), pass_on(there, writer))
-
-    server = await asyncio.start_server(connect, "127.0.0.1", 0, ssl=authority.make_server_context("127.0.0.1"))
-    async with server:
-        yield server.sockets[0].getsockname()[1]

@@ -26,7 +26,7 @@ class ExternalJobHarness(EventsHarness):
     def __init__(self, directory: Path, name: str, options: Any) -> None:
         (file := directory / "external.yaml").write_text(json.dumps({"systems": {name: options}}))
         settings = ExternalJobSettings(
-            external_systems=file, secrets=directory, stage_hosts="127.0.0.1", gateway="http://gateway"
+            external_systems=file, secrets=directory, stage_hosts="127.0.0.1", gateway="https://gateway"
         )
         (self.executor,) = load_external_executors(settings)
         super().__init__()

@@ -15,6 +15,7 @@ from warrener.client.local_server import LocalServerSession, is_gateway_configur
 from warrener.client.state_directory import GATEWAY_SOCKET, SERVER_LOCK, get_default_state_dir, read_record
 from warrener.config.client_settings import read_client_settings
 from warrener.config.config_file import NO_CONFIGURATION, load_configuration
+from warrener.config.transport_security import check_url
 from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import is_project_name
 from warrener.core.redaction import redact_secrets
@@ -22,6 +23,9 @@ from warrener.core.users import PROJECT_HEADER
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
+
+_TRUE_VALUES = ("1", "on", "t", "true", "y", "yes")
+"""The ways to enable a setting that pydantic accepts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +125,7 @@ def _build_address(
     url = settings.get("gateway") or settings.get("listen")
     url = url or f"unix:{Path(settings.get('state') or get_default_state_dir(), GATEWAY_SOCKET).absolute()}"
     address = parse_gateway_url(url, settings.get("token", "").partition(",")[0].strip() if token is None else token)
+    check_url(url, "WARRENER_GATEWAY", trust_network=str(settings.get("trust_network")).lower() in _TRUE_VALUES)
     has_broker = not settings.get("broker", "memory:").startswith("memory:")
     is_distributed = bool(settings.get("gateway") or settings.get("join") or has_broker)
     return replace(address, is_distributed=is_distributed, session=session, project=settings.get("project", ""))

@@ -12,6 +12,7 @@ from warrener.client.gateway_address import GatewayAddress
 from warrener.client.requests import HttpRequest
 from warrener.client.transport import ConnectError, HttpResponse
 from warrener.core.errors import (
+    UNTRUSTED_CERTIFICATE,
     ConflictError,
     FailureCause,
     ForbiddenError,
@@ -65,6 +66,11 @@ def build_unavailable_error(address: GatewayAddress, error: Exception) -> Gatewa
         if isinstance(error, ValueError)
         else explain_connection_error(describe_error(error))
     )
+    if reason.startswith(UNTRUSTED_CERTIFICATE):
+        return GatewayNotRunningError(
+            f"cannot reach the gateway at {address.display_name} ({reason}). For a private certificate authority, "
+            "add its certificate to the system's trust store, or set SSL_CERT_FILE to its path"
+        )
     if isinstance(error, ConnectError) and (pid := address.up_pid) is not None:
         return GatewayStartingError(
             f"cannot reach the gateway at {address.display_name} ({reason}), "

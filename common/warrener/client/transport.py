@@ -24,6 +24,7 @@ from urllib.parse import quote, unquote_to_bytes, urlsplit
 import httptools
 
 from warrener.client.gateway_address import GatewayAddress
+from warrener.config.transport_security import create_https_context
 from warrener.core.errors import InvalidRequestError, describe_error
 
 if TYPE_CHECKING:
@@ -133,16 +134,7 @@ class HttpTransportBase:
 
     @cached_property
     def _tls_context(self) -> ssl.SSLContext | None:
-        if not self._address.uses_tls:
-            return None
-        import ssl
-
-        import certifi
-
-        file, directory = os.environ.get("SSL_CERT_FILE"), os.environ.get("SSL_CERT_DIR")
-        if directory and not file:
-            return ssl.create_default_context(capath=directory)
-        return ssl.create_default_context(cafile=file or certifi.where())
+        return create_https_context() if self._address.uses_tls else None
 
 
 class BlockingHttpTransport(HttpTransportBase):

@@ -15,6 +15,7 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, field_validator
 
+from warrener.config.transport_security import check_url
 from warrener.core.ids import is_valid_name
 from warrener.core.sizes import parse_size
 from warrener.scheduling.retries import PositiveDuration
@@ -101,9 +102,10 @@ class CommonSettings(BaseModel):
     state: Path = Field(default_factory=lambda: Path.home() / ".local/state/warrener")
     """The directory for all of the installation's data on this host. Other settings can move parts of it elsewhere."""
     broker: str = "memory://"
-    """The broker URL: `amqp://user:password@host:port/vhost`, or `memory://` for an in-process broker.
+    """The broker URL: `amqps://user:password@host:port/vhost`, or `memory://` for an in-process broker.
 
-    For a RabbitMQ cluster, use `amqp://user:password@one,two,three/vhost?queues=quorum`.
+    For a RabbitMQ cluster, use `amqps://user:password@one,two,three/vhost?queues=quorum`. A broker on this host may use
+    `amqp://`, without TLS.
     """
     broker_login: str = ""
     """The credentials, as `user:password`, for a broker whose address is discovered through gossip."""
@@ -111,10 +113,17 @@ class CommonSettings(BaseModel):
     """The database URL: `postgresql://user:password@host:port/database` or `sqlite:///path`.
 
     The default is the SQLite file `<state>/warrener.db`. For a primary with standbys, list all hosts:
-    `postgresql://user:password@one,two/database`.
+    `postgresql://user:password@one,two/database`. A server on another host needs
+    `?sslmode=verify-full&sslrootcert=/path/to/ca.crt`.
     """
     store_login: str = ""
     """The credentials, as `user:password`, for a database whose address is discovered through gossip."""
+    trust_network: bool = False
+    """Whether connections to a broker, database or gateway on another host may do without TLS or its verification.
+
+    It also lets the gateway, which has no TLS of its own, listen on an address that other hosts can reach. Passwords
+    and tokens can then be read on the network, so enable it only on a private one, such as a container network.
+    """
     gossip: str = "static://"
     """The RPC address of the local Serf agent, as `serf://[key@]host:port`, or `static://` to disable gossip.
 
@@ -162,8 +171,15 @@ class CommonSettings(BaseModel):
         return self.broker.startswith("memory:")
 
     @property
+    def broker_url(self) -> str:
+        """The URL for connecting to the broker. Raises `InvalidSettingsError` if that would be insecure."""
+        return check_url(self.broker, "WARRENER_BROKER", trust_network=self.trust_network)
+
+    @property
     def store_url(self) -> str:
-        return self.store or f"sqlite:///{self.state / 'warrener.db'}"
+        """The URL for connecting to the database. Raises `InvalidSettingsError` if that would be insecure."""
+        url = self.store or f"sqlite:///{self.state / 'warrener.db'}"
+        return check_url(url, "WARRENER_STORE", trust_network=self.trust_network)
 
     @property
     def keys_dir(self) -> Path:

@@ -16,9 +16,10 @@ from warrener.config.config_file import JOB_VARIABLE, Configuration
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
 from warrener.core.errors import InvalidSettingsError
 
-CLIENT_SETTINGS = frozenset({"broker", "gateway", "join", "listen", "project", "state", "token"})
-"""The settings that locate the gateway. Any text that is not empty is valid for them."""
+CLIENT_SETTINGS = frozenset({"broker", "gateway", "join", "listen", "project", "state", "token", "trust_network"})
+"""The settings that locate the gateway. Any text that is not empty is valid for them, except `trust_network`."""
 _NAMES = {f"WARRENER_{name.upper()}": name for name in CLIENT_SETTINGS}
+_FREE_TEXT = _NAMES.keys() - {"WARRENER_TRUST_NETWORK"}
 _MAX_DIGESTS = 50
 
 
@@ -29,7 +30,7 @@ def read_client_settings(configuration: Configuration, **overrides: str) -> dict
     digest, validated = "", []
     with suppress(InvalidSettingsError, OSError, RuntimeError):  # `Settings` reports what matters.
         given |= read_setting_files(given, [name.removesuffix(FILE_SUFFIX) for name in given])
-        others = sorted((name, text) for name, text in given.items() if name not in _NAMES or not text)
+        others = sorted((name, text) for name, text in given.items() if name not in _FREE_TEXT or not text)
         keys = sorted(entry.key for entry in configuration.entries if entry.key not in CLIENT_SETTINGS)
         if others or keys:
             installed_at = Path(__file__).with_name("settings.py").stat().st_ctime_ns  # An upgrade changes the rules.

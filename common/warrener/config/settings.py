@@ -25,6 +25,7 @@ from pydantic_settings import BaseSettings, InitSettingsSource, PydanticBaseSett
 from warrener.config.base import PRESETS, ByteSize, CommaList, CommonSettings, OptionalName, OptionalPath, Retention
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
 from warrener.config.target_address import LOCAL_TYPE, TargetAddress, parse_target_address
+from warrener.config.transport_security import check_url
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.ids import is_valid_name
 from warrener.core.redaction import SECRET_NAME_PATTERN, SECRET_PREFIX, is_secret_reference
@@ -514,11 +515,6 @@ class GatewaySettings(CommonSettings):
     On a gateway it is optional, needs at least 32 characters, and makes its holder the built-in administrator.
     If several tokens are separated by commas, the gateway accepts all of them, and clients send the first.
     """
-    trust_network: bool = False
-    """Whether the gateway may listen on an address that other hosts can reach, although the token is sent unencrypted.
-
-    Enable this only on a container network or behind a TLS proxy.
-    """
     ui_listen: str = ""
     """The port on which the gateway listens for browsers, an address `http://host:port`, or `off` to let none log in.
 
@@ -580,7 +576,8 @@ class GatewaySettings(CommonSettings):
 
     @property
     def gateway_url(self) -> str:
-        return self.gateway or self.listen_url
+        """The URL for connecting to the gateway. Raises `InvalidSettingsError` if that would be insecure."""
+        return check_url(self.gateway or self.listen_url, "WARRENER_GATEWAY", trust_network=self.trust_network)
 
 
 class SchedulerSettings(CommonSettings):

@@ -208,12 +208,15 @@ class TargetDownError(TaskFailedError):
 
 def explain_connection_error(text: str) -> str:
     """Translate a connection error from the system or a library into plain language. Other text is unchanged."""
+    if reason := text.partition("certificate verify failed: ")[2].partition(" (_ssl.c")[0]:
+        return f"{UNTRUSTED_CERTIFICATE}: {reason.rstrip('.')}"
     for fragment, explanation in _CONNECTION_ERROR_EXPLANATIONS:
         if fragment in text:
             return explanation
     return text
 
 
+UNTRUSTED_CERTIFICATE = "the server's TLS certificate is not trusted"
 _CONNECTION_ERROR_EXPLANATIONS = (
     ("Connect call failed", "connection refused: nothing is listening at that address"),
     ("Connection refused", "connection refused: nothing is listening at that address"),
@@ -231,7 +234,7 @@ _CONNECTION_ERROR_EXPLANATIONS = (
     ("closed connection without", "the server closed the connection in the middle of its response"),
     ("illegal status line", "the server did not respond with HTTP"),
     ("WRONG_VERSION_NUMBER", "the server does not use TLS: try http: instead of https:"),
-    ("CERTIFICATE_VERIFY_FAILED", "the server's TLS certificate is not trusted"),
+    ("CERTIFICATE_VERIFY_FAILED", UNTRUSTED_CERTIFICATE),
 )
 
 

@@ -110,7 +110,7 @@ async def run_worker(
         slots, max_slots = slot_group.get_slot_bounds(task_queue) if slot_group else (settings.slots, settings.slots)
         site, clock, rng = get_site(settings), SystemClock(), SystemRandom()
         membership = await stack.enter_async_context(open_membership(settings.gossip))
-        connection = await stack.enter_async_context(use_or_open_broker(broker, settings.broker, name=name))
+        connection = await stack.enter_async_context(use_or_open_broker(broker, settings.broker_url, name=name))
         identity = WorkerIdentity(
             name,
             new_instance_id(clock.now(), rng),

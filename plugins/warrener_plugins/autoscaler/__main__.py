@@ -38,7 +38,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
     rng = SystemRandom()
     instance_name = f"{settings.worker or settings.host}-{new_token(rng)}"
     async with (
-        use_or_open_broker(broker, settings.broker, name=f"autoscaler-{instance_name}") as connection,
+        use_or_open_broker(broker, settings.broker_url, name=f"autoscaler-{instance_name}") as connection,
         AsyncClient(settings.gateway_url, token=settings.token.partition(",")[0].strip()) as client,
     ):
         service = AutoscalerService(

@@ -93,7 +93,7 @@ def create_multi_kind_worker(
 
     async def run(settings: Settings) -> None:
         async with (
-            open_broker(settings.broker, name=f"worker-{settings.worker or settings.host}") as broker,
+            open_broker(settings.broker_url, name=f"worker-{settings.worker or settings.host}") as broker,
             asyncio.TaskGroup() as workers,
         ):
             rebalancer = workers.create_task(multi_worker.run(broker))

@@ -24,7 +24,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
         )
     name = settings.worker or f"external-{settings.host}"[:64].strip("-")
     async with (
-        use_or_open_broker(broker, settings.broker, name=name) as connection,
+        use_or_open_broker(broker, settings.broker_url, name=name) as connection,
         monitor_service(settings, "external", name, broker=connection),
         asyncio.TaskGroup() as workers,
     ):

@@ -51,7 +51,11 @@ def relay(
     """
     import asyncio
 
+    from warrener.config.settings import Settings
+    from warrener.config.transport_security import check_url
     from warrener_plugins.relay.outbox_delivery import SubmissionOutboxTable
+
+    check_url(database, "DATABASE", trust_network=Settings.read().trust_network)
 
     async def work() -> int:
         async with SubmissionOutboxTable(database) as table:

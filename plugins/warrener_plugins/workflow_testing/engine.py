@@ -140,7 +140,7 @@ async def _serve(settings: Settings, stubs: Stubs, started: Future[None], stop: 
         partial(run_worker, settings, None, StubCallExecutor(stubs), apps=(STUB_APP,)),
     ]
     # This connection keeps the in-process broker alive while services start and stop.
-    async with open_broker(settings.broker, name="test"), asyncio.TaskGroup() as services:
+    async with open_broker(settings.broker_url, name="test"), asyncio.TaskGroup() as services:
         service_tasks = await _start(services, [partial(scheduler.run, settings), partial(gateway.run, settings)])
         async with asyncio.TaskGroup() as group:
             worker_tasks = await _start(group, workers)

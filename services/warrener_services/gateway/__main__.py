@@ -64,7 +64,7 @@ async def run(
         log.info("listening", at=settings.listen_url)
         async with (
             open_store(settings.store_url) as store,
-            use_or_open_broker(broker, settings.broker, name=name) as connection,
+            use_or_open_broker(broker, settings.broker_url, name=name) as connection,
             open_stored_runs(settings) as stored_runs,
         ):
             members = GossipMemberRegistry(lambda: get_effective_settings(settings).max_workers)

@@ -34,7 +34,7 @@ async def run(settings: Settings, broker: Broker | None = None, *, ui_url: str |
     process_id = f"gossip-{settings.host}-{new_token(rng)}"
     async with (
         open_membership(settings.gossip) as membership,
-        use_or_open_broker(broker, settings.broker, name=process_id) as connection,
+        use_or_open_broker(broker, settings.broker_url, name=process_id) as connection,
     ):
         monitoring = monitor_service(
             settings,

@@ -69,7 +69,7 @@ async def serve_discovery_and_config(
 
 
 async def _broadcast_stored_config(settings: Settings, membership: SerfMembership, signer: DispatchSigner) -> None:
-    async with open_store(settings.store) as store:
+    async with open_store(settings.store_url) as store:
         reader = LiveConfigReader(store, await migrate_when_available(store, shards=settings.shards))
         await broadcast_config(membership, reader.read, signer)
 

@@ -13,7 +13,7 @@ import json
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from functools import partial
+from functools import cached_property, partial
 from http import HTTPStatus
 from pathlib import Path
 from time import monotonic
@@ -22,6 +22,7 @@ from weakref import WeakValueDictionary
 
 from warrener.api.links import API_PREFIX
 from warrener.api.run_files import JsonTextPage
+from warrener.config.transport_security import create_https_context
 from warrener.core.backoff import Backoff
 from warrener.core.errors import (
     FailureCause,
@@ -39,6 +40,8 @@ from warrener.fs.threads import acquire_in_thread, run_in_thread
 from warrener.messages.dispatches import CodePackageDownloadLink, Dispatch
 
 if TYPE_CHECKING:
+    import ssl
+
     import httpx
 
 T = TypeVar("T")
@@ -170,6 +173,10 @@ class CodePackageFetcher:
                 await _download_chunk(http, f"chunks/{n}", params, content)
         return bytes(content)
 
+    @cached_property
+    def _tls_context(self) -> ssl.SSLContext:
+        return create_https_context()
+
     @asynccontextmanager
     async def _connect(self, digest: str) -> AsyncIterator[httpx.AsyncClient]:
         """Yield a client for the routes of a code package. Its errors become `ConnectionError`."""
@@ -177,7 +184,7 @@ class CodePackageFetcher:
 
         socket = self._gateway.removeprefix("unix:") if self._gateway.startswith("unix:") else None
         base = "http://warrener" if socket else self._gateway.rstrip("/")
-        transport = httpx.AsyncHTTPTransport(uds=socket, verify=base.startswith("https:"))
+        transport = httpx.AsyncHTTPTransport(uds=socket, verify=base.startswith("https:") and self._tls_context)
         url = f"{base}{API_PREFIX}/code-packages/{digest}/"
         try:
             async with httpx.AsyncClient(transport=transport, base_url=url, timeout=30, trust_env=False) as http:

@@ -51,7 +51,7 @@ async def _watch(provider: TargetProvider, broker: Broker | None) -> None:
         failed_polls = failed_polls + 1 if provider.connection_error else 0
         if failed_polls >= _MIN_OUTAGE_POLLS:
             with suppress(UnavailableError):
-                async with use_or_open_broker(broker, provider.settings.broker, name=provider.worker) as connection:
+                async with use_or_open_broker(broker, provider.settings.broker_url, name=provider.worker) as connection:
                     await _report_until_connected(provider, connection)
                 failed_polls = 0
 

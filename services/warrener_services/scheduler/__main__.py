@@ -64,7 +64,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
     keys = read_keys(settings.keys_dir)
     async with (
         open_store(settings.store_url) as store,
-        use_or_open_broker(broker, settings.broker, name=name) as connection,
+        use_or_open_broker(broker, settings.broker_url, name=name) as connection,
         monitor_service(settings, "scheduler", name, broker=connection, store=store),
         open_span_exporter(name) as spans,
     ):

@@ -226,6 +226,15 @@ class RabbitMQNode:
         }
 
 
+def build_tls_config(port: int, certificate: Path) -> str:
+    """Return the lines of rabbitmq.conf for a TLS listener. The certificate's file must also contain its key."""
+    return (
+        f"listeners.ssl.1 = {LOOPBACK.address}:{port}\n"
+        f"ssl_options.certfile = {certificate}\n"
+        f"ssl_options.keyfile = {certificate}\n"
+    )
+
+
 def start_epmd(directory: Path, port: int, location: NetworkLocation = LOOPBACK) -> ManagedProcess:
     """Start the Erlang port mapper in the foreground. The one that Erlang starts automatically outlives its node."""
     epmd = find_program("epmd", package="erlang-base")

@@ -51,7 +51,7 @@ def gateway(monkeypatch: pytest.MonkeyPatch) -> FakeGateway:
 
 @pytest.fixture
 def client(gateway: FakeGateway) -> Iterator[Client]:
-    with Client("http://gateway") as client:
+    with Client("https://gateway") as client:
         yield client
 
 

@@ -75,7 +75,7 @@ def test_missing_socket_error_suggests_warrener_up() -> None:
     ("gateway", "why"),
     [
         ("http://127.0.0.1:1", "nothing is listening at that address"),
-        ("http://no.invalid", "unknown host name|DNS lookup failed"),
+        ("https://no.invalid", "unknown host name|DNS lookup failed"),
     ],
 )
 def test_connection_error_describes_cause(gateway: str, why: str) -> None:
@@ -120,7 +120,7 @@ async def test_connection_error_traceback_omits_http_library_frames() -> None:
 def test_connection_error_in_fleet_suggests_serve_gateway(monkeypatch: pytest.MonkeyPatch) -> None:
     refused = ConnectError("refused")
     assert "is `warrener serve gateway` running?" in str(
-        responses.build_unavailable_error(gateway_address.resolve_gateway_address("http://g:1", ""), refused)
+        responses.build_unavailable_error(gateway_address.resolve_gateway_address("https://g:1", ""), refused)
     )
     monkeypatch.delenv("WARRENER_GATEWAY", raising=False)
     monkeypatch.setenv("WARRENER_BROKER", "amqp://rabbit/")

@@ -148,7 +148,7 @@ async def test_base_path_and_credentials_are_sent(server: Server, connect, login
 
 async def test_token_cannot_add_headers(connect) -> None:
     with pytest.raises(InvalidRequestError, match="line break"):
-        connect("http://gateway", "secret\r\nHost: other")
+        connect("https://gateway", "secret\r\nHost: other")
 
 
 async def test_certificate_and_host_name_are_verified(server: Server, connect, tmp_path: Path, monkeypatch) -> None:

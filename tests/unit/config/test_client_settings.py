@@ -16,6 +16,7 @@ CHOICES = [
     ("gateway", "http://g:1"), ("gateway", ""), ("gatewy", "x"), ("listen", "unix:/l.sock"), ("state", "here"),
     ("state", ""), ("token", "one"), ("token", ""), ("token_file", "value"), ("token_file", "missing"),
     ("broker", "amqp://b"), ("join", "j"), ("slots", "4"), ("slots", "0"), ("slots_file", "value"), ("preset", "lab"),
+    ("gateway", "https://g"), ("trust_network", "Yes"), ("trust_network", "off"), ("trust_network", "maybe"),
 ]  # fmt: skip
 
 

@@ -32,11 +32,11 @@ def test_defaults_suit_single_machine() -> None:
 
 def test_variables_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {
-        "STORE": "postgresql://h/d", "LEASE": "45s", "SHARDS": "8", "KEYS": "/k", "STAGE_ROOTS": "/a:/b",
+        "STORE": "postgresql://localhost/d", "LEASE": "45s", "SHARDS": "8", "KEYS": "/k", "STAGE_ROOTS": "/a:/b",
     }.items():  # fmt: skip
         monkeypatch.setenv(f"WARRENER_{name}", value)
     settings = Settings.read()
-    assert settings.store_url == "postgresql://h/d"
+    assert settings.store_url == "postgresql://localhost/d"
     assert settings.lease == timedelta(seconds=45)
     assert settings.shards == 8
     assert settings.keys_dir == Path("/k")

@@ -100,7 +100,7 @@ def test_callback_completes_job_that_cannot_be_polled(tmp_path: Path, service: A
     events_harness.launch()
     assert events_harness.poll(run) == "deferred"
     gateway, _, path = service.heard["X-Warrener-Callback"].partition("/api/v1")
-    assert gateway == "http://gateway"
+    assert gateway == "https://gateway"
     events_harness.client._send(HttpRequest("POST", path, body={"output": 7}))
     assert (events_harness.poll(run), events_harness.get_task(run).output) == ("succeeded", "7")
 

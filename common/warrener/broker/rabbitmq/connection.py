@@ -17,6 +17,7 @@ they get an error with the alarm's reason.
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -82,6 +83,9 @@ def parse_broker_url(text: str) -> BrokerNodes:
     if "@" in path or "@" in query.partition("=")[0] or "#" in authority:
         # `amqp://me:12/34@host/` parses as the host `me`, and connection errors would then show part of the password.
         raise InvalidSettingsError(f"WARRENER_BROKER has an @ after its host name. {_URL_ENCODING_HINT}")
+    for name in ("cafile", "certfile", "keyfile"):  # The error of `ssl` would not name the file.
+        if (file := urls[0].query.get(name)) and not os.access(file, os.R_OK):
+            raise InvalidSettingsError(f"WARRENER_BROKER: cannot read the file that the URL gives as {name}: {file}")
     queues = urls[0].query.get("queues", "classic")
     if queues not in ("classic", "quorum"):
         raise InvalidSettingsError(

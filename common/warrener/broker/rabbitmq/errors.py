@@ -21,6 +21,8 @@ from warrener.core.errors import BrokerUnavailableError, explain_connection_erro
 # aiormq logs every connection attempt during an outage. Warrener logs one line per outage instead.
 logging.getLogger("aiormq.connection").setLevel(logging.CRITICAL)
 
+_NO_TLS_MESSAGE = "the broker does not use TLS on this port; its TLS port is usually 5671"
+
 AMQP_ERRORS = (AMQPError, ChannelInvalidStateError, OSError, EOFError, TimeoutError)
 """The exceptions that the AMQP library raises when a broker, connection or channel fails."""
 
@@ -59,7 +61,8 @@ def describe_error(error: BaseException) -> str:
         )
     if isinstance(error, asyncio.CancelledError):
         return "the connection was lost"
-    return explain_connection_error(_get_error_text(error))
+    text = _get_error_text(error)
+    return _NO_TLS_MESSAGE if "WRONG_VERSION_NUMBER" in text else explain_connection_error(text)
 
 
 def _get_error_text(error: BaseException) -> str:

@@ -202,7 +202,7 @@ class Worker:
             module = Path(sys.argv[0]).stem if self.module == "__main__" else self.module
             raise InvalidSettingsError(
                 "WARRENER_BROKER is not set, and a standalone worker needs a broker: set it to "
-                f"amqp://user:password@host/vhost; on a single machine, run `warrener up --app {module}` instead"
+                f"amqps://user:password@host/vhost; on a single machine, run `warrener up --app {module}` instead"
             )
         return settings
 

@@ -88,6 +88,7 @@ spec:
 {{- $settings := dict
   "worker" "$(POD_NAME)"
   "gateway" (printf "http://%s-gateway:%d" $name (int $all.service.port))
+  "trust_network" true
   "seeds" (printf "%s-gossip" $name)
   "load_throttle" false
 -}}

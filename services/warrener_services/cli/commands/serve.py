@@ -29,8 +29,8 @@ A module for --app defines worker = warrener.Worker("images"), and decorates its
 """
 _SERVE_EPILOG = """
 [bold]Examples[/bold]
-  export WARRENER_BROKER=amqp://user:password@host/vhost
-  export WARRENER_STORE=postgresql://user@host/warrener
+  export WARRENER_BROKER=amqps://user:password@host/vhost
+  export WARRENER_STORE=postgresql://user@localhost/warrener
   warrener serve scheduler
   WARRENER_SITE=cluster-a WARRENER_SLOTS=32 warrener serve job_submission
 
@@ -96,7 +96,7 @@ def read_cluster_settings() -> Settings:
     if settings.has_memory_broker and not settings.join:
         raise InvalidSettingsError(
             "WARRENER_BROKER is not set, but separate services need a broker: "
-            "set it to amqp://user:password@host/vhost, or use `warrener up` to run everything in one process"
+            "set it to amqps://user:password@host/vhost, or use `warrener up` to run everything in one process"
         )
     return settings
 

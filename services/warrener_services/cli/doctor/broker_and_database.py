@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from warrener.broker.rabbitmq.diagnostics import BrokerDiagnostics, diagnose_broker
 from warrener.broker.topology import DEAD_LETTER_QUEUE, EXCHANGES, SUBMISSIONS_QUEUE, get_dispatch_queue
 from warrener.config.settings import Settings
+from warrener.config.transport_security import TransportSecurity, get_tls_remedy, get_transport_security
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
 from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError, StoreRejectedError, StoreUnavailableError
 from warrener.core.task_kinds import TaskKind
@@ -30,13 +31,27 @@ _QUEUES = (
 )
 
 
+async def check_encryption(settings: Settings) -> list[DoctorFinding]:
+    """Report how the connections to other hosts are protected. Each server's own check reports a refused URL."""
+    urls = {"WARRENER_BROKER": settings.broker, "WARRENER_STORE": settings.store, "WARRENER_GATEWAY": settings.gateway}
+    findings = []
+    for variable, url in urls.items():
+        security = get_transport_security(url)
+        if security is TransportSecurity.VERIFIED_TLS:
+            findings.append(ok("encryption", f"{variable} requires TLS with a verified certificate"))
+        elif security is TransportSecurity.INSECURE and settings.trust_network:
+            message = f"{variable} does not use verified TLS, which WARRENER_TRUST_NETWORK allows"
+            findings.append(warning("encryption", message, f"unless the network is private, {get_tls_remedy(url)}"))
+    return findings
+
+
 async def check_broker(settings: Settings) -> list[DoctorFinding]:
     """Check the configured broker."""
     if settings.has_memory_broker:
         where = "gossip has not provided its address" if settings.join else "`warrener up` uses an in-process broker"
         return [skipped(_BROKER_SUBJECT, f"WARRENER_BROKER is not set: {where}")]
     try:
-        nodes = await diagnose_broker(settings.broker, _QUEUES, _list_queue_owners(settings))
+        nodes = await diagnose_broker(settings.broker_url, _QUEUES, _list_queue_owners(settings))
     except InvalidSettingsError as error:
         return [fault(_BROKER_SUBJECT, str(error), "correct it; no service can start until then")]
     return list(evaluate_broker_nodes(nodes))
@@ -59,7 +74,7 @@ def evaluate_broker_nodes(nodes: Sequence[BrokerDiagnostics | BrokerUnavailableE
             yield warning(_BROKER_SUBJECT, str(node), "start this node; services use the other nodes until then")
         elif isinstance(node, BrokerUnavailableError):
             yield fault(
-                _BROKER_SUBJECT, str(node), "start it, or set WARRENER_BROKER to amqp://user:password@host:port/vhost"
+                _BROKER_SUBJECT, str(node), "start it, or set WARRENER_BROKER to amqps://user:password@host:port/vhost"
             )
     if diagnostics:
         yield from evaluate_broker(diagnostics)

@@ -15,8 +15,10 @@ import httpx
 
 from warrener.api.admin import GatewayHealthView
 from warrener.client.async_client import AsyncClient
+from warrener.client.gateway_address import build_gateway_address
 from warrener.client.state_directory import STATE_DIR_NAME, read_record
 from warrener.config.settings import Settings
+from warrener.config.transport_security import create_https_context
 from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, warning
 from warrener.core.errors import ConflictError, InvalidSettingsError, WarrenerError, describe_error
 from warrener.core.redaction import redact_secrets
@@ -36,7 +38,7 @@ async def check_gateway(settings: Settings) -> list[DoctorFinding]:
             skipped(_GATEWAY_SUBJECT, "no workflows are running in this project; commands start a server on demand")
         ]
     try:
-        async with AsyncClient(settings.gateway_url, token=settings.token) as client:
+        async with AsyncClient(build_gateway_address(settings)) as client:
             health = await client.get_health()
             listed = await client.list_workers() if health.store else []
             workers = sum(worker.state not in ("disconnected", "silent", "gone") for worker in listed)
@@ -110,7 +112,7 @@ async def check_public_url(settings: Settings) -> list[DoctorFinding]:
     if not settings.public_url and settings.gateway_url.startswith("unix:"):
         return []
     try:
-        async with AsyncClient(settings.gateway_url, token=settings.token) as client:
+        async with AsyncClient(build_gateway_address(settings)) as client:
             base_url = (await client.create_login_url()).base_url
     except ConflictError as error:
         return [skipped(_UI_SUBJECT, str(error))]
@@ -132,7 +134,7 @@ async def _check_login_page(base_url: str) -> DoctorFinding:
     """Request the login page as a browser would. No credentials are sent, because the address may be a stranger's."""
     url = f"{base_url}/login"
     try:
-        async with httpx.AsyncClient(timeout=_UI_TIMEOUT_S) as client:
+        async with httpx.AsyncClient(verify=create_https_context(), timeout=_UI_TIMEOUT_S) as client:
             response = await client.get(url, headers={"Accept": "text/html", "Sec-Fetch-Mode": "navigate"})
     except (httpx.HTTPError, httpx.InvalidURL) as error:
         # A firewall may admit browsers, but not this host.

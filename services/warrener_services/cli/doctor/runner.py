@@ -45,6 +45,7 @@ _CHECKS: Sequence[tuple[str, DoctorCheck]] = (
     (HOST_SUBJECT, targets.check_target_host),
     ("accounts", targets.check_accounts),
     ("site usage", host.check_site_usage),
+    ("encryption", broker_and_database.check_encryption),
     ("broker", broker_and_database.check_broker),
     ("store", broker_and_database.check_store),
     ("gossip", membership.check_membership),

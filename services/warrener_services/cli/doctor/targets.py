@@ -16,6 +16,7 @@ from random import SystemRandom
 from typing import Final
 
 from warrener.client.async_client import AsyncClient
+from warrener.client.gateway_address import build_gateway_address
 from warrener.client.responses import GatewayNotRunningError
 from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorCheckStatus, DoctorFinding, fault, ok, skipped, warning
@@ -259,5 +260,5 @@ def _evaluate_target_type(provider: TargetProvider, name: str, target: TargetSpe
 
 
 async def _fetch_targets_config(settings: Settings) -> TargetsConfig:
-    async with AsyncClient(settings.gateway_url, token=settings.token, overload_timeout_s=0) as client:
+    async with AsyncClient(build_gateway_address(settings), overload_timeout_s=0) as client:
         return parse_targets_config((await client.get_targets()).file, is_applied=True)
