@@ -10,7 +10,16 @@ import tempfile
 from pathlib import Path
 
 from tests.chaos.campaign import CampaignOptions, run_campaign
-from tests.chaos.campaigns import containers, duplicate_jobs, failover, kubernetes, remote_site, shared_resources, slurm
+from tests.chaos.campaigns import (
+    containers,
+    duplicate_jobs,
+    failover,
+    kubernetes,
+    remote_site,
+    shared_resources,
+    slurm,
+    wan,
+)
 from tests.chaos.plans import PLANS
 from tests.support.history.checker import check_history
 from tests.support.servers.process import ServerError, install_cleanup_signal_handlers
@@ -25,6 +34,7 @@ _STANDALONE_CAMPAIGNS = {
     "sharing": (shared_resources.run_campaign, shared_resources.DESCRIPTION, shared_resources.MINUTES),
     "failover": (failover.run_campaign, failover.DESCRIPTION, failover.MINUTES),
     "sites": (remote_site.run_campaign, remote_site.DESCRIPTION, remote_site.MINUTES),
+    "wan": (wan.run_campaign, wan.DESCRIPTION, wan.MINUTES),
 }
 """The campaigns that start their own installation instead of using a `CampaignPlan`."""
 

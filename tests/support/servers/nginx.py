@@ -104,14 +104,13 @@ class NginxServer:
 class TlsNginxServer(NginxServer):
     """An nginx with the `server` block from the documentation, and a certificate from a private authority.
 
-    Browsers resolve its host name to the loopback address by themselves.
+    Browsers resolve the default host name to the loopback address by themselves.
     """
 
-    host_name = "warrener.localhost"
-
-    def __init__(self, directory: Path, upstream_port: int) -> None:
+    def __init__(self, directory: Path, upstream_port: int, *, host_name: str = "warrener.localhost") -> None:
         super().__init__(directory, upstream_port, base_path="/warrener")
         directory.mkdir(parents=True, exist_ok=True)
+        self.host_name = host_name
         self.authority = CertificateAuthority(directory)
 
     @property

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
+import time
 from contextlib import suppress
 from typing import Self
 
 from tests.support.servers.process import HOST, find_free_port
 
 _READ_BYTES = 64 * 1024
+_MAX_DELAYED_CHUNKS = 256
 
 
 class FaultyProxy:
@@ -20,11 +22,12 @@ class FaultyProxy:
     `heal`. A connection that is closed on one side of a cut stays open on the other side.
     """
 
-    def __init__(self, target_port: int) -> None:
+    def __init__(self, target_port: int, *, address: str = HOST) -> None:
         self.port = find_free_port()
         self.delay_s = 0.0
+        """The latency in each direction."""
         self.forwarded_bytes = 0
-        self._target_port = target_port
+        self._target_port, self._address = target_port, address
         self._gates = {"out": asyncio.Event(), "back": asyncio.Event()}
         self.heal()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -32,7 +35,7 @@ class FaultyProxy:
         self._server: asyncio.Server | None = None
 
     async def __aenter__(self) -> Self:
-        self._server = await asyncio.start_server(self._handle_connection, HOST, self.port)
+        self._server = await asyncio.start_server(self._handle_connection, self._address, self.port)
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
@@ -75,6 +78,7 @@ class FaultyProxy:
         upstream: asyncio.StreamWriter | None = None
         try:
             await self._gates["out"].wait()
+            await asyncio.sleep(2 * self.delay_s)  # The TCP handshake.
             back, upstream = await asyncio.open_connection(HOST, self._target_port)
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._pump(reader, upstream, "out"))
@@ -88,13 +92,31 @@ class FaultyProxy:
                     end.transport.abort()
 
     async def _pump(self, source: asyncio.StreamReader, drain: asyncio.StreamWriter, direction: str) -> None:
-        gate = self._gates[direction]
-        while data := await source.read(_READ_BYTES):
-            if self.delay_s:
-                await asyncio.sleep(self.delay_s)
-            await gate.wait()
+        chunks: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(_MAX_DELAYED_CHUNKS)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._receive(source, chunks))
+            tasks.create_task(self._deliver(chunks, drain, self._gates[direction]))
+
+    async def _receive(self, source: asyncio.StreamReader, chunks: asyncio.Queue[tuple[float, bytes]]) -> None:
+        """Queue each chunk with the time at which it is due, so that the delays of successive chunks do not add up."""
+        while True:
+            data = await source.read(_READ_BYTES)
+            await chunks.put((time.monotonic() + self.delay_s, data))
+            if not data:
+                return
+            if not self.delay_s:
+                await chunks.join()
+
+    async def _deliver(
+        self, chunks: asyncio.Queue[tuple[float, bytes]], drain: asyncio.StreamWriter, gate: asyncio.Event
+    ) -> None:
+        while True:
+            due_s, data = await chunks.get()
+            await asyncio.sleep(due_s - time.monotonic())
+            await gate.wait()  # While the connection is cut, one end must not even notice that the other has closed.
+            if not data:
+                raise ConnectionResetError  # Close both ends, because AMQP cannot use a half-closed connection.
             drain.write(data)
             self.forwarded_bytes += len(data)
             await drain.drain()
-        await gate.wait()  # While the connection is cut, one end must not notice that the other has closed.
-        raise ConnectionResetError  # Close both ends, because AMQP cannot use a half-closed connection.
+            chunks.task_done()
