@@ -129,6 +129,27 @@ async def test_slow_network_is_not_treated_as_outage(rabbitmq, amqp_url, proxy):
         assert logs == []
 
 
+async def test_ack_and_resume_do_not_wait_for_the_network(rabbitmq, amqp_url, proxy):
+    async with RabbitMQBroker.connect(through(proxy, rabbitmq, amqp_url), name="test") as broker:
+        jobs = await broker.subscribe([JOBS], prefetch=10)
+        await broker.publish(make_message("first"))
+        deliveries = await jobs.receive(1)
+        with capture_logs() as logs:
+            proxy.cut("back")
+            pausing = asyncio.create_task(jobs.pause())
+            await asyncio.sleep(0)
+            await jobs.ack(deliveries)
+            assert not pausing.done()
+            proxy.heal()
+            await pausing
+            await broker.publish(make_message("second"))
+            proxy.cut("back")
+            await jobs.resume()
+            proxy.heal()
+            (delivery,) = await jobs.receive(10)
+        assert (delivery.body, delivery.redelivered, logs) == (make_message("second").body, False, [])
+
+
 async def test_consumer_is_notified_when_its_queue_is_deleted(amqp_url):
     lost: list[str] = []
     async with connected(amqp_url) as broker:

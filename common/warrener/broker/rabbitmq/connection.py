@@ -170,7 +170,9 @@ class ReconnectingConnection(Generic[T]):
 
     async def run(self) -> None:
         """Connect, and reconnect after every failure, until cancelled."""
+        loop = asyncio.get_running_loop()
         while True:
+            started_s = loop.time()
             try:
                 await self._run_connection()
             except asyncio.CancelledError as error:
@@ -183,7 +185,9 @@ class ReconnectingConnection(Generic[T]):
             except Exception as error:  # An unexpected error must not stop the reconnection loop.
                 log.exception("broker connection failed unexpectedly", broker=self.address, connection=self._name)
                 self._on_disconnected(describe_error(error))
-            await asyncio.sleep(self._get_backoff_s())
+            # An attempt that has timed out needs no further delay, during which the network might already be back.
+            spent_s = loop.time() - started_s if self._failures > 1 else 0.0
+            await asyncio.sleep(max(0.0, self._get_backoff_s() - spent_s))
 
     async def _run_connection(self) -> None:
         """Open one connection and keep it until it is lost."""

@@ -64,7 +64,8 @@ class AmqpSubscription:
         self._consuming: set[str] = set()  # Queue names, which also serve as consumer tags.
         self._arrived: deque[IncomingAmqpMessage] = deque()
         self._unacked: dict[int, None] = {}  # The tags that `receive` has returned, in ascending order.
-        self._lock = asyncio.Lock()
+        self._consumer_lock = asyncio.Lock()
+        self._ack_lock = asyncio.Lock()  # Separate, so that an ack does not wait for the round trips of `pause`.
         self._changed = asyncio.Event()
         self._broken = asyncio.Event()
         self._paused = False
@@ -104,15 +105,16 @@ class AmqpSubscription:
 
     async def pause(self) -> None:
         self._paused = True
-        async with self._lock_channel() as channel:
+        async with self._lock_channel(self._consumer_lock) as channel:
             if channel is not None:
                 await self._stop_consuming(channel)
 
     async def resume(self) -> None:
         self._paused = False
-        async with self._lock_channel() as channel:
+        async with self._lock_channel(self._consumer_lock) as channel:
             if channel is not None and not self._consuming:
-                await self._start_consuming(channel)
+                # A busy worker resumes for nearly every task. An error still closes the channel, and is handled then.
+                await self._start_consuming(channel, nowait=True)
 
     async def close(self) -> None:
         self._closed = True
@@ -121,8 +123,8 @@ class AmqpSubscription:
         self._on_closed(self)
 
     @asynccontextmanager
-    async def _lock_channel(self) -> AsyncIterator[Channel | None]:
-        """Lock the channel for a limited time and yield it. Yield `None` if the lock is not acquired in time.
+    async def _lock_channel(self, lock: asyncio.Lock) -> AsyncIterator[Channel | None]:
+        """Hold a lock for a limited time and yield the channel. Yield `None` if the lock is not acquired in time.
 
         If the channel fails or hangs, it is abandoned and the broker requeues its deliveries. The timeout is needed
         because, on a connection that has just closed, the library either waits forever for its own writer or cancels
@@ -131,7 +133,7 @@ class AmqpSubscription:
         acquired = False
         try:
             with translate_errors("using a channel"):
-                async with asyncio.timeout(self._timeout_s), self._lock:
+                async with asyncio.timeout(self._timeout_s), lock:
                     acquired = True
                     yield self._channel
         except BrokerUnavailableError:
@@ -176,7 +178,7 @@ class AmqpSubscription:
                 channel.on_consumer_cancel_callbacks.add(self._on_cancelled)
                 await declare_queues(channel, self._queues.values(), quorum=self._quorum)
                 await channel.basic_qos(prefetch_count=self._prefetch)
-                async with self._lock:
+                async with self._consumer_lock:
                     self._channel = channel
                     if not self._paused:
                         await self._start_consuming(channel)
@@ -240,10 +242,11 @@ class AmqpSubscription:
                             await channel.queue_delete(queue.name)
                 await channel.close()
 
-    async def _start_consuming(self, channel: Channel) -> None:
+    async def _start_consuming(self, channel: Channel, *, nowait: bool = False) -> None:
         for name in self._queues:
             self._consuming.add(name)
-            await channel.basic_consume(name, _ignore_delivery, consumer_tag=name)
+            channel.consumers[name] = _ignore_delivery  # As `basic_consume` does, which always waits for the reply.
+            await channel.rpc(spec.Basic.Consume(queue=name, consumer_tag=name, nowait=nowait))
 
     async def _stop_consuming(self, channel: Channel) -> None:
         for name in sorted(self._consuming):
@@ -263,7 +266,7 @@ class AmqpSubscription:
     async def _settle_deliveries(self, deliveries: Iterable[BrokerDelivery], *, requeue: bool) -> None:
         tags = [delivery.tag for delivery in deliveries]
         # The lock keeps acks in order on the wire. "Ack up to 5" after "ack up to 8" would close the channel.
-        async with self._lock_channel() as channel:
+        async with self._lock_channel(self._ack_lock) as channel:
             numbers = {
                 tag.number
                 for tag in tags

@@ -34,7 +34,8 @@ class Channel:
         async def act(*_args: Any, **_options: Any) -> None:
             await then()
 
-        self.basic_ack = self.basic_nack = self.basic_cancel = self.basic_consume = act
+        self.basic_ack = self.basic_nack = self.basic_cancel = self.rpc = act
+        self.consumers: dict[str, object] = {}
 
 
 def delivered(number: int) -> IncomingAmqpMessage:
@@ -86,7 +87,8 @@ async def test_hung_or_failed_channel_is_abandoned_without_blocking_caller(subsc
     async with asyncio.timeout(5):
         await (calls[action]() if action in calls else getattr(subscription, action)(deliveries))
     assert subscription._broken.is_set()
-    assert not subscription._lock.locked()
+    assert not subscription._ack_lock.locked()
+    assert not subscription._consumer_lock.locked()
 
 
 @pytest.mark.parametrize("action", ["ack", "requeue", "pause", "resume"])
@@ -94,7 +96,7 @@ async def test_caller_continues_if_channel_lock_is_not_acquired_in_time(subscrip
     """This happens when a function blocks the whole process, so that all timeouts expire before any task runs."""
     attach_channel(subscription, block_forever)
     deliveries = [] if action in ("pause", "resume") else [await subscription.receive(2)]
-    async with asyncio.timeout(5), subscription._lock:
+    async with asyncio.timeout(5), subscription._ack_lock, subscription._consumer_lock:
         await getattr(subscription, action)(*deliveries)
     assert subscription._broken.is_set()
 
@@ -104,7 +106,7 @@ async def test_pending_ack_can_be_cancelled(subscription):
     subscription._timeout_s = 60
     deliveries = await subscription.receive(2)
     settling = asyncio.create_task(subscription.ack(deliveries))
-    await wait_until(subscription._lock.locked)
+    await wait_until(subscription._ack_lock.locked)
     settling.cancel()
     with pytest.raises(asyncio.CancelledError):
         await settling
