@@ -31,10 +31,10 @@ class InputCacheTestbed:
         self.transfer: Transfer = open_transfers(site, stage_hosts=[f"127.0.0.1:{web.port}"]).load("http")
         self.downloaded_bytes = 0
 
-    async def fetch(self, run: int, name: str = "data", sha256: str = DIGEST) -> bytes:
+    async def fetch(self, run: int, name: str = "data", sha256: str = DIGEST, project: str = "default") -> bytes:
         """Fetch a file for a run through a new `InputCache`, as a separate worker would."""
         to = self.site.get_run_dir(RunId(f"{run:016}")) / "in" / name
-        there = await InputCache(self.site, 1_000_000).fetch(
+        there = await InputCache(self.site, project, 1_000_000).fetch(
             self.transfer,
             self.web.url(f"/{name}"),
             confine_to_run_dir(self.site.runs_dir, to),
@@ -54,7 +54,7 @@ class InputCacheTestbed:
 
     @property
     def cached_digests(self) -> set[str]:
-        return {path.name for path in self.site.input_cache_dir.iterdir()}
+        return {path.stem for path in self.site.input_cache_dir.iterdir()}
 
 
 @pytest.fixture
@@ -92,7 +92,7 @@ async def test_least_recently_used_files_are_evicted(cache_testbed: InputCacheTe
     sums = {name: cache_testbed.serve(name, os.urandom(300_000)) for name in ("a", "b", "c", "d")}
     for age, name in enumerate(("a", "b", "c")):
         await cache_testbed.fetch(1, name, sums[name])
-        os.utime(cache_testbed.site.input_cache_dir / sums[name], (1000 + age, 1000 + age))
+        os.utime(cache_testbed.site.input_cache_dir / f"{sums[name]}.default", (1000 + age, 1000 + age))
     await cache_testbed.fetch(2, "a", sums["a"])
     await cache_testbed.fetch(2, "d", sums["d"])
     assert cache_testbed.cached_digests == {sums["a"], sums["d"]}
@@ -116,3 +116,13 @@ async def test_file_vanishing_during_eviction_is_ignored(
     listdir = os.listdir
     monkeypatch.setattr("os.listdir", lambda directory: [*listdir(directory), ".just-finished.part"])
     assert await cache_testbed.fetch(1) == DATA
+
+
+async def test_digest_does_not_give_access_to_file_of_another_project(cache_testbed: InputCacheTestbed) -> None:
+    digest = cache_testbed.serve("private", b"private")
+    cache_testbed.serve("decoy", b"decoy")
+    await cache_testbed.fetch(1, "private", digest, "ocean")
+    assert await cache_testbed.fetch(2, "decoy", digest, "ocean") == b"private"
+    for project in ("default", "land"):
+        with pytest.raises(TaskFailedError):
+            await cache_testbed.fetch(3, "decoy", digest, project)

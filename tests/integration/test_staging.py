@@ -482,7 +482,7 @@ async def test_input_cache_holds_only_remote_files(site: SiteLayout, directory: 
     transfers = open_transfers(site, stage_roots=(directory,), stage_hosts="127.0.0.1", input_cache_size="1MB")
     items = [{"from": "file:a", "to": "a", "sha256": local}, {"from": web.url("/b"), "to": "b", "sha256": remote}]
     await StageExecutor(transfers).execute(assignment(site, items, []))
-    assert [file.name for file in site.input_cache_dir.iterdir()] == [remote]
+    assert [file.stem for file in site.input_cache_dir.iterdir()] == [remote]
 
 
 async def test_first_failure_cancels_other_items(site: SiteLayout, directory: Path, web: WebServer) -> None:

@@ -307,13 +307,14 @@ class SiteSettings(CommonSettings):
 
     Write `ro:/data` for read-only access. The default is none, except that `warrener up` allows the directory in which
     it was started and that of each workflow. An entry can also be `s3://BUCKET` or `s3://BUCKET/PREFIX`. Without such
-    an entry, a single user's server allows all buckets, and any other server allows none.
+    an entry, a single user's server allows all buckets, and any other server allows none. In a path or a prefix,
+    `{project}` stands for the run's project, as in `/data/{project}`.
     """
     trust_workflow_directories: bool = False
     """Whether a workflow may use its own directory, and any input, even outside `WARRENER_STAGE_ROOTS`.
 
-    `warrener up` turns this on. Use it only where everyone who can submit workflows may read and write all files of the
-    worker's user.
+    Under `warrener up`, the default is true. Use it only where everyone who can submit workflows may read and write all
+    files of the worker's user.
     """
     stage_hosts: CommaList = ()
     """A comma-separated list of hosts with private addresses, as `host` or `host:port`, that staging may fetch from.
@@ -325,7 +326,8 @@ class SiteSettings(CommonSettings):
 
     Write `data.example.org/archive`, or `ro:data.example.org/archive` for read-only access. Workflows use the worker's
     SSH keys there. The default is none, except that a single user's server allows its target, the hosts in
-    `WARRENER_STAGE_HOSTS`, and all hosts with a public address.
+    `WARRENER_STAGE_HOSTS`, and all hosts with a public address. In a directory, `{project}` stands for the run's
+    project.
     """
     stage_direct: CommaList = ()
     """A comma-separated list of SSH hosts that may copy large files directly from one another.

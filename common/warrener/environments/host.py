@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple, Self
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import RunId
+from warrener.core.ids import DEFAULT_PROJECT, RunId
 from warrener.core.redaction import redact_urls
 
 BuildLogCallback = Callable[[Literal["stdout", "stderr"], str], None]
@@ -70,6 +70,7 @@ class EnvironmentHost:
         environ: The variables that commands get, including those from the target's `init` lines and the job's modules.
         is_remote: Whether the worker's own files and programs are unavailable there.
         run_id: The run for which environments are built.
+        project: The run's project. Projects do not share environments, which may contain private packages.
         hidden_variables: The variables that the request refers to. Logs and errors show their names, not their values.
     """
 
@@ -80,6 +81,7 @@ class EnvironmentHost:
     environ: Mapping[str, str]
     is_remote: bool = False
     run_id: RunId | None = None
+    project: str = DEFAULT_PROJECT
     hidden_variables: Sequence[str] = ()
 
     @classmethod

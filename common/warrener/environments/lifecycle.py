@@ -49,6 +49,11 @@ _FULL_CHECK_INTERVAL_S = 60.0
 """For this long after a full check, unchanged directory modification times count as proof of integrity."""
 
 
+def get_project_marker(project: str) -> str:
+    """Return the name of the file that marks an environment as belonging to a project."""
+    return f".project-{project}"
+
+
 def is_complete(directory: Path, digest: str) -> bool:
     """Return whether the directory is a complete environment with this digest."""
     try:

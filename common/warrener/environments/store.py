@@ -10,9 +10,11 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
 from warrener.environments.base import EnvironmentBuilder, EnvironmentBuildPlan, EnvironmentRequest
 from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost
+from warrener.environments.lifecycle import get_project_marker
 
 _LOCK_POLL_INTERVAL_S = 0.25
 
@@ -50,7 +52,7 @@ async def get_or_build(
         OSError: If the host's files cannot be accessed.
     """
     plan = await builder.plan(request, host)
-    key = compute_key(request, plan.platform)
+    key = compute_key(request, plan.platform, host.project)
     found = await _acquire(host, key, plan)
     directory, is_ready = Path(found["path"]), found["state"] == "ready"
     exact = builder.pin(request, pinned) if pinned and found.get("packages") != [*pinned] else request
@@ -59,7 +61,8 @@ async def get_or_build(
         await host.call("discard", path=found["path"])
     elif not is_ready:
         found["packages"] = sorted(await plan.install(EnvironmentBuildContext(host, directory)))
-        await EnvironmentBuildContext(host, directory).write_file(_get_stamp(found["packages"]), "")
+        for name in (_get_stamp(found["packages"]), get_project_marker(host.project)):
+            await EnvironmentBuildContext(host, directory).write_file(name, "")
         await host.call("publish", path=found["path"], key=key, packages=found["packages"])
     if plan.retain is not None:
         await plan.retain(EnvironmentBuildContext(host, directory))
@@ -90,13 +93,15 @@ async def _acquire(host: EnvironmentHost, key: str, plan: EnvironmentBuildPlan) 
         await asyncio.sleep(_LOCK_POLL_INTERVAL_S)
 
 
-def compute_key(request: EnvironmentRequest, platform: str) -> str:
+def compute_key(request: EnvironmentRequest, platform: str, project: str = DEFAULT_PROJECT) -> str:
     """Return the digest after which an environment's directory is named.
 
     It does not depend on the order of the requirements, or on how the request spells the Python version. An unpinned
-    requirement keeps the version that its first build at this site installed.
+    requirement keeps the version that its project's first build at this site installed.
     """
-    return _hash(asdict(request) | {"requirements": sorted(set(request.requirements)), "python": platform})
+    return _hash(
+        asdict(request) | {"requirements": sorted(set(request.requirements)), "python": platform, "project": project}
+    )
 
 
 def _hash(value: Json) -> str:

@@ -30,6 +30,7 @@ from typing import Any, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.fs.job_files import JobFile, WaitReporter, open_parent
+from warrener.fs.project_roots import current_project
 from warrener.fs.remote_links import DOWNLOADS_DIR, RemoteLink, get_download_record, lock_remote_link, read_remote_link
 from warrener.fs.safe_io import get_filesystem_time_s, open_directory, read_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
@@ -144,6 +145,7 @@ class RemoteStore:
             TaskFailedError: If that fails. The cause is `STAGE` if the host is unavailable or full.
         """
         request = {"method": method, "params": params, "wait_for_host": wait_for_host, "nonce": secrets.token_hex(8)}
+        request["project"] = current_project.get()
         delay_s, answered_s = 0.01, time.monotonic()
         try:
             while (reply := await run_in_thread(self.poll, request)) is None or reply.waiting:

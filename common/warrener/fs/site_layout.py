@@ -14,7 +14,7 @@
 <root>/failed/<run>/<n>/              the files that a task's last attempt wrote, if it failed
 <root>/digests/<inode>-<size>         the remembered digest of a large file
 <root>/logs/<run>-<n>-<attempt>       the full text of a long log, kept for a limited time
-<root>/inputs/<sha256>                the cache of staged files, shared between runs
+<root>/inputs/<sha256>.<project>      the cache of staged files, shared between the runs of a project
 <root>/packages/<sha256>              the cache of code packages, shared between runs
 <root>/removed/<run>                  marks a retryable run whose directory was removed by site cleanup
 <root>/cross-site/<worker>/           a worker's attempts that also have a directory at another site

@@ -36,7 +36,7 @@ _RUN_PATTERN: Final = re.compile(r"([0-9a-hjkmnp-tv-z]{16})")
 _PROJECT_PATTERN: Final = re.compile(r"([a-z0-9-]{1,64})")
 _ATTEMPT_PATTERN: Final = re.compile(r"(?:lost-)?([0-9a-hjkmnp-tv-z]{16})-\d{1,9}-\d{1,9}")
 _ENVIRONMENT_PATTERN: Final = re.compile(r"([0-9a-f]{32})")
-_INPUT_PATTERN: Final = re.compile(r"((?:url-)?[0-9a-f]{64}|\.[0-9a-f]{16}\.part)")
+_INPUT_PATTERN: Final = re.compile(r"((?:url-)?[0-9a-f]{64}(?:\.[a-z0-9-]{1,64})?|\.[0-9a-f]{16}\.part)")
 
 DirectoryEntry = tuple[Path, str]
 """A directory, and the name of an entry in it."""

@@ -10,8 +10,9 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from warrener.core.field_types import MessageText, SanitizeForStorage, ShortString
+from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
-from warrener.messages.base import InstanceIdText, MessageBody, MessageModel
+from warrener.messages.base import InstanceIdText, MessageBody, MessageModel, NameText
 
 MAX_SENSOR_CHECKS = 10
 SENSOR_CHECK_TIMEOUT_S = 20.0
@@ -28,6 +29,7 @@ class SensorCheck(MessageModel):
 
     type: Literal["file", "http", "job", "end"]
     location: _Location
+    project: NameText = DEFAULT_PROJECT
     done_marker: _Location = ""
     directory: Annotated[str, Field(max_length=4_096)] | None = None
     directory_inode: int | None = Field(default=None, ge=0, le=2**64 - 1)

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
+from warrener.fs.project_roots import PROJECT_PLACEHOLDER, expand_roots
 from warrener.transfers.confined_paths import READ_ONLY_PREFIX
 
 if TYPE_CHECKING:
@@ -30,7 +31,7 @@ class LocalAccess:
     """The local paths that a worker may use. The default allows nothing.
 
     Attributes:
-        readable: The roots that may be read.
+        readable: The roots that may be read. They may contain `{project}`, which `list_roots` replaces.
         writable: The roots that may also be written.
         forbidden: Warrener's own directories, with symlinks resolved.
         trusts_workflows: Whether workflows may use paths outside the roots.
@@ -51,16 +52,22 @@ class LocalAccess:
         writable = tuple(root for root in readable if root in settings.stage_roots)
         return cls(readable, writable, tuple(path.resolve() for path in own_dirs), settings.trust_workflow_directories)
 
+    def list_roots(self, *, writing: bool = False) -> list[Path]:
+        """Return the roots that the current project may read, or write."""
+        return [*map(Path, expand_roots(map(str, self.writable if writing else self.readable)))]
+
     def validate_roots(self) -> None:
         """Raise `InvalidSettingsError` if a root is missing, or would expose too much."""
-        for root in self.readable:
+        for root in map(get_fixed_part, self.readable):
             _validate_root(root.resolve(), self.forbidden)
 
     def list_advertised_roots(self) -> list[str]:
         """Return the directories that a workflow's directory must be in, for the worker's heartbeat."""
         if self.trusts_workflows:
             return ["/"]
-        return sorted({str(path) for root in self.readable for path in (root.absolute(), root.resolve())})
+        return sorted(
+            {str(path) for root in map(get_fixed_part, self.readable) for path in (root.absolute(), root.resolve())}
+        )
 
     def is_forbidden(self, real_path: Path) -> bool:
         """Return whether a path without symlinks is in one of Warrener's own directories."""
@@ -77,7 +84,7 @@ class LocalAccess:
         if self.is_forbidden(real_path):
             message = f"{shown} is in one of Warrener's own directories, which workflows cannot read or write"
             raise TaskFailedError(FailureCause.REJECTED, message)
-        roots = self.writable if writing else self.readable
+        roots = self.list_roots(writing=writing)
         if not self.trusts_workflows and not any(real_path.is_relative_to(root.resolve()) for root in roots):
             raise TaskFailedError(
                 FailureCause.REJECTED,
@@ -116,6 +123,11 @@ class LocalAccess:
                 f"`directory: {directory}` in the workflow",
             )
         return real_path
+
+
+def get_fixed_part(root: Path) -> Path:
+    """Return a root or, if it contains `{project}`, the directory that holds the roots of all projects."""
+    return next(path for path in (root, *root.parents) if PROJECT_PLACEHOLDER not in str(path))
 
 
 def _validate_root(path: Path, forbidden: Sequence[Path]) -> None:

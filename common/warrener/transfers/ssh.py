@@ -19,6 +19,7 @@ from warrener.config.settings import SiteSettings
 from warrener.config.target_address import list_registered_targets
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
+from warrener.fs.project_roots import expand_roots
 from warrener.plugins import PluginGroup
 from warrener.ssh.client import DEFAULT_SSH_PORT, SshDestination, SshHost
 from warrener.ssh.connections import SshConnectionPool, uses_own_credentials
@@ -117,6 +118,7 @@ def resolve_location(
         TaskFailedError: If the URL is invalid or no root allows the access. The cause is `REJECTED`.
     """
     location = _parse_location(url)
+    roots = [replace(root, directory=directory) for root in roots for directory in expand_roots([root.directory])]
     for root in roots:
         if root.contains(location) and (root.is_writable or not writing):
             if root.host == _ANY_HOST:

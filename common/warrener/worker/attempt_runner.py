@@ -15,6 +15,7 @@ from typing import Any, Literal
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
+from warrener.fs.project_roots import current_project
 from warrener.fs.threads import run_in_thread
 from warrener.fs.work_directory import remove_stale_outputs
 from warrener.messages.cache import CACHE_ATTEMPT_FIELD
@@ -100,6 +101,7 @@ class AttemptRunner:
             self.outcomes[attempt.result.outcome] += 1
 
     async def _execute_to_result(self, attempt: ActiveAttempt) -> results.AttemptResult | None:
+        current_project.set(attempt.dispatch.project)
         try:
             if attempt.dispatch.stale_outputs and attempt.dispatch.run_site is None:
                 await run_in_thread(_remove_stale_outputs, attempt.assignment)

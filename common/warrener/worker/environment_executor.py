@@ -88,6 +88,7 @@ class EnvironmentTaskExecutor:
                         call, assignment.log, is_remote=self._provider.is_remote, run_id=assignment.dispatch.run
                     )
                     assignment.progress = None
+                    host.project = assignment.dispatch.project
                     host.hidden_variables = sorted({*re.findall(r"\$\{?(\w+)", repr(request))})
                     if builder is None:
                         return await _resolve_modules(host, spec)

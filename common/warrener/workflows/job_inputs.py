@@ -155,7 +155,7 @@ def build_source_query(spec: JobSpec, access: LocalAccess) -> dict[str, Any]:
     job = spec.model_dump(mode="json", include={*_QUERY_FIELDS})
     job["inputs"] = [name for name in spec.inputs if not is_external_path(name)]
     job["files"] = list(spec.files)
-    paths = {"readable": [*map(str, access.readable)], "forbidden": [*map(str, access.forbidden)]}
+    paths = {"readable": [*map(str, access.list_roots())], "forbidden": [*map(str, access.forbidden)]}
     return {"job": job, **paths, "trusts_workflows": access.trusts_workflows}
 
 

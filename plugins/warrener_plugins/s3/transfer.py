@@ -19,6 +19,7 @@ from typing import Final, Self
 from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, TargetDownError, TaskFailedError
 from warrener.fs.job_files import matches_glob
+from warrener.fs.project_roots import expand_roots
 from warrener.transfers.base import (
     DirectoryManifest,
     DirectoryManifestEntry,
@@ -230,7 +231,7 @@ class S3Transfer(ObjectStoreTransfer):
         if self._roots is None:
             return
         usable = (root for root in self._roots if not (writing and root.startswith(READ_ONLY_PREFIX)))
-        roots = [root.removeprefix(READ_ONLY_PREFIX) for root in usable]
+        roots = [root.removeprefix(READ_ONLY_PREFIX) for root in expand_roots(usable)]
         if not any(_is_within(url, root) for root in roots):
             raise _build_rejection(
                 url,

@@ -26,8 +26,8 @@ from warrener.core.shell_and_paths import is_url, normalize_path
 from warrener.core.sizes import format_size
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.validation_messages import format_name, has_scheme
+from warrener.fs.project_roots import current_project
 from warrener.fs.remote_files import download_remote_files, has_stores
-from warrener.fs.site_layout import SiteLayout
 from warrener.fs.temporary_files import get_placeholder_dir
 from warrener.fs.threads import run_in_steps, run_in_thread
 from warrener.fs.work_directory import AttemptWorkDirectory
@@ -161,6 +161,7 @@ class StageExecutor:
         self._http = RestrictedHttpClient(self._settings.stage_hosts)
 
     async def check_sensor(self, request: SensorCheck) -> SensorResult:
+        current_project.set(request.project)
         if request.type == "http":
             return await check_url_sensor(self._http, request.location)
         return await check_file_sensor(self._transfers, request)
@@ -295,7 +296,7 @@ class StageExecutor:
         async def try_copy(copy: _StageItemTransfer) -> Sequence[TransferredFile]:
             if copy.item.is_directory:
                 return await _copy_directory(copy, run, progress)
-            return [await self._copy_file(copy, run, assignment.site, progress)]
+            return [await self._copy_file(copy, run, assignment, progress)]
 
         async def copy_item(copy: _StageItemTransfer) -> Sequence[TransferredFile]:
             async with semaphore:
@@ -312,7 +313,11 @@ class StageExecutor:
         return [task.result() for task in tasks]
 
     async def _copy_file(
-        self, copy: _StageItemTransfer, run: RunDirectoryTransfer, site: SiteLayout, progress: StagingProgressTracker
+        self,
+        copy: _StageItemTransfer,
+        run: RunDirectoryTransfer,
+        assignment: AssignedAttempt,
+        progress: StagingProgressTracker,
     ) -> TransferredFile:
         (item, reader, writer), cache_bytes = copy, self._settings.input_cache_size
         is_on_host = isinstance(writer, JobHostTransfer) and writer.destination is not None
@@ -323,7 +328,7 @@ class StageExecutor:
             and item.is_incoming
             and reader.is_remote
         ):
-            return await InputCache(site, cache_bytes).fetch(
+            return await InputCache(assignment.site, assignment.dispatch.project, cache_bytes).fetch(
                 reader, item.source, run.resolve(item.to), sha256=item.sha256, observer=progress.observe_single_file
             )
         async with reader.open(item.source) as source:

@@ -1,11 +1,11 @@
 """A site-wide cache of staged files that have a declared checksum, so that other runs need not download them again.
 
-Each file is stored under its SHA-256 digest. A run gets a copy, which is verified like a download. A hard link would
+Each file is stored as `<sha256>.<project>`. A run gets a copy, which is verified like a download. A hard link would
 save space, but jobs run as their worker's user, so one job could modify the file for all the others.
 
 The source is still opened every time, although no data is read. A run therefore cannot get a file from a location that
-denies it access. However, anyone who knows the digest of a cached file can obtain it by naming a different source, just
-as every job at the site can read it directly.
+denies it access. However, anyone who knows the digest of a cached file can obtain it by naming a different source, so
+projects do not share entries.
 
 If several transfers need the same file, one downloads it and the others wait. When the cache is full, the least
 recently used files are evicted.
@@ -37,21 +37,21 @@ _LOCK_POLL_INTERVAL_S: Final = 0.5
 
 
 class InputCache:
-    """A cache of downloaded input files, keyed by checksum, that all runs at a site share. It holds `max_bytes`."""
+    """A cache of downloaded input files, keyed by checksum, for a project's runs. All projects share `max_bytes`."""
 
-    def __init__(self, site: SiteLayout, max_bytes: int) -> None:
-        self._directory, self._max_bytes = site.input_cache_dir, max_bytes
+    def __init__(self, site: SiteLayout, project: str, max_bytes: int) -> None:
+        self._directory, self._project, self._max_bytes = site.input_cache_dir, project, max_bytes
 
     async def fetch(
         self, transfer: Transfer, source: str, to: ConfinedPath, *, sha256: str, observer: TransferObserver
     ) -> TransferredFile:
         """Copy a file into a run directory from the cache, or else from its source, adding it to the cache."""
-        cached = ConfinedPath(self._directory, (sha256,))
+        cached = ConfinedPath(self._directory, (f"{sha256}.{self._project}",))
         async with transfer.open(source) as file:
             result = await _copy_from_cache(cached, file, to, observer)
         if result is not None:
             return result
-        async with self._lock_entry(sha256), transfer.open(source) as file:
+        async with self._lock_entry(cached.name), transfer.open(source) as file:
             if result := await _copy_from_cache(cached, file, to, observer):
                 # Another transfer has downloaded it in the meantime.
                 return result
@@ -73,12 +73,12 @@ class InputCache:
         return evict_files(self._directory, file.size_bytes, self._max_bytes) <= self._max_bytes
 
     @asynccontextmanager
-    async def _lock_entry(self, sha256: str) -> AsyncIterator[None]:
+    async def _lock_entry(self, name: str) -> AsyncIterator[None]:
         """Lock a cache entry, waiting until no other transfer at this site is downloading it."""
         self._directory.mkdir(parents=True, exist_ok=True)
         with (
             open_directory(self._directory) as directory,
-            close_on_fork(open_for_append(f".{sha256}.lock", dir_fd=directory)) as lock,
+            close_on_fork(open_for_append(f".{name}.lock", dir_fd=directory)) as lock,
         ):
             while not _try_lock(lock):  # noqa: ASYNC110 - the lock holder may be on another host
                 await asyncio.sleep(_LOCK_POLL_INTERVAL_S)
@@ -86,7 +86,7 @@ class InputCache:
                 yield
             finally:
                 with suppress(OSError):
-                    os.unlink(f".{sha256}.lock", dir_fd=directory)
+                    os.unlink(f".{name}.lock", dir_fd=directory)
 
 
 def _try_lock(lock: int) -> bool:
@@ -105,10 +105,10 @@ async def _copy_from_cache(
         return None
     try:
         async with open_local_source(cached, source.name, to) as file:
-            result = await receive_file(observer(replace(file, mode=source.mode, sha256=cached.name)), to)
+            result = await receive_file(observer(replace(file, mode=source.mode, sha256=cached.path.stem)), to)
         await run_in_thread(os.utime, cached.path)
     except TaskFailedError:
-        if await run_in_thread(compute_sha256, cached) == cached.name:
+        if await run_in_thread(compute_sha256, cached) == cached.path.stem:
             raise
         with suppress(OSError):
             await run_in_thread(os.unlink, cached.path)

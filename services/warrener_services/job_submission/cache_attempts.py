@@ -33,6 +33,7 @@ from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url
 from warrener.core.task_queues import get_job_queue
 from warrener.fs.job_files import JobFile, WaitReporter, filter_by_names, open_parent, set_mode
+from warrener.fs.project_roots import current_project
 from warrener.fs.remote_files import RemoteStore, find_store, has_stores
 from warrener.fs.remote_links import read_remote_link
 from warrener.fs.site_layout import SiteLayout
@@ -282,6 +283,7 @@ class CacheProber:
 
     async def probe(self, request: CacheProbeRequest) -> CacheProbeResponse:
         """Hash a job's inputs, list the items of a glob, or check cached outputs, as `request` asks."""
+        current_project.set(request.project)
         try:
             records = await map_concurrently(self._load_record, (holder.ref for holder in request.holders))
             if request.job is not None:

@@ -27,6 +27,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_kind_queues
 from warrener.fs.file_digests import FileDigestStore
 from warrener.fs.job_files import JobFile, TransferProgress, WaitReporter, open_file, set_mode
+from warrener.fs.project_roots import current_project, expand_roots
 from warrener.fs.remote_files import MAX_EAGER_BYTES, RemoteStore, StoreReply, StoreTarget, install_download
 from warrener.fs.remote_links import DOWNLOADS_DIR, RemoteLink, read_remote_link
 from warrener.fs.threads import run_in_thread
@@ -74,8 +75,12 @@ class RemoteFileManager:
         access: LocalAccess = LocalAccess(),  # noqa: B008 - it is immutable
     ) -> None:  # fmt: skip
         self._access, self._digests = access, FileDigestStore(store.site.digests_dir)
-        self.target, self.store, self._roots = target, store, roots
+        self.target, self.store, self._configured_roots = target, store, roots
         self._download_locks = WeakValueDictionary[str, asyncio.Lock]()
+
+    @property
+    def _roots(self) -> list[str] | None:
+        return None if self._configured_roots is None else expand_roots(self._configured_roots)
 
     async def keep(self, run: str, directory: Path, sources: Mapping[JobFile, str], *, copy: bool = False) -> None:
         """Keep files on the host, and create remote links to them in a local directory that no task reads yet.
@@ -249,6 +254,7 @@ class RemoteFileManager:
     async def _handle(self, request: Mapping[str, Any], report_wait: WaitReporter) -> Any:
         """Handle a request from `RemoteStore.request`."""
         method, params, backoff = request["method"], request["params"], Backoff()
+        current_project.set(request.get("project"))
         while True:
             try:
                 await self.target.connect()

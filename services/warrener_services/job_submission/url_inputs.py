@@ -30,6 +30,7 @@ from warrener.core.shell_and_paths import get_input_path, is_url
 from warrener.core.sizes import format_size
 from warrener.fs.cache_eviction import evict_files
 from warrener.fs.job_files import MAX_JOB_FILES, JobFile, WaitReporter, filter_by_names
+from warrener.fs.project_roots import current_project
 from warrener.fs.safe_io import open_regular_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
@@ -133,7 +134,7 @@ class UrlInputFetcher(AsyncCloseable):
             self._downloads,
             self.get_transfer(url).open(url) as source,
         ):
-            key = hashlib.sha256(ascii((url, source.version)).encode()).hexdigest()
+            key = hashlib.sha256(ascii((current_project.get(), url, source.version)).encode()).hexdigest()
             cached = self._site.input_cache_dir / f"url-{key}"
             if not await run_in_thread(_link_from_cache, cached, to.path, source):
                 await receive_file(source, to, staged=True)

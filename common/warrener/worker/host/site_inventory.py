@@ -101,7 +101,7 @@ def _iter_cache_entries(path: Path) -> Iterator[tuple[str, os.stat_result]]:
     """Yield the keys in a cache directory, and remove dangling symlinks."""
     with suppress(OSError), open_directory(path) as directory, os.scandir(directory) as entries:
         for entry in islice(entries, _MAX_SCANNED_ENTRIES):
-            if _KEY.fullmatch(entry.name):
+            if _KEY.fullmatch(entry.name.partition(".")[0]):
                 try:
                     yield entry.name[:CACHE_KEY_LENGTH], entry.stat()
                 except OSError:

@@ -29,7 +29,7 @@ from warrener.fs.tree_removal import DiskUsage, measure_disk_usage
 from warrener.maintenance.site_cleanup import CleanupStoppedError
 from warrener.messages.signing import read_keys, read_submit_key, read_verifier
 from warrener.targets.cgroups import CgroupManager, find_cgroups
-from warrener.transfers.local_access import LocalAccess
+from warrener.transfers.local_access import LocalAccess, get_fixed_part
 
 _DISK_FULL_BYTES = 100 * 1024**2
 _DISK_LOW_BYTES = 1024**3
@@ -85,7 +85,7 @@ async def check_stage_roots(settings: Settings) -> list[DoctorFinding]:
                 "set WARRENER_STAGE_ROOTS to the directories that hold your projects and data, and restart the workers",
             )
         ]
-    for root in access.readable:
+    for root in map(get_fixed_part, access.readable):
         if not os.access(root, os.R_OK | os.X_OK | (os.W_OK if root in access.writable else 0)):
             remedy = f"give the workers' user access to it, or write ro:{root} if reading is enough"
             return [fault(subject, f"permission denied for {root}", remedy)]

@@ -279,7 +279,6 @@ def _load_local_settings(
         "join": "",
         "store": "",
         "worker": "",
-        "trust_workflow_directories": True,
     }
     if slots is not None:
         overrides["slots"] = slots
@@ -291,6 +290,8 @@ def _load_local_settings(
     settings = Settings.read(**overrides)
     if verbose or "log" not in settings.model_fields_set:
         settings = settings.model_copy(update={"log": "info" if verbose else "warning"})
+    if "trust_workflow_directories" not in settings.model_fields_set:
+        settings = settings.model_copy(update={"trust_workflow_directories": True})
     if "inherit_env" not in settings.model_fields_set:  # Over TCP, other people may be able to submit jobs.
         settings = settings.model_copy(update={"inherit_env": settings.listen_url.startswith("unix:")})
     if not settings.mail_servers:

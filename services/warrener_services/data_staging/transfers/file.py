@@ -32,6 +32,8 @@ from urllib.parse import unquote
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
+from warrener.environments.lifecycle import get_project_marker
+from warrener.fs.project_roots import current_project
 from warrener.fs.remote_links import DOWNLOADS_DIR
 from warrener.fs.safe_io import sync_filesystem
 from warrener.fs.site_layout import SiteLayout
@@ -142,12 +144,14 @@ class FileUrlTransfer(LocalTransfer):
 
     Attributes:
         access: The paths that the worker may use.
-        site_dirs: The directories that may be read although they are part of the site, which is forbidden.
+        environments_dir: The site's environments. A project may read its own, although the site is forbidden.
+        run_dir: The directory of the run that the transfer is used for, which may also be read.
         directory: The directory of the workflow that the transfer is used for, and its inode number.
     """
 
     access: LocalAccess
-    site_dirs: tuple[ConfinedPath, ...]
+    environments_dir: Path
+    run_dir: ConfinedPath | None = None
     directory: tuple[str | None, int | None] = (None, None)
 
     @classmethod
@@ -155,8 +159,7 @@ class FileUrlTransfer(LocalTransfer):
         settings = context.settings
         access = LocalAccess.from_settings(settings)
         access.validate_roots()
-        environments = ConfinedPath(SiteLayout(settings.site, settings.site_dir).environments_dir, ())
-        return cls(access, (environments,))
+        return cls(access, SiteLayout(settings.site, settings.site_dir).environments_dir)
 
     @classmethod
     def validate_url(cls, url: str) -> None:
@@ -165,7 +168,7 @@ class FileUrlTransfer(LocalTransfer):
             raise ValueError(f"{url[:80]} refers to the host {host[:40]!r}; write file:{host[:40]}/… or file:/path")
 
     def for_run(self, run_dir: ConfinedPath) -> FileUrlTransfer:
-        return replace(self, site_dirs=(*self.site_dirs, run_dir))
+        return replace(self, run_dir=run_dir)
 
     def for_workflow(self, directory: str | None, inode: int | None) -> FileUrlTransfer:
         """Return the transfer to use for a workflow with this `directory` and `directory_inode`."""
@@ -183,13 +186,11 @@ class FileUrlTransfer(LocalTransfer):
                 FailureCause.REJECTED,
                 f"{location} names the host {host!r}, but a file: URL cannot have a host; write file:/path",
             )
-        for directory in () if writing else self.site_dirs:
-            file = find_containing_root([directory.root], path)
-            if file is not None and file.names[: len(directory.names)] == directory.names:
-                return file
+        if not writing and (file := self._find_site_file(path)) is not None:
+            return file
         if (relative := self._get_workflow_path(path)) is not None:
             return self._resolve_in_workflow(location, relative, writing=writing)
-        roots = self.access.writable if writing else self.access.readable
+        roots = self.access.list_roots(writing=writing)
         file = find_containing_root(roots, path)
         if file is None:
             raise TaskFailedError(
@@ -205,6 +206,15 @@ class FileUrlTransfer(LocalTransfer):
                 f"{file} is in one of Warrener's own directories, which staging cannot read or write",
             )
         return file
+
+    def _find_site_file(self, path: str) -> ConfinedPath | None:
+        """Return a path if it is in one of the current project's environments, or in the run's directory."""
+        if (file := find_containing_root([self.environments_dir], path)) is not None:
+            marker = get_project_marker(current_project.get() or "")
+            return file if os.path.lexists(file.root.joinpath(*file.names[:1], marker)) else None
+        if self.run_dir is None or (file := find_containing_root([self.run_dir.root], path)) is None:
+            return None
+        return file if file.names[: len(self.run_dir.names)] == self.run_dir.names else None
 
     def _get_workflow_path(self, path: str) -> str | None:
         """Return a path relative to the workflow's directory, or None if it is to be looked up in the roots."""

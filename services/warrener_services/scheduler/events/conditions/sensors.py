@@ -110,6 +110,7 @@ def check_sensor(check_context: WaitCheckContext, wait: TaskWaitRow, condition: 
     check = SensorCheck(
         type=condition.type,
         location=condition.location,
+        project=wait.project,
         done_marker=condition.done,
         directory=condition.directory,
         directory_inode=condition.directory_inode,
