@@ -148,3 +148,8 @@ def is_project_name(text: str) -> bool:
     A project name must not look like a run ID, because project directories and run directories share a parent.
     """
     return is_valid_name(text) and not is_run_id(text)
+
+
+def qualify_workflow(project: str, workflow: str) -> str:
+    """Return the name under which a workflow's run times are recorded, which is unique across projects."""
+    return workflow if project == DEFAULT_PROJECT else f"{project}/{workflow}"

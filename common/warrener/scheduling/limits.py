@@ -25,6 +25,8 @@ MAX_LIMITS_PER_TASK = 8
 KEEP_FOR_ATTEMPT, KEEP_FOR_TASK = "attempt", "task"
 QUOTA_PREFIX = "quota:"
 """The prefix of the limit on one owner's tasks, followed by the owner's name. It is unlimited unless a quota is set."""
+PROJECT_PREFIX = "project:"
+"""The prefix of the limits that only one project may use, which are named `project:PROJECT:NAME`."""
 _MAX_PROBLEMS = 10
 _TOKEN_DRAW_INTERVAL_S = 0.2
 T = TypeVar("T")
@@ -116,6 +118,11 @@ class LimitShare(NamedTuple):
 
     size: int
     cap: int
+
+
+def get_limit_project(name: str) -> str | None:
+    """Return the project to which a limit belongs, or None if all projects may use it."""
+    return name.split(":")[1] if name.startswith(PROJECT_PREFIX) else None
 
 
 def find_limit_entry(name: str, entries: Mapping[str, T]) -> T | None:

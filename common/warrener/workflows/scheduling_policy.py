@@ -34,7 +34,14 @@ from warrener.core.validation_messages import (
 )
 from warrener.core.yaml_shorthands import ShortForm, ShortFormModel
 from warrener.messages.base import NameText
-from warrener.scheduling.limits import MAX_LIMIT_VALUE, QUOTA_PREFIX, LimitUse, merge_limit_uses
+from warrener.scheduling.limits import (
+    MAX_LIMIT_VALUE,
+    PROJECT_PREFIX,
+    QUOTA_PREFIX,
+    LimitUse,
+    get_limit_project,
+    merge_limit_uses,
+)
 from warrener.scheduling.ordering import DEFAULT_SHARE_KEY
 from warrener.scheduling.retries import Duration, PositiveDuration, RetryPolicy
 from warrener.scheduling.task_policy import QueueOrder
@@ -320,8 +327,10 @@ def apply_task_classes(plan: RunPlan, scheduling_policy: SchedulingPolicy) -> Ru
     rule.
 
     Raises:
-        InvalidWorkflowError: If a class is unknown or not permitted, or if a priority exceeds the maximum of its class.
+        InvalidWorkflowError: If a class is unknown or not permitted, if a priority exceeds the maximum of its class,
+            or if a task uses a limit of another project.
     """
+    _check_limit_projects(plan)
     run = plan.run
     if not (
         plan.classes
@@ -349,6 +358,17 @@ def apply_task_classes(plan: RunPlan, scheduling_policy: SchedulingPolicy) -> Ru
             cache[key] = _get_class_overrides(task, run, rule, scheduling_policy)
         tasks.append(replace(task, **cache[key]))
     return replace(plan, tasks=tuple(tasks))
+
+
+def _check_limit_projects(plan: RunPlan) -> None:
+    """Reject the limits of other projects. This needs the plan, because a template can build the name of a limit."""
+    for task in plan.tasks:
+        for use in task.scheduling_key.limits:
+            if get_limit_project(use.name) not in (None, plan.run.project):
+                advice = f"use a shared limit, or one named {PROJECT_PREFIX}{plan.run.project}:NAME"
+                raise InvalidWorkflowError(
+                    [f"tasks.{task.name}.limits: {use.name} belongs to another project; {advice}"]
+                )
 
 
 def _get_class_error(name: str, run: RunAttributes, scheduling_policy: SchedulingPolicy) -> str | None:

@@ -15,7 +15,7 @@ from functools import cache, cached_property
 from warrener.api.admin import FairShareView, LimitView, WorkerView
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.core.field_types import MAX_DURATION_S
-from warrener.core.ids import RunId, TaskRef, WorkerName
+from warrener.core.ids import RunId, TaskRef, WorkerName, qualify_workflow
 from warrener.core.pools import get_pool_queue
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_kinds import TaskKind
@@ -477,13 +477,13 @@ class PlacementExplainer:
 
     def _estimate_max_duration_s(self, row: TaskRow) -> float:
         policy = row.policy
-        usual_s = policy.expected_duration_s or self.get_mean_durations_s(row.workflow).get(
+        usual_s = policy.expected_duration_s or self.get_mean_durations_s(row.project, row.workflow).get(
             row.name.partition("[")[0], math.inf
         )
         return policy.timeout_s or estimate_p95_duration_s(usual_s)
 
-    def _load_mean_durations_s(self, workflow: str) -> Mapping[str, float]:
-        return self.tx.run_times.get_means(workflow, _MAX_DURATION_ROWS)
+    def _load_mean_durations_s(self, project: str, workflow: str) -> Mapping[str, float]:
+        return self.tx.run_times.get_means(qualify_workflow(project, workflow), _MAX_DURATION_ROWS)
 
     @cached_property
     def limits(self) -> dict[str, LimitView]:

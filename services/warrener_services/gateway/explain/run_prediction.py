@@ -52,7 +52,7 @@ def build_plan_view(
     for predicted in dry_run:
         actions[predicted.name.partition("[")[0].partition("/")[0]][predicted.action] += 1
     idle = {name for name, counts in actions.items() if counts.keys() <= {"cached", "skip"}}
-    means_s = explainer.get_mean_durations_s(plan.name)
+    means_s = explainer.get_mean_durations_s(plan.run.project, plan.name)
     durations_s = [0.0 if task.name in idle else _estimate_duration_s(task, means_s) for task in plan.tasks]
     limit_rows = {row.name: row for row in explainer.tx.limits.list_all()}
     spans = _compute_spans(explainer, definition, plan, durations_s, limit_rows)

@@ -14,7 +14,7 @@ from shlex import quote
 from typing import NamedTuple
 
 from warrener.core.field_types import MAX_INT32
-from warrener.core.ids import RunId
+from warrener.core.ids import RunId, qualify_workflow
 from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME
 from warrener.core.validation_messages import format_name
 from warrener.db.base import Store, Transaction
@@ -72,12 +72,13 @@ class DeadlinePredictor:
         found = [*self._iter_resolutions(tx)]
         runs = self._load_next_runs(tx, now)
         latest = tx.alerts.get_latest([build_incident_key(AlertKind.DEADLINE_AT_RISK, run.id) for run in runs])
-        means_s = {name: tx.run_times.get_means(name, _MAX_PREDICTED_TASKS) for name in {run.workflow for run in runs}}
+        names = {run.id: qualify_workflow(run.project, run.workflow) for run in runs}
+        means_s = {name: tx.run_times.get_means(name, _MAX_PREDICTED_TASKS) for name in {*names.values()}}
         for run in (item for item in runs if build_incident_key(AlertKind.DEADLINE_AT_RISK, item.id) not in latest):
             with suppress(ValueError, OverflowError):  # The run's scheduler raises an alert for a corrupt row.
                 tasks = tx.overdue.get_unfinished_tasks(run.id)
                 if path := find_late_path(
-                    {n: _estimate_remaining(item, means_s[run.workflow], now) for n, item in tasks.items()}, now
+                    {n: _estimate_remaining(item, means_s[names[run.id]], now) for n, item in tasks.items()}, now
                 ):
                     found.append(_build_prediction_alert(run, path, now))
         return found

@@ -6,7 +6,7 @@ import json
 from datetime import datetime, timedelta
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import WorkerName, get_run_shard
+from warrener.core.ids import WorkerName, get_run_shard, qualify_workflow
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
@@ -361,7 +361,7 @@ def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporte
         )
         seconds *= worker.speed
     if row.policy.expected_duration_s is None:
-        state.history.record(row.workflow, row.history_name, seconds)
+        state.history.record(qualify_workflow(row.project, row.workflow), row.history_name, seconds)
 
 
 def record_job(tick: Tick, row: TaskRow, job: TargetJobReport) -> None:

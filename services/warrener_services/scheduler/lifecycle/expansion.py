@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import RunId
+from warrener.core.ids import RunId, qualify_workflow
 from warrener.core.run_states import RunState, RunTransition
 from warrener.core.task_states import TaskState
 from warrener.core.timezones import get_next_wall_time
@@ -78,7 +78,7 @@ class NewRunPlanningJob:
         if run is None or definition is None or run.state != RunState.ACCEPTED:
             return ()
         existing = tx.tasks.list_numbers(run.id) if run.tasks else frozenset[int]()
-        means_s = tx.run_times.get_means(run.workflow, MAX_TASKS_PER_WORKFLOW)
+        means_s = tx.run_times.get_means(qualify_workflow(run.project, run.workflow), MAX_TASKS_PER_WORKFLOW)
         parent_tasks = tx.tasks.load([run.parent_task] if run.parent_task else [])
         latest_deadline = min((row.deadline_at for row in parent_tasks.values()), default=NEVER)
         targets, file = (

@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.field_types import sanitize_for_storage
+from warrener.core.ids import qualify_workflow
 from warrener.core.timezones import format_timestamp
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import (
@@ -48,7 +49,9 @@ class ScheduleOccurrenceBatch:
         self.tick, self._initial_planning_cost = tick, tick.cost.planning
         self.occurrences: dict[tuple[str, datetime, str], ScheduleOccurrenceRow] = {}
         self._unread = {
-            row.deployed.digest: row.deployed.workflow for row in rows if row.deployed.digest and _may_be_due(row, tick)
+            row.deployed.digest: qualify_workflow(row.deployed.project, row.deployed.workflow)
+            for row in rows
+            if row.deployed.digest and _may_be_due(row, tick)
         }
         self._definitions: dict[str, tuple[str, str | None]] = {}
         self._next_entries: dict[tuple[str | None, datetime], tuple[datetime | None, OccurrenceSkipReason | None]] = {}

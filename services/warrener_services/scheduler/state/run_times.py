@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from itertools import islice
 
-from warrener.core.ids import TaskRef
+from warrener.core.ids import TaskRef, qualify_workflow
 from warrener.db.base import Transaction
 from warrener.db.rows.tasks import TaskDurationRow, TaskRow
 from warrener.scheduling.critical_paths import compute_upward_ranks
@@ -72,12 +72,12 @@ class _CriticalPaths:
 
 
 class RunTimeHistory:
-    """The mean run time of each task, by workflow name and task name."""
+    """The mean run time of each task, by task name and the workflow's name from `qualify_workflow`."""
 
     def __init__(self) -> None:
         self._workflows: dict[str, _WorkflowRunTimes] = {}  # Ordered from least to most recently used.
         self._tasks = 0
-        self._paths: dict[str, _CriticalPaths] = {}  # By definition digest.
+        self._paths: dict[tuple[str, str], _CriticalPaths] = {}  # By project and definition digest.
         self._unsaved: dict[tuple[str, str], None] = {}
 
     def __len__(self) -> int:
@@ -105,17 +105,18 @@ class RunTimeHistory:
 
         All runs of a definition have the same dependencies, so the result is cached until an expected run time changes.
         """
-        cached = self._paths.get(plan.digest)
-        if cached is not None and cached.version in (None, self.get_version(plan.name)):
+        workflow, key = qualify_workflow(plan.run.project, plan.name), (plan.run.project, plan.digest)
+        cached = self._paths.get(key)
+        if cached is not None and cached.version in (None, self.get_version(workflow)):
             return cached.seconds
         uses_history = any(task.policy.expected_duration_s is None for task in plan.tasks)
-        if uses_history and not self.is_loaded(plan.name):
-            self.load(plan.name, tx.run_times.get_means(plan.name, MAX_TASKS_PER_WORKFLOW))
-        expected_s = [get_planned_duration_s(task, self.get_expected_s(plan.name, task.name)) for task in plan.tasks]
+        if uses_history and not self.is_loaded(workflow):
+            self.load(workflow, tx.run_times.get_means(workflow, MAX_TASKS_PER_WORKFLOW))
+        expected_s = [get_planned_duration_s(task, self.get_expected_s(workflow, task.name)) for task in plan.tasks]
         seconds = compute_upward_ranks([task.needs for task in plan.tasks], expected_s)
-        self._paths.pop(plan.digest, None)
+        self._paths.pop(key, None)
         if len(plan.tasks) <= _MAX_CACHED_TASKS:
-            self._paths[plan.digest] = _CriticalPaths(self.get_version(plan.name) if uses_history else None, seconds)
+            self._paths[key] = _CriticalPaths(self.get_version(workflow) if uses_history else None, seconds)
         if len(self._paths) > _MAX_CACHED_PLANS:
             del self._paths[next(iter(self._paths))]
         return seconds
@@ -233,7 +234,11 @@ def compute_expected_end(now: datetime, seconds: float) -> datetime:
 def get_expected_s(history: RunTimeHistory, row: TaskRow) -> float | None:
     """Return a task's expected run time: the declared value if there is one, otherwise the historical mean."""
     declared_s = row.policy.expected_duration_s
-    return history.get_expected_s(row.workflow, row.history_name) if declared_s is None else declared_s
+    return (
+        history.get_expected_s(qualify_workflow(row.project, row.workflow), row.history_name)
+        if declared_s is None
+        else declared_s
+    )
 
 
 def get_max_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
@@ -242,7 +247,11 @@ def get_max_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
     if policy.timeout_s is not None:
         return math.inf if row.tries and policy.retry.grow and policy.retry.grow.timeout else policy.timeout_s
     seconds = get_expected_s(history, row)
-    return math.inf if seconds is None else history.get_p95_s(row.workflow, row.history_name, seconds)
+    return (
+        math.inf
+        if seconds is None
+        else history.get_p95_s(qualify_workflow(row.project, row.workflow), row.history_name, seconds)
+    )
 
 
 def get_backfill_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
