@@ -68,6 +68,21 @@ def pods(objects: dict[str, Any]) -> dict[str, Any]:
     return {item["metadata"]["labels"]["app.kubernetes.io/component"]: item["spec"] for item in templates}
 
 
+def test_secrets_of_jobs_and_of_webhooks_are_mounted_in_different_pods() -> None:
+    job, hook = {"key": "a", "path": "projects/webhooks/db"}, {"key": "b", "path": "projects/ocean/webhooks/chat"}
+    rendered = render(_OPTIONS | {"workflowSecrets": {"existingSecret": "workflows", "items": [job, hook]}})
+    mounted = {
+        pod["metadata"]["labels"]["app.kubernetes.io/component"]: volume["secret"]["items"]
+        for item in rendered.values()
+        if (pod := item.get("spec", {}).get("template"))
+        for volume in pod["spec"]["volumes"]
+        if volume["name"] == "workflow-secrets"
+    }
+    assert mounted.pop("gateway") == mounted.pop("gossip") == [hook]
+    assert mounted
+    assert all(items == [job] for items in mounted.values())
+
+
 def test_chart_has_warreners_version() -> None:
     assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version("warrener")
 

@@ -7,7 +7,7 @@ The template of every Pod. A Pod gets only the credentials that its arguments na
   args       The arguments of `warrener`.
   settings   The component's default settings, which the user's settings override.
   keys       The entries of the keys Secret to mount.
-  uses       Any of: broker, database, mail, storage, workflowSecrets, serf, volume, kubernetes.
+  uses       Any of: broker, database, mail, storage, workflowSecrets, webhookSecrets, serf, volume, kubernetes.
 */}}
 {{- define "warrener.pod" -}}
 {{- $all := .root.Values -}}
@@ -39,7 +39,13 @@ The template of every Pod. A Pod gets only the credentials that its arguments na
   {{- range . }}{{ $items = append $items (dict "key" . "path" .) }}{{ end -}}
   {{- $sources = append $sources (dict "secret" (dict "name" (include "warrener.keysSecret" $.root) "items" $items)) -}}
 {{- end -}}
-{{- $hasWorkflowSecrets := and (has "workflowSecrets" .uses) $all.workflowSecrets.existingSecret -}}
+{{- $secretItems := list -}}
+{{- range $all.workflowSecrets.items -}}
+  {{- $use := regexMatch "^(projects/[^/]+/)?webhooks/" .path | ternary "webhookSecrets" "workflowSecrets" -}}
+  {{- if has $use $.uses }}{{ $secretItems = append $secretItems . }}{{ end -}}
+{{- end -}}
+{{- $hasAllEntries := and (has "workflowSecrets" .uses) (not $all.workflowSecrets.items) -}}
+{{- $hasWorkflowSecrets := and (or $secretItems $hasAllEntries) $all.workflowSecrets.existingSecret -}}
 {{- if $hasWorkflowSecrets }}{{ $_ := set $settings "secrets" "/run/secrets/workflows" }}{{ end -}}
 {{- if has "serf" .uses }}{{ $_ := set $settings "agent" "$(POD_IP)" }}{{ end -}}
 {{- $settings = mergeOverwrite $settings (deepCopy .settings) $values.settings -}}
@@ -138,7 +144,12 @@ spec:
       projected:
         sources: {{- toYaml $sources | nindent 10 }}
     {{- if $hasWorkflowSecrets }}
-    - {name: workflow-secrets, secret: {secretName: {{ quote $all.workflowSecrets.existingSecret }}}}
+    - name: workflow-secrets
+      secret:
+        secretName: {{ quote $all.workflowSecrets.existingSecret }}
+        {{- with $secretItems }}
+        items: {{ toJson . }}
+        {{- end }}
     {{- end }}
     {{- if has "volume" .uses }}
     - {name: data, persistentVolumeClaim: {claimName: {{ include "warrener.claim" .root | quote }}}}

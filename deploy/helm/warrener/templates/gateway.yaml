@@ -5,7 +5,7 @@
   "args" (list "serve" "gateway")
   "settings" (dict "listen" "http://0.0.0.0:8080" "trust_network" true "token_file" "/run/secrets/warrener/token")
   "keys" (list "token")
-  "uses" (list "broker" "database" "storage" "workflowSecrets")
+  "uses" (list "broker" "database" "storage" "webhookSecrets")
 ) }}
 ---
 apiVersion: v1

@@ -6,7 +6,7 @@
   "args" (list "serve" "gossip")
   "settings" (dict "seeds" (printf "%s-serf" (include "warrener.name" .)))
   "keys" (list "gossip.key" "dispatch.key" "dispatch.pub")
-  "uses" (list "broker" "database" "mail" "serf" "workflowSecrets")
+  "uses" (list "broker" "database" "mail" "serf" "webhookSecrets")
 ) }}
 {{- /* The workers' seed is a Service too. With a list of Pods, scaling this service would restart every worker. */}}
 {{- range $service := list "serf" "gossip" }}
