@@ -1,8 +1,8 @@
 """Gives each project its own staging locations on a worker that serves several.
 
 An entry of `WARRENER_STAGE_ROOTS` or `WARRENER_STAGE_SFTP` may contain `{project}`. All tasks of a worker share its
-transfers, so the project is in a context variable, which is set wherever work for a project begins: an attempt, a sensor
-check, a dry run's question, and a request for remote files. Where it is not set, such entries allow nothing.
+transfers, so the project is in a context variable, which is set wherever work for a project begins: an attempt, a
+sensor check, a dry run's question, and a request for remote files. Where it is not set, such entries allow nothing.
 """
 
 from __future__ import annotations

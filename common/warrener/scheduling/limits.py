@@ -122,7 +122,8 @@ class LimitShare(NamedTuple):
 
 def get_limit_project(name: str) -> str | None:
     """Return the project to which a limit belongs, or None if all projects may use it."""
-    return name.split(":")[1] if name.startswith(PROJECT_PREFIX) else None
+    project, separator, _ = name.removeprefix(PROJECT_PREFIX).partition(":")
+    return project if separator and name.startswith(PROJECT_PREFIX) else None
 
 
 def find_limit_entry(name: str, entries: Mapping[str, T]) -> T | None:

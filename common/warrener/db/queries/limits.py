@@ -33,7 +33,7 @@ from warrener.db.tables import (
     share_usage,
     tasks,
 )
-from warrener.scheduling.limits import SchedulerLimitShare, StartRateLimit
+from warrener.scheduling.limits import SchedulerLimitShare, StartRateLimit, get_limit_project
 from warrener.scheduling.scheduling_key import SchedulingKey
 
 _HAS_LIMITS = tasks.c.scheduling_key.contains(LIMITS_SEPARATOR)
@@ -49,8 +49,12 @@ class LimitQueries(BaseQueries):
 
     def list_all(self) -> Sequence[LimitRow]:
         """Return all limits, sorted by name."""
-        rows = self._connection.execute(_SELECT_LIMITS)
+        rows = (row for row in self._connection.execute(_SELECT_LIMITS) if self.is_visible(row.name))
         return [LimitRow(row.name, row.maximum, row.by, row.reason, row.at, _to_start_rate(row)) for row in rows]
+
+    def is_visible(self, name: str) -> bool:
+        """Return whether a limit is shared, or belongs to one of the projects that this transaction can see."""
+        return self.visible_projects is None or get_limit_project(name) in (None, *self.visible_projects)
 
     def get_maximums(self) -> dict[str, int]:
         """Return the maximum of each limit, by name."""

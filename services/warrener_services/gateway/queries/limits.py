@@ -32,7 +32,7 @@ def list_limit_views(tx: Transaction) -> list[LimitView]:
             waiting[name] += item.tasks
             oversized[name] += item.tasks * (units > (get_limit_maximum(name, bounds) or 0))
     found = []
-    for name in sorted(rows.keys() | used.keys() | waiting.keys()):
+    for name in sorted(filter(tx.limits.is_visible, rows.keys() | used.keys() | waiting.keys())):
         row = rows.get(name)
         fields: dict[str, Any] = {} if row is None else {"by": row.by, "reason": row.reason, "at": row.at}
         if (entry := find_limit_entry(name, rows)) is not None and entry.rate is not None:
