@@ -104,7 +104,12 @@ async def test_worker_verifies_cached_package_and_rejects_symlinks_in_run_direct
         )
     (run / "lib").symlink_to(tmp_path)
     half = address.model_copy(update={"chunks": 1})
-    for given, description in ((None, "does not have it"), (half, "does not match"), (address, "lib")):
+    for given, description in (
+        (None, "does not have it"),
+        (half, "does not match"),
+        (address, "lib"),
+        (None, "does not have it"),  # By now it is cached, but perhaps for another project.
+    ):
         with pytest.raises(TaskFailedError, match=description):
             await CodePackageFetcher(tmp_path, settings.gateway_url).install(package.digest, given, print, run)
     assert not (tmp_path / "data").exists()

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, submit_run
 from warrener.core.ids import RunId
 from warrener.core.task_kinds import TaskKind
 from warrener.messages.submissions import RunSubmission
@@ -101,6 +101,13 @@ def test_previous_run_time_is_used_as_estimate(harness: SchedulerHarness) -> Non
     harness.add_workers(FakeWorker("call-a", slots=4))
     record_run_times(harness, a=40, b=0.5, estimated=100)
     assert get_critical_paths(harness, harness.submit(PARTLY_ESTIMATED_TASKS)) == {"a": 40, "b": 0.5, "estimated": 7}
+
+
+def test_run_times_of_another_project_are_not_used(harness: SchedulerHarness) -> None:
+    harness.add_workers(FakeWorker("call-a", slots=4))
+    record_run_times(harness, a=40, b=0.5, estimated=100)
+    runs = [submit_run(harness, PARTLY_ESTIMATED_TASKS, {"project": project}) for project in ("default", "ocean")]
+    assert [get_critical_paths(harness, run)["a"] for run in runs] == [40, 1]
 
 
 def test_recorded_run_times_survive_scheduler_restart(harness: SchedulerHarness) -> None:
