@@ -1031,10 +1031,13 @@ components:
           title: Kid
           type: string
         project:
-          default: default
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          anyOf:
+          - pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+            type: string
+          - const: ''
+            type: string
+          default: ''
           title: Project
-          type: string
         kind:
           const: alert/1
           default: alert/1
@@ -1674,7 +1677,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         instance_id:
@@ -2153,7 +2156,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         instance_id:
@@ -2353,7 +2356,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         start:
@@ -2443,7 +2446,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         instance_id:
@@ -2701,7 +2704,7 @@ components:
           type: string
         describe:
           items:
-            pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+            pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
             type: string
           maxItems: 10000
           title: Describe
@@ -2880,7 +2883,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         instance_id:
@@ -3232,7 +3235,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         instance_id:
@@ -3624,7 +3627,7 @@ components:
           title: Kind
           type: string
         worker:
-          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
           title: Worker
           type: string
         run:
@@ -3813,7 +3816,7 @@ components:
         used:
           maxProperties: 10000
           patternProperties:
-            ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
+            ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
               maximum: 2147483647
               minimum: 0
               type: integer
@@ -3832,7 +3835,7 @@ components:
         resources:
           maxProperties: 10000
           patternProperties:
-            ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
+            ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
               items:
                 maximum: 1125899906842624
                 minimum: 0
@@ -3845,7 +3848,7 @@ components:
         reserved:
           maxProperties: 10000
           patternProperties:
-            ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
+            ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
               $ref: '#/components/schemas/PeerWorkerReservationNotice'
           title: Reserved
           type: object
@@ -4021,6 +4024,11 @@ components:
         location:
           maxLength: 2000
           title: Location
+          type: string
+        project:
+          default: default
+          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          title: Project
           type: string
         done_marker:
           default: ''
