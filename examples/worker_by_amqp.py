@@ -2,7 +2,7 @@
 
 It claims every dispatch, and holds each attempt until the scheduler has acknowledged its report with a receipt. Its
 functions take far less time than a lease. A worker with longer functions must also stop them when no lease `extensions`
-arrive, and must obey `stops`.
+arrive, and must obey `stops`. A robust worker also requests its queues again if they are deleted.
 """
 
 import asyncio
@@ -10,14 +10,20 @@ import json
 import os
 import socket
 import uuid
+from contextlib import suppress
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import aio_pika
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 FUNCTIONS = {"words.count": lambda text: len(text.split())}
-APP, NAME, SITE, SLOTS = "words", "words-1", "words", 4
+APP, SITE, SLOTS = "words", "words", 4
+USER = urlsplit(os.environ["WARRENER_BROKER"]).username or "guest"
+POOL = USER.split(".")[1] if USER.startswith("pool.") else "default"
+NAME, SUFFIX = ("words-1", "") if POOL == "default" else (f"{POOL}.words-1", f"@{POOL}")
+TASK_QUEUES = (f"call.{APP}{SUFFIX}", f"worker.{NAME}{SUFFIX}")
 ME = {"worker": NAME, "instance_id": uuid.uuid4().hex}
 
 
@@ -31,23 +37,23 @@ def ref(attempt: dict) -> dict:
 
 
 class Worker:
-    def __init__(self, channel, key: Ed25519PublicKey) -> None:
-        self.channel, self.key, self.seq = channel, key, 0
+    def __init__(self, exchange, key: Ed25519PublicKey) -> None:
+        self.exchange, self.key, self.seq = exchange, key, 0
+        self.has_queues, self.heartbeat_requested = asyncio.Event(), asyncio.Event()
         self.held = {}  # The granted attempts, with their claim tokens.
         self.pending = {}  # The futures of the requests that await a reply.
 
-    async def publish(self, exchange: str, routing_key: str, kind: str, **fields) -> None:
+    async def publish(self, routing_key: str, kind: str, **fields) -> None:
         self.seq += 1
         body = json.dumps({"kind": kind, "seq": self.seq, **ME, **fields}).encode()
-        destination = await self.channel.get_exchange(exchange, ensure=False)
-        message = aio_pika.Message(body, type=kind, message_id=uuid.uuid4().hex, delivery_mode=2)
-        await destination.publish(message, routing_key)
+        message = aio_pika.Message(body, type=kind, message_id=uuid.uuid4().hex, delivery_mode=2, user_id=USER)
+        await self.exchange.publish(message, routing_key)
 
     async def send_heartbeat(self) -> None:
         held = list(self.held.values())
         free = max(SLOTS - len(held), 0)
         await self.publish(
-            "warrener.control", "heartbeat", "heartbeat/1", task_kind="call", apps=[APP], site=SITE,
+            "heartbeat", "heartbeat/1", task_kind="call", apps=[APP], site=SITE,
             host=socket.gethostname(), slots=SLOTS, free=free, attempts=held,
         )  # fmt: skip
 
@@ -56,13 +62,22 @@ class Worker:
         key = (kind, *ref(attempt).values())
         while True:
             future = self.pending[key] = asyncio.get_running_loop().create_future()
-            await self.publish("warrener.reports", str(get_shard(attempt["run"])), kind, **fields)
+            await self.publish(str(get_shard(attempt["run"])), kind, **fields)
             try:
                 return await asyncio.wait_for(future, timeout=10)  # The reply may precede the publisher confirm.
             except TimeoutError:
                 continue
 
-    async def handle_reply(self, message) -> None:
+    async def handle_inbox(self, message) -> None:
+        if message.type == "scheduler-reply/1":
+            self.handle_reply(message)
+        elif message.type == "queues-declared/1":
+            self.has_queues.set()
+        elif message.type == "heartbeat-request/1":
+            self.heartbeat_requested.set()
+        await message.ack()
+
+    def handle_reply(self, message) -> None:
         """Resolve the pending requests. Ignore grants and refusals for a previous instance of this worker."""
         reply = {"grants": [], "rejections": [], "receipts": []} | json.loads(message.body)  # Empty lists are omitted.
         ours = [*reply["grants"], *reply["rejections"]] if reply["instance_id"] == ME["instance_id"] else []
@@ -70,7 +85,6 @@ class Worker:
             for entry in entries:
                 if future := self.pending.pop((kind, *ref(entry).values()), None):
                     future.set_result(entry)
-        await message.ack()
 
     async def handle_dispatches(self, message) -> None:
         """Verify a batch of dispatches, claim each one, and execute those that are granted."""
@@ -79,7 +93,11 @@ class Worker:
         except (KeyError, ValueError, InvalidSignature):
             await self.dead_letter(message, "the signature is invalid")
             return
-        dispatches = json.loads(message.body)["dispatches"]
+        batch = json.loads(message.body)
+        if batch["to"] not in TASK_QUEUES:
+            await self.dead_letter(message, "it is addressed to another queue")
+            return
+        dispatches = batch["dispatches"]
         granted = await asyncio.gather(*map(self.claim, dispatches))
         await message.ack()
         await asyncio.gather(
@@ -108,10 +126,8 @@ class Worker:
     async def dead_letter(self, message, reason: str) -> None:
         origin = {"origin_exchange": message.exchange, "origin_routing_key": message.routing_key}
         headers = {**message.headers, **origin, "origin_kind": message.type, "reason": reason}
-        dead_letters = await self.channel.get_exchange("warrener.dead-letters", ensure=False)
-        await dead_letters.publish(
-            aio_pika.Message(message.body, type=message.type, headers=headers, delivery_mode=2), ""
-        )
+        copy = aio_pika.Message(message.body, type=message.type, headers=headers, delivery_mode=2, user_id=USER)
+        await self.exchange.publish(copy, "rejected")
         await message.ack()
 
 
@@ -119,28 +135,21 @@ async def main(key: Ed25519PublicKey) -> None:
     async with await aio_pika.connect(os.environ["WARRENER_BROKER"]) as connection:
         channel = await connection.channel()
         await channel.set_qos(prefetch_count=SLOTS)
-        worker, heartbeat_requested = Worker(channel, key), asyncio.Event()
-
-        async def on_heartbeat_request(_) -> None:
-            heartbeat_requested.set()
-
-        control_queue = await channel.declare_queue(f"control.{NAME}.{ME['instance_id']}", exclusive=True)
-        await control_queue.bind("warrener.control", "heartbeat-request")
-        await control_queue.consume(on_heartbeat_request, no_ack=True)
-        private = {"x-max-priority": 10, "x-expires": 86_400_000}
-        for exchange, task_queue, arguments, consumer in (
-            ("reports", f"worker-replies.{NAME}", private, worker.handle_reply),
-            ("dispatches", f"worker.{NAME}", private, worker.handle_dispatches),
-            ("dispatches", f"call.{APP}", {"x-max-priority": 10}, worker.handle_dispatches),
-        ):
-            name = task_queue if exchange == "reports" else f"dispatches.{task_queue}"
-            queue = await channel.declare_queue(name, durable=True, arguments=arguments)
-            await queue.bind(f"warrener.{exchange}", task_queue)
-            await queue.consume(consumer)
+        worker = Worker(await channel.get_exchange(f"warrener.up.{POOL}"), key)
+        inbox = None
+        while not worker.has_queues.is_set():
+            await worker.publish("requests", "queue-request/1", task_kind="call", apps=[APP])
+            await asyncio.sleep(0.5)
+            if inbox is None:
+                with suppress(aio_pika.exceptions.ChannelNotFoundEntity):  # This error closes the channel.
+                    inbox = await (await connection.channel()).get_queue(f"inbox.{NAME}.{ME['instance_id']}{SUFFIX}")
+                    await inbox.consume(worker.handle_inbox)
+        for task_queue in TASK_QUEUES:
+            await (await channel.get_queue(f"dispatches.{task_queue}")).consume(worker.handle_dispatches)
         while True:
-            heartbeat_requested.clear()
+            worker.heartbeat_requested.clear()
             await worker.send_heartbeat()
-            await asyncio.wait([asyncio.create_task(heartbeat_requested.wait())], timeout=10)
+            await asyncio.wait([asyncio.create_task(worker.heartbeat_requested.wait())], timeout=10)
 
 
 public = Path(os.environ["WARRENER_KEYS"], "dispatch.pub").read_text().strip()

@@ -37,7 +37,7 @@ channels:
         x-overflow: reject-publish
   dispatches:
     description: Task dispatches, signed with dispatch.key. The routing key is the name of the task queue.
-    address: '{task_queue}'
+    address: '{task_queue}@{pool}'
     messages:
       dispatches:
         $ref: '#/components/messages/dispatches'
@@ -50,7 +50,7 @@ channels:
           durable: true
         bindingVersion: 0.3.0
     x-queue:
-      name: dispatches.{task_queue}
+      name: dispatches.{task_queue}@{pool}
       durable: true
       exclusive: false
       arguments:
@@ -58,6 +58,8 @@ channels:
     parameters:
       task_queue:
         description: '`env`, `stage`, `job`, `call.<app>` or `worker.<worker>`'
+      pool:
+        description: the worker pool; the suffix `@default` is omitted
   reports:
     description: Messages from workers to the scheduler that leads a shard.
     address: '{shard}'
@@ -72,43 +74,246 @@ channels:
       amqp:
         is: routingKey
         exchange:
-          name: warrener.reports
+          name: warrener.up.{pool}
           type: direct
           durable: true
         bindingVersion: 0.3.0
     x-queue:
-      name: reports.{shard}
+      name: reports.{shard}@{pool}
       durable: true
       exclusive: false
       arguments:
         x-max-priority: 10
+        x-max-length: 20000
+        x-max-length-bytes: 33554432
+        x-overflow: reject-publish
     parameters:
       shard:
         description: 'a number from 0: the shard that the run''s id carries'
-  worker-replies:
-    description: Replies from schedulers to one worker.
-    address: worker-replies.{worker}
+  heartbeats:
+    description: Worker heartbeats, with each worker's free capacity and the attempts that it holds.
+    address: heartbeat
     messages:
-      scheduler-reply:
-        $ref: '#/components/messages/scheduler-reply'
+      heartbeat:
+        $ref: '#/components/messages/heartbeat'
     bindings:
       amqp:
         is: routingKey
         exchange:
-          name: warrener.reports
+          name: warrener.up.{pool}
           type: direct
           durable: true
         bindingVersion: 0.3.0
     x-queue:
-      name: worker-replies.{worker}
+      name: heartbeats.{who}@{pool}
+      durable: false
+      exclusive: true
+      arguments:
+        x-max-priority: 10
+        x-max-length: 10000
+        x-max-length-bytes: 16777216
+        x-overflow: drop-head
+  worker-requests:
+    description: A worker asks any one scheduler to declare its queues, or which runs have finished.
+    address: requests
+    messages:
+      queue-request:
+        $ref: '#/components/messages/queue-request'
+      run-completion-request:
+        $ref: '#/components/messages/run-completion-request'
+    bindings:
+      amqp:
+        is: routingKey
+        exchange:
+          name: warrener.up.{pool}
+          type: direct
+          durable: true
+        bindingVersion: 0.3.0
+    x-queue:
+      name: requests@{pool}
       durable: true
       exclusive: false
       arguments:
         x-max-priority: 10
-        x-expires: 86400000
+        x-max-length: 10000
+        x-max-length-bytes: 16777216
+        x-overflow: drop-head
+  worker-responses:
+    description: A worker's response to a request in its inbox.
+    address: reply.{token}
+    messages:
+      full-log:
+        $ref: '#/components/messages/full-log'
+      run-file:
+        $ref: '#/components/messages/run-file'
+      cache-probe:
+        $ref: '#/components/messages/cache-probe'
+      sensor-results:
+        $ref: '#/components/messages/sensor-results'
+    bindings:
+      amqp:
+        is: routingKey
+        exchange:
+          name: warrener.up.{pool}
+          type: direct
+          durable: true
+        bindingVersion: 0.3.0
+    x-queue:
+      name: control.{who}.{token}@{pool}
+      durable: false
+      exclusive: true
+      arguments:
+        x-max-priority: 10
+        x-max-length: 10000
+        x-max-length-bytes: 16777216
+        x-overflow: drop-head
+    parameters:
+      token:
+        description: 1 to 32 of a-z and 0-9, unique for each request
+  worker-inbox:
+    description: Replies and requests from schedulers to one worker.
+    address: worker.{worker}
+    messages:
+      scheduler-reply:
+        $ref: '#/components/messages/scheduler-reply'
+      queues-declared:
+        $ref: '#/components/messages/queues-declared'
+      duplicate-worker:
+        $ref: '#/components/messages/duplicate-worker'
+      run-completions:
+        $ref: '#/components/messages/run-completions'
+      sensor-checks:
+        $ref: '#/components/messages/sensor-checks'
+    bindings:
+      amqp:
+        is: routingKey
+        exchange:
+          name: warrener.inbox
+          type: direct
+          durable: true
+        bindingVersion: 0.3.0
+    x-queue:
+      name: inbox.{worker}.{instance_id}@{pool}
+      durable: true
+      exclusive: false
+      arguments:
+        x-max-priority: 10
+        x-expires: 300000
+        x-max-length: 10000
+        x-max-length-bytes: 16777216
+        x-overflow: drop-head
     parameters:
       worker:
-        description: the worker's name, 1 to 64 of a-z, 0-9 and -
+        description: the worker's name, 1 to 64 of a-z, 0-9 and -, after `<pool>.` unless the pool is `default`
+  gateway-requests:
+    description: A gateway asks one worker for a job's full log or a run's file, or about files for a dry run.
+    address: worker.{worker}
+    messages:
+      full-log-request:
+        $ref: '#/components/messages/full-log-request'
+      run-file-request:
+        $ref: '#/components/messages/run-file-request'
+      cache-probe-request:
+        $ref: '#/components/messages/cache-probe-request'
+    bindings:
+      amqp:
+        is: routingKey
+        exchange:
+          name: warrener.inbox
+          type: direct
+          durable: true
+        bindingVersion: 0.3.0
+    x-queue:
+      name: inbox.{worker}.{instance_id}@{pool}
+      durable: true
+      exclusive: false
+      arguments:
+        x-max-priority: 10
+        x-expires: 300000
+        x-max-length: 10000
+        x-max-length-bytes: 16777216
+        x-overflow: drop-head
+    parameters:
+      worker:
+        description: the worker's name, 1 to 64 of a-z, 0-9 and -, after `<pool>.` unless the pool is `default`
+  attribute-requests:
+    description: A scheduler requests a heartbeat with host attributes from some workers of a pool.
+    address: pool.{pool}
+    messages:
+      heartbeat-request:
+        $ref: '#/components/messages/heartbeat-request'
+    bindings:
+      amqp:
+        is: routingKey
+        exchange:
+          name: warrener.inbox
+          type: direct
+          durable: true
+        bindingVersion: 0.3.0
+    x-queue:
+      name: inbox.{worker}.{instance_id}@{pool}
+      durable: true
+      exclusive: false
+      arguments:
+        x-max-priority: 10
+        x-expires: 300000
+        x-max-length: 10000
+        x-max-length-bytes: 16777216
+        x-overflow: drop-head
+    parameters:
+      pool:
+        description: the worker pool; the suffix `@default` is omitted
+  pool-demands:
+    description: A scheduler's demand in one pool, for its multi-kind workers.
+    address: demand.{pool}
+    messages:
+      demand:
+        $ref: '#/components/messages/demand'
+    bindings:
+      amqp:
+        is: routingKey
+        exchange:
+          name: warrener.inbox
+          type: direct
+          durable: true
+        bindingVersion: 0.3.0
+    x-queue:
+      name: inbox.{worker}.{instance_id}@{pool}
+      durable: true
+      exclusive: false
+      arguments:
+        x-max-priority: 10
+        x-expires: 300000
+        x-max-length: 10000
+        x-max-length-bytes: 16777216
+        x-overflow: drop-head
+    parameters:
+      pool:
+        description: the worker pool; the suffix `@default` is omitted
+  heartbeat-requests:
+    description: A scheduler that has just started requests a heartbeat from every worker.
+    address: heartbeat-request
+    messages:
+      heartbeat-request:
+        $ref: '#/components/messages/heartbeat-request'
+    bindings:
+      amqp:
+        is: routingKey
+        exchange:
+          name: warrener.control
+          type: topic
+          durable: true
+        bindingVersion: 0.3.0
+    x-queue:
+      name: inbox.{worker}.{instance_id}@{pool}
+      durable: true
+      exclusive: false
+      arguments:
+        x-max-priority: 10
+        x-expires: 300000
+        x-max-length: 10000
+        x-max-length-bytes: 16777216
+        x-overflow: drop-head
   alerts:
     description: Alerts for administrators, from services that have no database access.
     address: alerts
@@ -132,48 +337,6 @@ channels:
         x-max-length: 10000
         x-max-length-bytes: 67108864
         x-overflow: drop-head
-  heartbeats:
-    description: Worker heartbeats, with each worker's free capacity and the attempts that it holds.
-    address: heartbeat
-    messages:
-      heartbeat:
-        $ref: '#/components/messages/heartbeat'
-    bindings:
-      amqp:
-        is: routingKey
-        exchange:
-          name: warrener.control
-          type: topic
-          durable: true
-        bindingVersion: 0.3.0
-    x-queue:
-      name: control.{who}
-      durable: false
-      exclusive: true
-      arguments:
-        x-max-priority: 10
-  heartbeat-requests:
-    description: A scheduler requests an immediate heartbeat, or stops a worker whose name is already in use.
-    address: heartbeat-request
-    messages:
-      heartbeat-request:
-        $ref: '#/components/messages/heartbeat-request'
-      duplicate-worker:
-        $ref: '#/components/messages/duplicate-worker'
-    bindings:
-      amqp:
-        is: routingKey
-        exchange:
-          name: warrener.control
-          type: topic
-          durable: true
-        bindingVersion: 0.3.0
-    x-queue:
-      name: control.{who}
-      durable: false
-      exclusive: true
-      arguments:
-        x-max-priority: 10
   wakes:
     description: Notifies the leaders of these shards that the database has new work for them.
     address: wake
@@ -194,240 +357,8 @@ channels:
       exclusive: true
       arguments:
         x-max-priority: 10
-  full-log-requests:
-    description: A gateway requests a job's full log from a worker.
-    address: full-log
-    messages:
-      full-log-request:
-        $ref: '#/components/messages/full-log-request'
-    bindings:
-      amqp:
-        is: routingKey
-        exchange:
-          name: warrener.control
-          type: topic
-          durable: true
-        bindingVersion: 0.3.0
-    x-queue:
-      name: control.{who}
-      durable: false
-      exclusive: true
-      arguments:
-        x-max-priority: 10
-  full-log-pages:
-    description: One page of a job's full log, in response to a request.
-    address: full-log.{token}
-    messages:
-      full-log:
-        $ref: '#/components/messages/full-log'
-    bindings:
-      amqp:
-        is: routingKey
-        exchange:
-          name: warrener.control
-          type: topic
-          durable: true
-        bindingVersion: 0.3.0
-    x-queue:
-      name: control.{who}
-      durable: false
-      exclusive: true
-      arguments:
-        x-max-priority: 10
-    parameters:
-      token:
-        description: 1 to 32 of a-z and 0-9, unique for each request
-  run-file-requests:
-    description: A gateway requests a page of a file in a run directory from a worker.
-    address: control.{worker}.{instance_id}
-    messages:
-      run-file-request:
-        $ref: '#/components/messages/run-file-request'
-    bindings:
-      amqp:
-        is: routingKey
-        exchange:
-          name: ''
-          type: default
-          durable: true
-        bindingVersion: 0.3.0
-    x-queue:
-      name: control.{worker}.{instance_id}
-      durable: false
-      exclusive: true
-      arguments:
-        x-max-priority: 10
-    parameters:
-      worker:
-        description: the worker's name, 1 to 64 of a-z, 0-9 and -
-      instance_id:
-        description: the ID of the current worker instance, as in its heartbeats
-  run-file-pages:
-    description: One page of a file or directory, in response to a request.
-    address: run-file.{token}
-    messages:
-      run-file:
-        $ref: '#/components/messages/run-file'
-    bindings:
-      amqp:
-        is: routingKey
-        exchange:
-          name: warrener.control
-          type: topic
-          durable: true
-        bindingVersion: 0.3.0
-    x-queue:
-      name: control.{who}
-      durable: false
-      exclusive: true
-      arguments:
-        x-max-priority: 10
-    parameters:
-      token:
-        description: 1 to 32 of a-z and 0-9, unique for each request
-  cache-probe-requests:
-    description: A gateway asks one job worker about files for a dry run.
-    address: control.{worker}.{instance_id}
-    messages:
-      cache-probe-request:
-        $ref: '#/components/messages/cache-probe-request'
-    bindings:
-      amqp:
-        is: routingKey
-        exchange:
-          name: ''
-          type: default
-          durable: true
-        bindingVersion: 0.3.0
-    x-queue:
-      name: control.{worker}.{instance_id}
-      durable: false
-      exclusive: true
-      arguments:
-        x-max-priority: 10
-    parameters:
-      worker:
-        description: the worker's name, 1 to 64 of a-z, 0-9 and -
-      instance_id:
-        description: the ID of the current worker instance, as in its heartbeats
-  cache-probe-responses:
-    description: A job worker's answer to a question of a dry run.
-    address: cache-probe.{token}
-    messages:
-      cache-probe:
-        $ref: '#/components/messages/cache-probe'
-    bindings:
-      amqp:
-        is: routingKey
-        exchange:
-          name: warrener.control
-          type: topic
-          durable: true
-        bindingVersion: 0.3.0
-    x-queue:
-      name: control.{who}
-      durable: false
-      exclusive: true
-      arguments:
-        x-max-priority: 10
-    parameters:
-      token:
-        description: 1 to 32 of a-z and 0-9, unique for each request
-  run-completion-requests:
-    description: A worker that is cleaning up its site asks the schedulers which runs have finished.
-    address: run-completions
-    messages:
-      run-completion-request:
-        $ref: '#/components/messages/run-completion-request'
-    bindings:
-      amqp:
-        is: routingKey
-        exchange:
-          name: warrener.control
-          type: topic
-          durable: true
-        bindingVersion: 0.3.0
-    x-queue:
-      name: control.{who}
-      durable: false
-      exclusive: true
-      arguments:
-        x-max-priority: 10
-  run-completions:
-    description: The runs that have finished, in response to a request. Signed with dispatch.key.
-    address: run-completions.{token}
-    messages:
-      run-completions:
-        $ref: '#/components/messages/run-completions'
-    bindings:
-      amqp:
-        is: routingKey
-        exchange:
-          name: warrener.control
-          type: topic
-          durable: true
-        bindingVersion: 0.3.0
-    x-queue:
-      name: control.{who}
-      durable: false
-      exclusive: true
-      arguments:
-        x-max-priority: 10
-    parameters:
-      token:
-        description: 1 to 32 of a-z and 0-9, unique for each request
-  sensor-checks:
-    description: The event processor asks one worker to check files, URLs or jobs. Signed with dispatch.key.
-    address: control.{worker}.{instance_id}
-    messages:
-      sensor-checks:
-        $ref: '#/components/messages/sensor-checks'
-    bindings:
-      amqp:
-        is: routingKey
-        exchange:
-          name: ''
-          type: default
-          durable: true
-        bindingVersion: 0.3.0
-    x-queue:
-      name: control.{worker}.{instance_id}
-      durable: false
-      exclusive: true
-      arguments:
-        x-max-priority: 10
-    parameters:
-      worker:
-        description: the worker's name, 1 to 64 of a-z, 0-9 and -
-      instance_id:
-        description: the ID of the current worker instance, as in its heartbeats
-  sensor-results:
-    description: The results of sensor checks, in response to a request.
-    address: sensor-results.{worker}.{token}
-    messages:
-      sensor-results:
-        $ref: '#/components/messages/sensor-results'
-    bindings:
-      amqp:
-        is: routingKey
-        exchange:
-          name: warrener.control
-          type: topic
-          durable: true
-        bindingVersion: 0.3.0
-    x-queue:
-      name: control.{who}
-      durable: false
-      exclusive: true
-      arguments:
-        x-max-priority: 10
-    parameters:
-      token:
-        description: 1 to 32 of a-z and 0-9, unique for each request
-      worker:
-        description: the worker's name, 1 to 64 of a-z, 0-9 and -
   demands:
-    description: A scheduler's demand per task queue, for other schedulers, multi-kind workers and the autoscaler.
+    description: A scheduler's demand per task queue, for other schedulers, gateways and the autoscaler.
     address: demand
     messages:
       demand:
@@ -569,20 +500,6 @@ operations:
     - $ref: '#/channels/reports/messages/claims'
     - $ref: '#/channels/reports/messages/reports'
     - $ref: '#/channels/reports/messages/logs'
-  send-worker-replies:
-    action: send
-    channel:
-      $ref: '#/channels/worker-replies'
-    summary: 'Sent by: scheduler'
-    messages:
-    - $ref: '#/channels/worker-replies/messages/scheduler-reply'
-  send-alerts:
-    action: send
-    channel:
-      $ref: '#/channels/alerts'
-    summary: 'Sent by: worker'
-    messages:
-    - $ref: '#/channels/alerts/messages/alert'
   send-heartbeats:
     action: send
     channel:
@@ -590,6 +507,58 @@ operations:
     summary: 'Sent by: worker'
     messages:
     - $ref: '#/channels/heartbeats/messages/heartbeat'
+  send-worker-requests:
+    action: send
+    channel:
+      $ref: '#/channels/worker-requests'
+    summary: 'Sent by: worker'
+    messages:
+    - $ref: '#/channels/worker-requests/messages/queue-request'
+    - $ref: '#/channels/worker-requests/messages/run-completion-request'
+  send-worker-responses:
+    action: send
+    channel:
+      $ref: '#/channels/worker-responses'
+    summary: 'Sent by: worker'
+    messages:
+    - $ref: '#/channels/worker-responses/messages/full-log'
+    - $ref: '#/channels/worker-responses/messages/run-file'
+    - $ref: '#/channels/worker-responses/messages/cache-probe'
+    - $ref: '#/channels/worker-responses/messages/sensor-results'
+  send-worker-inbox:
+    action: send
+    channel:
+      $ref: '#/channels/worker-inbox'
+    summary: 'Sent by: scheduler'
+    messages:
+    - $ref: '#/channels/worker-inbox/messages/scheduler-reply'
+    - $ref: '#/channels/worker-inbox/messages/queues-declared'
+    - $ref: '#/channels/worker-inbox/messages/duplicate-worker'
+    - $ref: '#/channels/worker-inbox/messages/run-completions'
+    - $ref: '#/channels/worker-inbox/messages/sensor-checks'
+  send-gateway-requests:
+    action: send
+    channel:
+      $ref: '#/channels/gateway-requests'
+    summary: 'Sent by: gateway'
+    messages:
+    - $ref: '#/channels/gateway-requests/messages/full-log-request'
+    - $ref: '#/channels/gateway-requests/messages/run-file-request'
+    - $ref: '#/channels/gateway-requests/messages/cache-probe-request'
+  send-attribute-requests:
+    action: send
+    channel:
+      $ref: '#/channels/attribute-requests'
+    summary: 'Sent by: scheduler'
+    messages:
+    - $ref: '#/channels/attribute-requests/messages/heartbeat-request'
+  send-pool-demands:
+    action: send
+    channel:
+      $ref: '#/channels/pool-demands'
+    summary: 'Sent by: scheduler'
+    messages:
+    - $ref: '#/channels/pool-demands/messages/demand'
   send-heartbeat-requests:
     action: send
     channel:
@@ -597,7 +566,13 @@ operations:
     summary: 'Sent by: scheduler'
     messages:
     - $ref: '#/channels/heartbeat-requests/messages/heartbeat-request'
-    - $ref: '#/channels/heartbeat-requests/messages/duplicate-worker'
+  send-alerts:
+    action: send
+    channel:
+      $ref: '#/channels/alerts'
+    summary: 'Sent by: autoscaler'
+    messages:
+    - $ref: '#/channels/alerts/messages/alert'
   send-wakes:
     action: send
     channel:
@@ -605,76 +580,6 @@ operations:
     summary: 'Sent by: gateway'
     messages:
     - $ref: '#/channels/wakes/messages/wake'
-  send-full-log-requests:
-    action: send
-    channel:
-      $ref: '#/channels/full-log-requests'
-    summary: 'Sent by: gateway'
-    messages:
-    - $ref: '#/channels/full-log-requests/messages/full-log-request'
-  send-full-log-pages:
-    action: send
-    channel:
-      $ref: '#/channels/full-log-pages'
-    summary: 'Sent by: worker'
-    messages:
-    - $ref: '#/channels/full-log-pages/messages/full-log'
-  send-run-file-requests:
-    action: send
-    channel:
-      $ref: '#/channels/run-file-requests'
-    summary: 'Sent by: gateway'
-    messages:
-    - $ref: '#/channels/run-file-requests/messages/run-file-request'
-  send-run-file-pages:
-    action: send
-    channel:
-      $ref: '#/channels/run-file-pages'
-    summary: 'Sent by: worker'
-    messages:
-    - $ref: '#/channels/run-file-pages/messages/run-file'
-  send-cache-probe-requests:
-    action: send
-    channel:
-      $ref: '#/channels/cache-probe-requests'
-    summary: 'Sent by: gateway'
-    messages:
-    - $ref: '#/channels/cache-probe-requests/messages/cache-probe-request'
-  send-cache-probe-responses:
-    action: send
-    channel:
-      $ref: '#/channels/cache-probe-responses'
-    summary: 'Sent by: worker'
-    messages:
-    - $ref: '#/channels/cache-probe-responses/messages/cache-probe'
-  send-run-completion-requests:
-    action: send
-    channel:
-      $ref: '#/channels/run-completion-requests'
-    summary: 'Sent by: worker'
-    messages:
-    - $ref: '#/channels/run-completion-requests/messages/run-completion-request'
-  send-run-completions:
-    action: send
-    channel:
-      $ref: '#/channels/run-completions'
-    summary: 'Sent by: scheduler'
-    messages:
-    - $ref: '#/channels/run-completions/messages/run-completions'
-  send-sensor-checks:
-    action: send
-    channel:
-      $ref: '#/channels/sensor-checks'
-    summary: 'Sent by: scheduler'
-    messages:
-    - $ref: '#/channels/sensor-checks/messages/sensor-checks'
-  send-sensor-results:
-    action: send
-    channel:
-      $ref: '#/channels/sensor-results'
-    summary: 'Sent by: worker'
-    messages:
-    - $ref: '#/channels/sensor-results/messages/sensor-results'
   send-demands:
     action: send
     channel:
@@ -789,6 +694,26 @@ components:
       bindings:
         amqp:
           messageType: duplicate-worker/1
+          bindingVersion: 0.3.0
+    queue-request:
+      name: queue-request/1
+      summary: A worker's request that a scheduler declare its inbox and its dispatch queues.
+      contentType: application/json
+      payload:
+        $ref: '#/components/schemas/QueueRequest'
+      bindings:
+        amqp:
+          messageType: queue-request/1
+          bindingVersion: 0.3.0
+    queues-declared:
+      name: queues-declared/1
+      summary: A scheduler's confirmation that the queues of a worker instance exist and are bound.
+      contentType: application/json
+      payload:
+        $ref: '#/components/schemas/QueuesDeclared'
+      bindings:
+        amqp:
+          messageType: queues-declared/1
           bindingVersion: 0.3.0
     heartbeat-request:
       name: heartbeat-request/1
@@ -942,7 +867,7 @@ components:
           bindingVersion: 0.3.0
     sensor-checks:
       name: sensor-checks/1
-      summary: A batch of sensor checks, sent directly to the control queue of one worker instance.
+      summary: A batch of sensor checks, sent to the inbox of one worker instance.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/SensorCheckRequest'
@@ -1410,7 +1335,7 @@ components:
 
         With `glob`, it lists the items of a map in the same situation. Otherwise it checks that their outputs are intact.
 
-        The response is published to the topic `cache-probe.<token>`.'
+        The response is published with the routing key `reply.<token>`.'
       properties:
         to:
           default: ''
@@ -2312,7 +2237,7 @@ components:
       description: 'A gateway''s request to a worker for one page of an attempt''s full log.
 
 
-        The response is published to the topic `full-log.<token>`.'
+        The response is published with the routing key `reply.<token>`.'
       properties:
         run:
           pattern: ^[0-9a-hjkmnp-tv-z]{16}$
@@ -3199,6 +3124,106 @@ components:
       - ready
       title: QueueDemand
       type: object
+    QueueRequest:
+      description: 'A worker''s request that a scheduler declare its inbox and its dispatch queues.
+
+
+        A worker repeats it until `QueuesDeclared` arrives: before its first heartbeat, and whenever a queue is missing.'
+      properties:
+        to:
+          default: ''
+          maxLength: 255
+          title: To
+          type: string
+        expires_at:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Expires At
+        kid:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Kid
+          type: string
+        project:
+          default: default
+          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          title: Project
+          type: string
+        kind:
+          const: queue-request/1
+          default: queue-request/1
+          title: Kind
+          type: string
+        worker:
+          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          title: Worker
+          type: string
+        instance_id:
+          pattern: ^[0-9a-z]{1,32}$
+          title: Instance Id
+          type: string
+        task_kind:
+          $ref: '#/components/schemas/TaskKind'
+        apps:
+          items:
+            pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+            type: string
+          maxItems: 64
+          title: Apps
+          type: array
+        wants_demand:
+          default: false
+          title: Wants Demand
+          type: boolean
+      required:
+      - instance_id
+      - kind
+      - task_kind
+      - worker
+      title: QueueRequest
+      type: object
+    QueuesDeclared:
+      description: A scheduler's confirmation that the queues of a worker instance exist and are bound.
+      properties:
+        to:
+          default: ''
+          maxLength: 255
+          title: To
+          type: string
+        expires_at:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Expires At
+        kid:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Kid
+          type: string
+        project:
+          default: default
+          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          title: Project
+          type: string
+        kind:
+          const: queues-declared/1
+          default: queues-declared/1
+          title: Kind
+          type: string
+        instance_id:
+          pattern: ^[0-9a-z]{1,32}$
+          title: Instance Id
+          type: string
+      required:
+      - instance_id
+      - kind
+      title: QueuesDeclared
+      type: object
     ReportBatch:
       description: 'A batch of reports from one worker.
 
@@ -3398,7 +3423,7 @@ components:
       description: 'A request for the completion status of runs, sent by a worker that is cleaning up its site.
 
 
-        The response is published to the topic `run-completions.<token>`.'
+        The response is sent to the worker''s inbox.'
       properties:
         to:
           default: ''
@@ -3427,6 +3452,10 @@ components:
           default: run-completion-request/1
           title: Kind
           type: string
+        worker:
+          pattern: ^(?:[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?\.)?[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          title: Worker
+          type: string
         runs:
           items:
             pattern: ^[0-9a-hjkmnp-tv-z]{16}$
@@ -3442,6 +3471,7 @@ components:
       - kind
       - runs
       - token
+      - worker
       title: RunCompletionRequest
       type: object
     RunCompletionResponse:
@@ -3598,7 +3628,7 @@ components:
       description: 'A gateway''s request to a worker for one page of a file, or of a directory listing, in a run directory.
 
 
-        The response is published to the topic `run-file.<token>`.'
+        The response is published with the routing key `reply.<token>`.'
       properties:
         to:
           default: ''
@@ -4064,7 +4094,7 @@ components:
       title: SensorCheck
       type: object
     SensorCheckRequest:
-      description: 'A batch of sensor checks, sent directly to the control queue of one worker instance.
+      description: 'A batch of sensor checks, sent to the inbox of one worker instance.
 
 
         It is signed like a dispatch.'
@@ -4122,7 +4152,7 @@ components:
       description: 'The results of sensor checks, in request order.
 
 
-        They are published to the topic `sensor-results.<worker>.<token>`.'
+        They are published with the routing key `reply.<token>`.'
       properties:
         to:
           default: ''

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib.metadata import version
 from typing import Any, Literal
 
@@ -26,7 +26,7 @@ from warrener.messages.control import (
 )
 from warrener.messages.dispatches import DispatchBatch, DuplicateWorkerNotice, SchedulerReplyToWorker
 from warrener.messages.events import AlertMessage, StateChangeEventBatch
-from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
+from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest, QueueRequest, QueuesDeclared
 from warrener.messages.reports import ClaimBatch, FullLogPage, FullLogRequest, LogBatch, ReportBatch
 from warrener.messages.run_files import RunFilePage, RunFileRequest
 from warrener.messages.sensors import SensorCheckRequest, SensorCheckResponse
@@ -53,6 +53,8 @@ class _Route:
     description: str
 
 
+_UPSTREAM = messages_topology.get_upstream_exchange("{pool}")
+_INBOX = replace(messages_topology.get_inbox_queue("w", "i"), name="inbox.{worker}.{instance_id}@{pool}")
 _ROUTES = (
     _Route(
         "submissions",
@@ -66,56 +68,101 @@ _ROUTES = (
     _Route(
         "dispatches",
         messages_topology.DISPATCH_EXCHANGE,
-        "{task_queue}",
-        messages_topology.get_dispatch_queue("{task_queue}"),
+        "{task_queue}@{pool}",
+        messages_topology.get_dispatch_queue("{task_queue}", "{pool}"),
         "scheduler",
         (DispatchBatch,),
         "Task dispatches, signed with dispatch.key. The routing key is the name of the task queue.",
     ),
     _Route(
         "reports",
-        messages_topology.REPORTS_EXCHANGE,
+        _UPSTREAM,
         "{shard}",
-        messages_topology.get_report_queue(0),
+        messages_topology.get_report_queue(0, "{pool}"),
         "worker",
         (ClaimBatch, ReportBatch, LogBatch),
         "Messages from workers to the scheduler that leads a shard.",
     ),
     _Route(
-        "worker-replies",
-        messages_topology.REPORTS_EXCHANGE,
-        "worker-replies.{worker}",
-        messages_topology.get_reply_queue("{worker}"),
+        "heartbeats",
+        _UPSTREAM,
+        "heartbeat",
+        messages_topology.get_heartbeat_queue("{who}", "{pool}"),
+        "worker",
+        (Heartbeat,),
+        "Worker heartbeats, with each worker's free capacity and the attempts that it holds.",
+    ),
+    _Route(
+        "worker-requests",
+        _UPSTREAM,
+        "requests",
+        messages_topology.get_request_queue("{pool}"),
+        "worker",
+        (QueueRequest, RunCompletionRequest),
+        "A worker asks any one scheduler to declare its queues, or which runs have finished.",
+    ),
+    _Route(
+        "worker-responses",
+        _UPSTREAM,
+        "reply.{token}",
+        messages_topology.get_reply_queue("{who}", "{token}", "{pool}"),
+        "worker",
+        (FullLogPage, RunFilePage, CacheProbeResponse, SensorCheckResponse),
+        "A worker's response to a request in its inbox.",
+    ),
+    _Route(
+        "worker-inbox",
+        messages_topology.INBOX_EXCHANGE,
+        "worker.{worker}",
+        _INBOX,
         "scheduler",
-        (SchedulerReplyToWorker,),
-        "Replies from schedulers to one worker.",
+        (SchedulerReplyToWorker, QueuesDeclared, DuplicateWorkerNotice, RunCompletionResponse, SensorCheckRequest),
+        "Replies and requests from schedulers to one worker.",
+    ),
+    _Route(
+        "gateway-requests",
+        messages_topology.INBOX_EXCHANGE,
+        "worker.{worker}",
+        _INBOX,
+        "gateway",
+        (FullLogRequest, RunFileRequest, CacheProbeRequest),
+        "A gateway asks one worker for a job's full log or a run's file, or about files for a dry run.",
+    ),
+    _Route(
+        "attribute-requests",
+        messages_topology.INBOX_EXCHANGE,
+        "pool.{pool}",
+        _INBOX,
+        "scheduler",
+        (HeartbeatRequest,),
+        "A scheduler requests a heartbeat with host attributes from some workers of a pool.",
+    ),
+    _Route(
+        "pool-demands",
+        messages_topology.INBOX_EXCHANGE,
+        "demand.{pool}",
+        _INBOX,
+        "scheduler",
+        (SchedulerDemand,),
+        "A scheduler's demand in one pool, for its multi-kind workers.",
+    ),
+    _Route(
+        "heartbeat-requests",
+        messages_topology.CONTROL_EXCHANGE,
+        "heartbeat-request",
+        _INBOX,
+        "scheduler",
+        (HeartbeatRequest,),
+        "A scheduler that has just started requests a heartbeat from every worker.",
     ),
     _Route(
         "alerts",
         messages_topology.REPORTS_EXCHANGE,
         "alerts",
         messages_topology.ALERTS_QUEUE,
-        "worker",
+        "autoscaler",
         (AlertMessage,),
         "Alerts for administrators, from services that have no database access.",
-    ),
-    _Route(
-        "heartbeats",
-        messages_topology.CONTROL_EXCHANGE,
-        "heartbeat",
-        messages_topology.get_control_queue("{who}", "heartbeat"),
-        "worker",
-        (Heartbeat,),
-        "Worker heartbeats, with each worker's free capacity and the attempts that it holds.",
-    ),
-    _Route(
-        "heartbeat-requests",
-        messages_topology.CONTROL_EXCHANGE,
-        "heartbeat-request",
-        messages_topology.get_control_queue("{who}", "heartbeat-request"),
-        "scheduler",
-        (HeartbeatRequest, DuplicateWorkerNotice),
-        "A scheduler requests an immediate heartbeat, or stops a worker whose name is already in use.",
     ),
     _Route(
         "wakes",
@@ -127,103 +174,13 @@ _ROUTES = (
         "Notifies the leaders of these shards that the database has new work for them.",
     ),
     _Route(
-        "full-log-requests",
-        messages_topology.CONTROL_EXCHANGE,
-        "full-log",
-        messages_topology.get_control_queue("{who}", "full-log"),
-        "gateway",
-        (FullLogRequest,),
-        "A gateway requests a job's full log from a worker.",
-    ),
-    _Route(
-        "full-log-pages",
-        messages_topology.CONTROL_EXCHANGE,
-        "full-log.{token}",
-        messages_topology.get_control_queue("{who}", "full-log.{token}"),
-        "worker",
-        (FullLogPage,),
-        "One page of a job's full log, in response to a request.",
-    ),
-    _Route(
-        "run-file-requests",
-        "",
-        "control.{worker}.{instance_id}",
-        messages_topology.get_worker_control_queue("{worker}", "{instance_id}"),
-        "gateway",
-        (RunFileRequest,),
-        "A gateway requests a page of a file in a run directory from a worker.",
-    ),
-    _Route(
-        "run-file-pages",
-        messages_topology.CONTROL_EXCHANGE,
-        "run-file.{token}",
-        messages_topology.get_control_queue("{who}", "run-file.{token}"),
-        "worker",
-        (RunFilePage,),
-        "One page of a file or directory, in response to a request.",
-    ),
-    _Route(
-        "cache-probe-requests",
-        "",
-        "control.{worker}.{instance_id}",
-        messages_topology.get_worker_control_queue("{worker}", "{instance_id}"),
-        "gateway",
-        (CacheProbeRequest,),
-        "A gateway asks one job worker about files for a dry run.",
-    ),
-    _Route(
-        "cache-probe-responses",
-        messages_topology.CONTROL_EXCHANGE,
-        "cache-probe.{token}",
-        messages_topology.get_control_queue("{who}", "cache-probe.{token}"),
-        "worker",
-        (CacheProbeResponse,),
-        "A job worker's answer to a question of a dry run.",
-    ),
-    _Route(
-        "run-completion-requests",
-        messages_topology.CONTROL_EXCHANGE,
-        "run-completions",
-        messages_topology.get_control_queue("{who}", "run-completions"),
-        "worker",
-        (RunCompletionRequest,),
-        "A worker that is cleaning up its site asks the schedulers which runs have finished.",
-    ),
-    _Route(
-        "run-completions",
-        messages_topology.CONTROL_EXCHANGE,
-        "run-completions.{token}",
-        messages_topology.get_control_queue("{who}", "run-completions.{token}"),
-        "scheduler",
-        (RunCompletionResponse,),
-        "The runs that have finished, in response to a request. Signed with dispatch.key.",
-    ),
-    _Route(
-        "sensor-checks",
-        "",
-        "control.{worker}.{instance_id}",
-        messages_topology.get_worker_control_queue("{worker}", "{instance_id}"),
-        "scheduler",
-        (SensorCheckRequest,),
-        "The event processor asks one worker to check files, URLs or jobs. Signed with dispatch.key.",
-    ),
-    _Route(
-        "sensor-results",
-        messages_topology.CONTROL_EXCHANGE,
-        "sensor-results.{worker}.{token}",
-        messages_topology.get_control_queue("{who}", "sensor-results.{worker}.{token}"),
-        "worker",
-        (SensorCheckResponse,),
-        "The results of sensor checks, in response to a request.",
-    ),
-    _Route(
         "demands",
         messages_topology.CONTROL_EXCHANGE,
         "demand",
         messages_topology.get_control_queue("{who}", "demand"),
         "scheduler",
         (SchedulerDemand,),
-        "A scheduler's demand per task queue, for other schedulers, multi-kind workers and the autoscaler.",
+        "A scheduler's demand per task queue, for other schedulers, gateways and the autoscaler.",
     ),
     _Route(
         "groups",
@@ -299,7 +256,7 @@ def _build_channel(route: _Route) -> dict[str, Any]:
                 "is": "routingKey",
                 "exchange": {
                     "name": route.exchange,
-                    "type": messages_topology.EXCHANGES.get(route.exchange, "default"),
+                    "type": messages_topology.EXCHANGES.get(route.exchange, "direct"),
                     "durable": True,
                 },
                 "bindingVersion": "0.3.0",
@@ -318,14 +275,14 @@ _PARAMETERS = {
     "task_queue": "`env`, `stage`, `job`, `call.<app>` or `worker.<worker>`",
     "token": "1 to 32 of a-z and 0-9, unique for each request",
     "shard": "a number from 0: the shard that the run's id carries",
-    "worker": "the worker's name, 1 to 64 of a-z, 0-9 and -",
-    "instance_id": "the ID of the current worker instance, as in its heartbeats",
+    "worker": "the worker's name, 1 to 64 of a-z, 0-9 and -, after `<pool>.` unless the pool is `default`",
+    "pool": "the worker pool; the suffix `@default` is omitted",
 }
 
 
 def _build_queue(route: _Route) -> dict[str, Any]:
     """Describe how the queue is declared. AsyncAPI's AMQP binding has no field for queue arguments."""
-    name = "reports.{shard}" if route.name == "reports" else route.queue.name
+    name = "reports.{shard}@{pool}" if route.name == "reports" else route.queue.name
     return {
         "name": name,
         "durable": not route.queue.exclusive,

@@ -13,7 +13,7 @@ import pytest
 from tests.support.worker_harness import FakeScheduler, WorkerHarness
 from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
-from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
+from warrener.broker.topology import CONTROL_EXCHANGE, get_inbox_queue
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.core.ids import WorkerName
@@ -57,7 +57,7 @@ async def test_file_is_streamed_through_a_worker(tmp_path: Path, monkeypatch: py
         run_files, "find_job_worker", lambda *_: SimpleNamespace(name="w1", instance_id=scheduler.instance_id)
     )
     # A process that saw a request would know its token, and could answer before the worker does.
-    spy = get_control_queue("spy", "run-file")
+    spy = get_inbox_queue("spy", "c")
     overheard = await scheduler.broker.subscribe([spy], prefetch=10)
     executor = JobExecutor(LocalTarget(site.attempts_dir), tmp_path, site=site, worker=WorkerName("w1"))
     clock = DatabaseSyncedClock(SystemClock(), None)
@@ -80,6 +80,8 @@ async def test_file_is_streamed_through_a_worker(tmp_path: Path, monkeypatch: py
         for path in ("../../secret", str(tmp_path / "secret")):
             with pytest.raises(InvalidRequestError):
                 await run_files.download_file(RUN.id, path, gateway)
-        await scheduler.broker.publish(Message(CONTROL_EXCHANGE, "run-file", "marker", b"{}", "1", durable=False))
+        await scheduler.broker.publish(
+            Message(CONTROL_EXCHANGE, "heartbeat-request", "marker", b"{}", "1", durable=False)
+        )
         assert [delivery.kind for delivery in await overheard.receive(10)] == ["marker"]
     await scheduler.close()

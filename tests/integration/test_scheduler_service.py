@@ -42,6 +42,7 @@ from warrener.maintenance.archive import ArchiveWriter, RunArchiveReader
 from warrener.messages.base import AttemptScopedModel, MessageBody, decode, encode
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.events import StateChangeEventBatch
+from warrener.messages.heartbeats import QueuesDeclared
 from warrener.messages.reports import ClaimBatch, LogBatch, LogChunk
 from warrener.messages.signing import (
     SIGNATURE_HEADER,
@@ -51,6 +52,7 @@ from warrener.messages.signing import (
     SubmissionSigningKey,
 )
 from warrener.messages.submissions import RunSubmission, SubmitMessage, SubmitReply
+from warrener.runtime.messaging import build_inbox_message
 from warrener.worker.instance_context import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.service import WorkerService
@@ -199,7 +201,7 @@ class SchedulerTestbed:
         A real worker achieves this by answering the scheduler's heartbeat request.
         """
         while True:
-            await self.send("heartbeat", worker.heartbeat(), topology.CONTROL_EXCHANGE)
+            await self.send("heartbeat", worker.heartbeat(), topology.get_upstream_exchange())
             await asyncio.sleep(0.5)
 
     async def complete_run(self, key: str) -> None:
@@ -367,12 +369,15 @@ async def test_new_scheduler_grants_pending_claims_of_unknown_worker_immediately
         await testbed.send("submissions", SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key="a")]))
         run = RunId((await testbed.wait_until_accepted("a"))["a"])
         await testbed.send(
-            "heartbeat", FakeWorker("job-a", TaskKind.JOB, slots=count).heartbeat(), topology.CONTROL_EXCHANGE
+            "heartbeat", FakeWorker("job-a", TaskKind.JOB, slots=count).heartbeat(), topology.get_upstream_exchange()
         )
         await wait_until(
             lambda: testbed.store.read(lambda tx: tx.tasks.list_by_run(run)),
             lambda rows: {row.state for row in rows} == {TaskState.DISPATCHED}, timeout_s=WITHIN_S,
         )  # fmt: skip
+    # The worker gets its queues just before the scheduler stops.
+    await testbed.broker.declare([topology.get_inbox_queue("job-a", "b1"), topology.get_dispatch_queue("worker.job-a")])
+    await testbed.broker.publish(build_inbox_message("worker.job-a", QueuesDeclared(instance_id="b1"), "declared"))
     working = asyncio.create_task(worker.run())
     await wait_until(lambda: len(worker._claims._pending) >= count, timeout_s=WITHIN_S)
     async with testbed.scheduler("two"):

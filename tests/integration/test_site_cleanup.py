@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -12,14 +15,15 @@ import pytest
 
 from tests.support.ssh import make_ssh_settings
 from tests.support.waiting import wait_until
-from warrener.broker.base import Message
-from warrener.broker.memory import MemoryBroker
-from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue
+from tests.support.worker_harness import SITE, FakeScheduler, ScriptedExecutor, WorkerHarness, start_fake_scheduler
+from warrener.broker.topology import get_request_queue
 from warrener.core.clock import SystemClock
+from warrener.core.concurrency import cancel_and_wait
 from warrener.core.errors import UnavailableError
 from warrener.core.ids import RunId, WorkerName, new_run_id
 from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, RunChanges
+from warrener.db.rows.pools import PoolDirectory
 from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener.db.store import open_store
 from warrener.environments.lifecycle import get_uses_dir
@@ -27,13 +31,14 @@ from warrener.fs.cleanup_policy import SiteCleanupPolicy, select_removals
 from warrener.fs.safe_io import get_filesystem_time_s
 from warrener.fs.site_layout import SiteLayout
 from warrener.maintenance.site_cleanup import list_environments
-from warrener.messages.base import decode, encode
 from warrener.messages.control import RunCompletionRequest, RunCompletionResponse, RunCompletionStatus
-from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner, create_keys, read_keys, read_verifier
+from warrener.messages.signing import DispatchSigner, create_keys, read_keys
+from warrener.runtime.messaging import build_inbox_message, consume_forever
 from warrener.worker.host.site_cleaner import PeriodicSiteCleaner
+from warrener.worker.protocol.inbox import WorkerInbox
 from warrener.worker.targets import create_provider
 from warrener_services.scheduler.config import SchedulerConfig
-from warrener_services.scheduler.loop.retention import serve_run_end_requests
+from warrener_services.scheduler.loop.worker_requests import WorkerRequestHandler
 
 NOW = SystemClock().now()
 RETENTION = timedelta(milliseconds=1)
@@ -54,15 +59,25 @@ async def store_with_runs(url: str, states: dict[str, timedelta | None]) -> tupl
     return store, [run.id for run in runs]
 
 
-def make_cleaner(site: SiteLayout, broker: MemoryBroker, keys: Path, name: str = "w1") -> PeriodicSiteCleaner:
-    return PeriodicSiteCleaner(
-        site,
-        WorkerName(name),
-        broker=broker,
-        verifier=read_verifier(keys),
-        rng=Random(name),
-        get_retention=lambda: RETENTION,
-    )
+def make_cleaner(site: SiteLayout, inbox: WorkerInbox) -> PeriodicSiteCleaner:
+    return PeriodicSiteCleaner(site, WorkerName("w1"), inbox=inbox, rng=Random(1), get_retention=lambda: RETENTION)
+
+
+@asynccontextmanager
+async def open_inbox(store: Store, keys: Path) -> AsyncIterator[WorkerInbox]:
+    """Run a worker, and the part of a scheduler that answers its requests."""
+    config = SchedulerConfig(read_keys(keys), 4, timedelta(seconds=30), timedelta(seconds=60), Random(1))
+    scheduler = FakeScheduler()
+    scheduler.signer = config.keys.signer
+    worker = WorkerHarness(scheduler, ScriptedExecutor(), SITE).service
+    handler = WorkerRequestHandler(scheduler.broker, store, SystemClock(), config, lambda *_: None)
+    handle = partial(handler.handle, pool="default", pools=PoolDirectory())
+    serving = consume_forever(scheduler.broker, [get_request_queue()], handle, rng=Random(1))
+    tasks = [asyncio.create_task(serving), asyncio.create_task(worker.run())]
+    try:
+        yield worker.inbox
+    finally:
+        await cancel_and_wait(*tasks)
 
 
 async def make_old_run_dir(site: SiteLayout, run: RunId) -> None:
@@ -80,67 +95,39 @@ async def test_directories_are_removed_when_scheduler_confirms_runs_finished(tmp
     store, (active, finished) = await store_with_runs(url, {"running": None, "succeeded": timedelta(days=1)})
     for run in (active, finished):
         await make_old_run_dir(site, run)
-    broker = MemoryBroker()
-    config = SchedulerConfig(read_keys(keys), 4, timedelta(seconds=30), timedelta(seconds=60), Random(1))
-    serving = asyncio.create_task(
-        serve_run_end_requests(broker, get_control_queue("s", "run-completions"), store, SystemClock(), config)
-    )
-    await asyncio.sleep(0)  # Let the task subscribe.
-    async with asyncio.timeout(60):
-        gone = await make_cleaner(site, MemoryBroker(broker.node), keys).clean()
+    async with asyncio.timeout(60), open_inbox(store, keys) as inbox:
+        gone = await make_cleaner(site, inbox).clean()
         assert [item.candidate.name for item in gone] == [finished]
         assert [path.name for path in site.runs_dir.iterdir()] == [active]
         await make_old_run_dir(site, finished)
         # Another worker has just cleaned the site.
-        assert await make_cleaner(site, MemoryBroker(broker.node), keys, "w2").clean() == []
+        assert await make_cleaner(site, inbox).clean() == []
         os.utime(site.root / "cleaning.lock", (0, 0))
-        assert len(await make_cleaner(site, MemoryBroker(broker.node), keys, "w2").clean()) == 1
-    serving.cancel()
-    await asyncio.wait([serving])
+        assert len(await make_cleaner(site, inbox).clean()) == 1
     await store.close()
 
 
 async def test_forged_or_replayed_response_removes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    site, keys, others = SiteLayout("s1", tmp_path / "site"), tmp_path / "keys", tmp_path / "others"
-    create_keys(keys)
+    site, others = SiteLayout("s1", tmp_path / "site"), tmp_path / "others"
     create_keys(others)
     run = new_run_id(NOW, 1, Random(1))
     site.get_run_dir(run).mkdir(parents=True)
     monkeypatch.setattr("warrener.worker.host.site_cleaner._REPLY_TIMEOUT_S", 1.0)
-    broker = MemoryBroker()
-    queries = await broker.subscribe([get_control_queue("attacker", "run-completions")], prefetch=1)
+    scheduler = await start_fake_scheduler()
 
     async def send_forged_reply(signer: DispatchSigner, token: str = "") -> None:
-        [delivery] = await queries.receive(1)
-        await queries.ack([delivery])
-        request = decode(delivery.kind, delivery.body, RunCompletionRequest)
-        body = encode(
-            RunCompletionResponse(
-                token=token or request.token, completions=[RunCompletionStatus(run=run, finished_ago_s=10**6)]
-            )
-        )
-        headers = {SIGNATURE_HEADER: signer.sign(body)}
-        await broker.publish(
-            Message(
-                CONTROL_EXCHANGE,
-                f"run-completions.{request.token}",
-                RunCompletionResponse.KIND,
-                body,
-                "1",
-                durable=False,
-                mandatory=False,
-                headers=headers,
-            )
-        )
+        request = await scheduler.received[RunCompletionRequest].get()
+        finished = RunCompletionStatus(run=run, finished_ago_s=10**6)
+        body = RunCompletionResponse(token=token or request.token, completions=[finished])
+        await scheduler.broker.publish(build_inbox_message("worker.w1", body, "1", signer=signer))
 
-    for forging in (
-        send_forged_reply(read_keys(others).signer),
-        send_forged_reply(read_keys(keys).signer, token="0ld"),
-    ):
-        impostor = asyncio.create_task(forging)
-        with pytest.raises(UnavailableError, match="no directories were removed"):
-            await make_cleaner(site, MemoryBroker(broker.node), keys).clean()
-        await impostor
+    async with WorkerHarness(scheduler, ScriptedExecutor(), SITE) as worker:
+        for forging in (send_forged_reply(read_keys(others).signer), send_forged_reply(scheduler.signer, token="0ld")):
+            impostor = asyncio.create_task(forging)
+            with pytest.raises(UnavailableError, match="no directories were removed"):
+                await make_cleaner(site, worker.service.inbox).clean()
+            await impostor
+    await scheduler.close()
     assert site.get_run_dir(run).exists()
 
 
@@ -153,18 +140,11 @@ async def test_worker_cleans_its_remote_job_host(tmp_path: Path) -> None:
     unknown = new_run_id(NOW, 1, Random(7))
     for run in (active, finished, unknown):
         await make_old_run_dir(there, run)
-    broker = MemoryBroker()
-    config = SchedulerConfig(read_keys(keys), 4, timedelta(seconds=30), timedelta(seconds=60), Random(1))
-    serving = asyncio.create_task(
-        serve_run_end_requests(broker, get_control_queue("s", "run-completions"), store, SystemClock(), config)
-    )
-    async with create_provider(make_ssh_settings(tmp_path)) as provider:
-        worker = make_cleaner(SiteLayout("s1", tmp_path / "site"), MemoryBroker(broker.node), keys)
+    async with create_provider(make_ssh_settings(tmp_path)) as provider, open_inbox(store, keys) as inbox:
+        worker = make_cleaner(SiteLayout("s1", tmp_path / "site"), inbox)
         gone = await worker.clean_remote(provider.open_cleaner)
     assert [item.candidate.name for item in gone] == [finished]
     assert {path.name for path in there.runs_dir.iterdir()} == {active, unknown}
-    serving.cancel()
-    await asyncio.wait([serving])
     await store.close()
 
 

@@ -116,7 +116,7 @@ def test_heartbeat_is_accepted_only_from_control_queue(
     assert harness.engine.state.fleet.get("ghost") is None
     (dead_letters,) = harness.transact(lambda tx: tx.diagnostics.list_dead_letters(10))
     assert "unexpected message kind" in dead_letters.reason
-    harness.deliver(harness.make_delivery(unknown_worker.heartbeat(), queue="control.one"))
+    harness.deliver(harness.make_delivery(unknown_worker.heartbeat(), queue="heartbeats.one"))
     assert harness.engine.state.fleet.get("ghost") is not None
 
 

@@ -9,7 +9,11 @@ from unittest.mock import Mock
 
 from warrener.broker.base import Message
 from warrener.broker.factory import open_broker
-from warrener.broker.topology import CONTROL_EXCHANGE, get_control_queue, get_worker_control_queue
+from warrener.broker.topology import (
+    CONTROL_EXCHANGE,
+    get_inbox_queue,
+    get_upstream_exchange,
+)
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.messages.base import decode, encode
 from warrener.messages.sensors import SensorCheck, SensorCheckRequest, SensorCheckResponse, SensorResult
@@ -29,14 +33,15 @@ async def test_only_addressed_worker_receives_sensor_check_token(amqp_url: str) 
     async with AsyncExitStack() as held, asyncio.timeout(20):
         broker = open_broker(amqp_url, name="looks")
         held.push_async_callback(broker.close)
-        spy = await broker.subscribe([get_control_queue("spy", "#")], prefetch=9)
-        own = await broker.subscribe([get_worker_control_queue("honest", "b")], prefetch=9)
+        spy = await broker.subscribe([get_inbox_queue("spy", "c")], prefetch=9)
+        own = await broker.subscribe([get_inbox_queue("honest", "b")], prefetch=9)
         dispatching = EventProcessorLoop(Mock(), Mock(), broker, Mock(), config)
         dispatching._in_flight.append(requests)
         requester = asyncio.create_task(dispatching._request_checks(worker, requests))
         (query,) = await own.receive(1)
         token = decode(query.kind, query.body, SensorCheckRequest).token
-        await broker.publish(Message(CONTROL_EXCHANGE, f"sensor-results.honest.{token}", seen.KIND, encode(seen), "m"))
+        await broker.publish(Message(get_upstream_exchange(), f"reply.{token}", seen.KIND, encode(seen), "m"))
         await requester
-        assert [item.kind for item in await spy.receive(1)] == [seen.KIND]
+        await broker.publish(Message(CONTROL_EXCHANGE, "heartbeat-request", "marker", b"{}", "1"))
+        assert [item.kind for item in await spy.receive(1)] == ["marker"]
     assert [*dispatching._results] == ["/small"]

@@ -15,7 +15,6 @@ from random import Random
 from typing import Any
 
 from warrener.broker.base import Message
-from warrener.broker.topology import DEAD_LETTER_EXCHANGE
 from warrener.core.ids import new_token
 from warrener.messages.dispatches import DispatchBatch, SchedulerReplyToWorker
 from warrener.messages.heartbeats import Heartbeat
@@ -53,7 +52,7 @@ class BrokerAttacker:
         self.has_sent = False
 
     def capture(self, message: Message) -> None:
-        if message.exchange != DEAD_LETTER_EXCHANGE:  # A dead letter may be one of the attacker's own messages.
+        if message.routing_key != "rejected":  # A dead letter may be one of the attacker's own messages.
             self._captured.append(message)
 
     def forge_message(self) -> Message | None:

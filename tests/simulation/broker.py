@@ -19,7 +19,7 @@ from tests.simulation.loop import CURRENT_PROCESS, SimProcess
 from tests.simulation.trace import Trace
 from tests.support.scheduler_harness import run_sync
 from warrener.broker.base import BrokerDelivery, Message, QueueDeclaration, QueueLostCallback
-from warrener.broker.memory import MemoryBroker, MemoryBrokerServer, MemorySubscription, deliver
+from warrener.broker.memory import DEFAULT_USER, MemoryBroker, MemoryBrokerServer, MemorySubscription, deliver
 from warrener.broker.validation import build_unroutable_error, check_publishable
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
 
@@ -37,14 +37,14 @@ class SimBrokerServer:
         self.connections: list[SimBroker] = []
         self.attacker = BrokerAttacker(rng)
 
-    def connect(self, process: SimProcess) -> SimBroker:
-        connection = SimBroker(self, process)
+    def connect(self, process: SimProcess, user: str = DEFAULT_USER) -> SimBroker:
+        connection = SimBroker(self, process, user)
         self.connections.append(connection)
         return connection
 
-    def push(self, message: Message) -> None:
+    def push(self, message: Message, user: str = DEFAULT_USER) -> None:
         """Deliver a message to its queues immediately."""
-        deliver(self.node.route(message.exchange, message.routing_key), message, self.node.numbers)
+        deliver(self.node.route(message.exchange, message.routing_key), message, self.node.numbers, user)
 
     def inject_forged_message(self) -> None:
         """Deliver one message from the attacker."""
@@ -53,13 +53,13 @@ class SimBrokerServer:
             self.trace.add("attacker", "publish", message.kind, message.routing_key, len(message.body))
             self._push_unless_full(message)
 
-    def push_later(self, message: Message, delay_s: float) -> None:
+    def push_later(self, message: Message, delay_s: float, user: str = DEFAULT_USER) -> None:
         if message.durable or self.up:
-            self.loop.call_later(delay_s, self._push_unless_full, message, context=NO_PROCESS_CONTEXT)
+            self.loop.call_later(delay_s, self._push_unless_full, message, user, context=NO_PROCESS_CONTEXT)
 
-    def _push_unless_full(self, message: Message) -> None:
+    def _push_unless_full(self, message: Message, user: str = DEFAULT_USER) -> None:
         with suppress(QueueFullError):  # The publisher is no longer waiting for the result.
-            self.push(message)
+            self.push(message, user)
 
     def crash(self) -> None:
         """Crash the broker. Transient messages are lost, connections break, and new connections are refused."""
@@ -99,14 +99,18 @@ class SimBrokerServer:
     def count_durable_messages(self) -> dict[str, int]:
         """Return the number of messages in each non-empty queue that outlives its consumers."""
         queues = sorted(self.node._queues.items())
-        return {name: len(queue) for name, queue in queues if len(queue) and not queue.exclusive}
+        return {
+            name: len(queue)
+            for name, queue in queues
+            if len(queue) and not queue.exclusive and (queue.consumers or not name.startswith("inbox."))
+        }
 
 
 class SimBroker:
     """The broker connection of one simulated process."""
 
-    def __init__(self, server: SimBrokerServer, process: SimProcess) -> None:
-        self._server, self._process = server, process
+    def __init__(self, server: SimBrokerServer, process: SimProcess, user: str) -> None:
+        self._server, self._process, self.user = server, process, user
         self._rng = server.rng
         self._connection: MemoryBroker | None = MemoryBroker(server.node) if server.up else None
         self._context = Context()
@@ -141,7 +145,14 @@ class SimBroker:
             return
         self._connection = MemoryBroker(self._server.node)
         for subscription in self._subscriptions:
-            subscription.renew(self._connection)
+            self._renew(subscription, self._connection)
+
+    def _renew(self, subscription: SimSubscription, connection: MemoryBroker) -> None:
+        if connection is self._connection and subscription in self._subscriptions:
+            try:
+                subscription.renew(connection)
+            except BrokerUnavailableError:  # A queue is missing until a scheduler declares it.
+                self._server.loop.call_later(1, self._renew, subscription, connection, context=self._context)
 
     def notify_queue_deleted(self, queue: str) -> bool:
         """Notify this connection's consumers of a queue that it was deleted, and return whether there are any."""
@@ -194,9 +205,9 @@ class SimBroker:
         copies = 2 if rng.random() < faults.duplicated else 1
         for _ in range(copies):
             if rng.random() < faults.delayed:
-                self._server.push_later(message, rng.choice((0.01, 0.2, 2.0, 8.0, 25.0)) * rng.random())
+                self._server.push_later(message, rng.choice((0.01, 0.2, 2.0, 8.0, 25.0)) * rng.random(), self.user)
             else:
-                self._server.push(message)
+                self._server.push(message, self.user)
         self._server.trace.add(self._process, "publish", message.kind, message.routing_key, message.message_id, copies)
 
     async def subscribe(

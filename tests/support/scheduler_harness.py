@@ -20,11 +20,12 @@ from sqlalchemy.pool import StaticPool
 
 from tests.support.stored_plans import forget_definitions
 from warrener.broker.base import BrokerDelivery, Message
-from warrener.broker.topology import get_report_queue
+from warrener.broker.topology import INBOX_EXCHANGE, get_report_queue
 from warrener.core.cpu_limit import CpuClock, stopped_cpu_clock
 from warrener.core.errors import FailureCause
 from warrener.core.ids import AttemptRef, InstanceId, RunId, TaskRef, WorkerName
 from warrener.core.json_utils import dump_json
+from warrener.core.pools import get_worker_pool, qualify_name
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
 from warrener.db.base import Transaction
@@ -139,7 +140,7 @@ def _sqlite3(connection: Connection) -> sqlite3.Connection:
 
 
 _QUEUES = {
-    SubmitMessage.KIND: "submissions", CancelRunsMessage.KIND: "submissions", Heartbeat.KIND: "control.rig",
+    SubmitMessage.KIND: "submissions", CancelRunsMessage.KIND: "submissions", Heartbeat.KIND: "heartbeats.rig",
     MembershipUpdate.KIND: "control.rig", SchedulerWakeupMessage.KIND: "control.rig",
 }  # fmt: skip
 
@@ -358,7 +359,8 @@ class SchedulerHarness:
     ) -> BrokerDelivery:
         """Wrap a message in a delivery from `queue`, which defaults to the queue for the message's kind."""
         raw = body if isinstance(body, bytes) else encode(body)
-        queue = queue or _QUEUES.get(kind or body.KIND, "reports.0")
+        pool = get_worker_pool(getattr(body, "worker", ""))
+        queue = queue or qualify_name(pool, _QUEUES.get(kind or body.KIND, "reports.0"))
         headers = {SIGNATURE_HEADER: self.config.keys.submit.sign(raw)}
         fields = {
             "queue": queue, "exchange": "", "routing_key": "", "kind": kind or body.KIND, "body": raw,
@@ -391,7 +393,7 @@ class SchedulerHarness:
                     (message.routing_key, [dispatch.task_name for dispatch in body.dispatches], body.claim)
                 )
             case SchedulerReplyToWorker():
-                worker = self.workers.get(message.routing_key.removeprefix("worker-replies."))
+                worker = self.workers.get(message.routing_key.removeprefix("worker."))
                 if worker is not None:
                     worker.receive(body)
             case HeartbeatRequest():
@@ -404,7 +406,7 @@ class SchedulerHarness:
             case DuplicateWorkerNotice():
                 self.config.keys.signer.get_verifier().verify(message.body, message.headers[SIGNATURE_HEADER])
                 self.evicted_instances.append(body.instance_id)
-            case SchedulerWakeupMessage() | SchedulerDemand():
+            case SchedulerWakeupMessage() | SchedulerDemand() if message.exchange != INBOX_EXCHANGE:
                 self.hints.append(body)
                 if isinstance(body, SchedulerDemand):
                     self.engine.state.peers.record_demand(body, self.now)

@@ -23,6 +23,7 @@ from warrener.core.ids import AttemptRef, RunId, new_instance_id, new_run_id, ne
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import AttemptScopedModel, MessageBody, decode, encode
+from warrener.messages.control import RunCompletionRequest
 from warrener.messages.dispatches import (
     ClaimGrant,
     ClaimRejection,
@@ -33,14 +34,16 @@ from warrener.messages.dispatches import (
     SchedulerReplyToWorker,
     StopAttemptCommand,
 )
-from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest
+from warrener.messages.heartbeats import Heartbeat, HeartbeatRequest, QueueRequest, QueuesDeclared
 from warrener.messages.reports import AttemptOutcome, AttemptReport, ClaimBatch, LogBatch, ReportBatch
 from warrener.messages.signing import SIGNATURE_HEADER, ClaimTokenKey, DispatchSigner
+from warrener.runtime.messaging import build_inbox_message
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.instance_context import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.spool import SpooledReport
 from warrener.worker.service import WorkerService
+from warrener_services.scheduler.loop.worker_requests import list_worker_queues
 
 SHARD = 3
 EPOCH = datetime(2026, 1, 1, tzinfo=UTC)
@@ -155,14 +158,18 @@ class FakeScheduler:
         self.run: RunId = new_run_id(EPOCH, SHARD, self.rng)
         self._last_seq: int | None = None
         self.received: dict[type[MessageBody], asyncio.Queue[Any]] = {
-            kind: asyncio.Queue() for kind in (ClaimBatch, ReportBatch, LogBatch, Heartbeat)
+            kind: asyncio.Queue()
+            for kind in (ClaimBatch, ReportBatch, LogBatch, Heartbeat, QueueRequest, RunCompletionRequest)
         }
         self.instance_id = self.previous = ""
         self.worker = "w1"
 
     async def listen(self) -> None:
+        await self.broker.declare([topology.get_rejected_queue()])
         reports = await self.broker.subscribe([topology.get_report_queue(SHARD)], prefetch=1000)
-        control = await self.broker.subscribe([topology.get_control_queue("owner", "heartbeat")], prefetch=1000)
+        control = await self.broker.subscribe(
+            [topology.get_heartbeat_queue("owner"), topology.get_request_queue()], prefetch=1000
+        )
         self._tasks = [asyncio.create_task(self._receive(flow)) for flow in (reports, control)]
 
     async def close(self) -> None:
@@ -174,7 +181,11 @@ class FakeScheduler:
         while True:
             deliveries: list[BrokerDelivery] = await subscription.receive(100)
             for delivery in deliveries:
-                body = decode(delivery.kind, delivery.body, ClaimBatch, ReportBatch, LogBatch, Heartbeat)
+                body = decode(delivery.kind, delivery.body, *self.received)
+                if isinstance(body, QueueRequest):
+                    await self.broker.declare(list_worker_queues(body, "default"))
+                    declared = QueuesDeclared(instance_id=body.instance_id)
+                    await self.broker.publish(build_inbox_message(f"worker.{body.worker}", declared, "declared"))
                 if isinstance(body, Heartbeat):
                     self._last_seq = body.seq
                     self.instance_id = body.instance_id
@@ -222,9 +233,11 @@ class FakeScheduler:
 
     async def send_dispatches(
         self, *dispatches: Dispatch, task_queue: str = "job", claim: bool = True, issued_at: datetime | None = None,
-        signature: str | None = None, headers: dict[str, str] | None = None,
+        signature: str | None = None, headers: dict[str, str] | None = None, **envelope: Any,
     ) -> None:  # fmt: skip
-        body = encode(DispatchBatch(issued_at=issued_at or LoopClock().now(), dispatches=list(dispatches), claim=claim))
+        issued_at = issued_at or LoopClock().now()
+        envelope = {"to": task_queue, "expires_at": issued_at + timedelta(days=1), **envelope}
+        body = encode(DispatchBatch(issued_at=issued_at, dispatches=list(dispatches), claim=claim, **envelope))
         signed = {SIGNATURE_HEADER: self.signer.sign(body) if signature is None else signature, **(headers or {})}
         await self._publish(topology.DISPATCH_EXCHANGE, task_queue, DispatchBatch.KIND, body, signed)
 
@@ -233,7 +246,7 @@ class FakeScheduler:
             instance_id=instance_id or self.instance_id, **{"last_heartbeat_seq": self._last_seq, **parts}
         )
         await self._publish(
-            topology.REPORTS_EXCHANGE, f"worker-replies.{self.worker}", SchedulerReplyToWorker.KIND, encode(body), {}
+            topology.INBOX_EXCHANGE, f"worker.{self.worker}", SchedulerReplyToWorker.KIND, encode(body), {}
         )
 
     async def grant(self, claims: ClaimBatch, **more: Any) -> None:

@@ -58,7 +58,8 @@ class Message:
 class BrokerDelivery:
     """A message received from a subscription.
 
-    `tag` is an opaque handle that the broker implementation uses to acknowledge the delivery.
+    `tag` is an opaque handle that the broker implementation uses to acknowledge the delivery. `user_id` is the broker
+    user that published the message, which the broker has validated. It is `None` if the publisher did not state one.
     """
 
     queue: str
@@ -73,6 +74,7 @@ class BrokerDelivery:
     correlation_id: str | None
     headers: Mapping[str, str]
     tag: object
+    user_id: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +91,9 @@ class QueueDeclaration:
         max_bytes: The maximum total size of the message bodies in the queue.
         rejects_when_full: Whether a full queue rejects new messages and keeps those it has accepted. By default it
             drops its oldest messages, so that a slow consumer cannot block publishers.
+        untrusted: Whether a worker pool can fill the queue. Its discarded messages then never reach the dead-letter
+            queue, which all pools share, and a consumer that is far behind receives empty bodies to bound its memory.
+        passive: Whether another service declares the queue. A subscriber then only consumes from it.
     """
 
     name: str
@@ -98,6 +103,8 @@ class QueueDeclaration:
     max_length: int | None = None
     max_bytes: int | None = None
     rejects_when_full: bool = False
+    untrusted: bool = False
+    passive: bool = False
 
 
 class QueueSubscription(Protocol):
@@ -137,6 +144,11 @@ class Broker(AsyncCloseable, Protocol):
 
     Create one with the `connect` method of an implementation, which returns without waiting for the server.
     """
+
+    @property
+    def user(self) -> str:
+        """The broker user of this connection, which every published message states as its `user_id`."""
+        ...
 
     async def declare(self, queues: Iterable[QueueDeclaration]) -> Sequence[str]:
         """Declare the given queues and the exchanges in `warrener.broker.topology`. This is idempotent.
@@ -184,6 +196,10 @@ class Broker(AsyncCloseable, Protocol):
                 consumers cannot get it.
             on_queue_lost: Called for each durable queue that is missing when consuming starts (including the first
                 time), and for each one that is deleted later.
+
+        Raises:
+            BrokerUnavailableError: If a passive queue does not exist. If one is deleted later, the subscription pauses
+                until the queue has been declared again.
         """
         ...
 

@@ -17,18 +17,26 @@ from weakref import WeakValueDictionary
 
 from warrener.broker.base import MAX_PRIORITY, BrokerDelivery, Message, QueueDeclaration, QueueLostCallback
 from warrener.broker.topology import EXCHANGES
-from warrener.broker.validation import build_queue_full_error, build_unroutable_error, check_publishable
+from warrener.broker.validation import (
+    build_missing_queue_error,
+    build_queue_full_error,
+    build_unroutable_error,
+    check_publishable,
+)
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, UnroutableError
+
+DEFAULT_USER = "warrener"
 
 
 class QueuedMessage:
     """A message that is queued, or delivered but not yet acknowledged."""
 
-    __slots__ = ("expires_at", "message", "number", "redelivered")
+    __slots__ = ("expires_at", "message", "number", "redelivered", "user")
 
-    def __init__(self, message: Message, number: int) -> None:
+    def __init__(self, message: Message, number: int, user: str) -> None:
         self.message = message
+        self.user = user
         self.number = number
         self.redelivered = False
         self.expires_at = _get_loop_time() + message.expires.total_seconds() if message.expires is not None else None
@@ -116,7 +124,7 @@ class MemoryQueue:
         self.wake()
 
 
-def deliver(queues: Sequence[MemoryQueue], message: Message, numbers: Iterator[int]) -> None:
+def deliver(queues: Sequence[MemoryQueue], message: Message, numbers: Iterator[int], user: str = DEFAULT_USER) -> None:
     """Add a message to each of the queues, dropping their oldest messages if they are full.
 
     Raises:
@@ -128,7 +136,7 @@ def deliver(queues: Sequence[MemoryQueue], message: Message, numbers: Iterator[i
     for queue in queues:
         while queue.is_full_for(message) and queue.pull() is not None:
             pass
-        queue.push(QueuedMessage(message, next(numbers)))
+        queue.push(QueuedMessage(message, next(numbers), user))
 
 
 class MemoryBrokerServer:
@@ -154,13 +162,17 @@ class MemoryBrokerServer:
         if existing is not None and existing.expired:
             self.delete(existing)
             existing = None
+        if queue.passive:
+            if existing is None:
+                raise build_missing_queue_error(queue.name)
+            return existing
         if existing is None:
             existing = MemoryQueue(queue, owner if queue.exclusive else None)
             self._queues[queue.name] = existing
         _check_same_arguments(existing, queue, owner)
         existing.touch()
         for exchange, key in queue.bindings:
-            self._bindings[exchange][key, queue.name] = None
+            self._bindings.setdefault(exchange, {})[key, queue.name] = None
         self._routes.clear()
         return existing
 
@@ -194,8 +206,8 @@ class MemoryBrokerServer:
         if exchange == "":
             yield from [key] if key in self._queues else []
             return
-        kind = EXCHANGES[exchange]
-        for pattern, queue in self._bindings[exchange]:
+        kind = EXCHANGES.get(exchange, "direct")
+        for pattern, queue in self._bindings.get(exchange, ()):
             if kind == "fanout" or pattern == key or (kind == "topic" and matches_topic(pattern, key)):
                 yield queue
 
@@ -248,7 +260,8 @@ _nodes: WeakValueDictionary[str, MemoryBrokerServer] = WeakValueDictionary()
 class MemoryBroker(AsyncCloseable):
     """A connection to an in-process broker. If no node is given, the connection gets a new, private one."""
 
-    def __init__(self, node: MemoryBrokerServer | None = None) -> None:
+    def __init__(self, node: MemoryBrokerServer | None = None, user: str = DEFAULT_USER) -> None:
+        self.user = user
         self.node = node or MemoryBrokerServer()
         self._subscriptions: dict[MemorySubscription, None] = {}
         self._closed = False
@@ -277,7 +290,7 @@ class MemoryBroker(AsyncCloseable):
         queues = self.node.route(message.exchange, message.routing_key)
         if not queues and message.mandatory:
             raise build_unroutable_error(message)
-        deliver(queues, message, self.node.numbers)
+        deliver(queues, message, self.node.numbers, self.user)
 
     async def publish_best_effort(self, messages: Sequence[Message]) -> None:
         for message in messages:
@@ -294,10 +307,10 @@ class MemoryBroker(AsyncCloseable):
         """
         self._check_open()
         missing = self._find_missing_queues(queues)
-        declared = [self.node.declare(queue, self) for queue in queues]
         if on_queue_lost is not None:
             for name in missing:
                 on_queue_lost(name)
+        declared = [self.node.declare(queue, self) for queue in queues]
         subscription = MemorySubscription(self.node, declared, prefetch=prefetch, on_closed=self._remove_subscription)
         self._subscriptions[subscription] = None
         return subscription
@@ -508,4 +521,5 @@ def _build_delivery(queue: MemoryQueue, stored: QueuedMessage, number: int) -> B
         message.correlation_id,
         message.headers,
         number,
+        stored.user,
     )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from warrener.broker.base import MAX_BODY_BYTES, MAX_PRIORITY, Message, QueueDeclaration
-from warrener.broker.topology import EXCHANGES
+from warrener.broker.topology import EXCHANGES, UPSTREAM_EXCHANGE_PREFIX
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
 
 _MAX_KEY_BYTES = 255  # The AMQP limit for routing keys.
@@ -16,7 +16,11 @@ def check_publishable(message: Message) -> None:
             f"the {message.kind} message is too large to publish: {len(message.body)} bytes (limit: "
             f"{MAX_BODY_BYTES}); stage the data and send a reference"
         )
-    if message.exchange and message.exchange not in EXCHANGES:
+    if (
+        message.exchange
+        and message.exchange not in EXCHANGES
+        and not message.exchange.startswith(UPSTREAM_EXCHANGE_PREFIX)
+    ):
         raise InvalidRequestError(f"there is no exchange {message.exchange!r}; expected one of {', '.join(EXCHANGES)}")
     if len(message.routing_key.encode()) > _MAX_KEY_BYTES:
         raise InvalidRequestError(f"the routing key {message.routing_key[:40]!r}… has more than {_MAX_KEY_BYTES} bytes")
@@ -49,7 +53,7 @@ def build_nack_error(message: Message, queue: QueueDeclaration | None) -> Broker
     The broker gives no reason. If the message was routed to `queue`, which rejects messages when it is full, that is
     the most likely cause.
     """
-    if queue is not None:
+    if queue is not None and queue.rejects_when_full:
         return build_queue_full_error(queue)
     where = message.exchange or "the default exchange"
     return BrokerUnavailableError(
@@ -66,3 +70,8 @@ def build_queue_full_error(queue: QueueDeclaration) -> QueueFullError:
         f"the queue {queue.name} is full (limit: {' or '.join(limits)}) because its consumers are behind; "
         "the message was not stored, retry in a few seconds at a lower rate"
     )
+
+
+def build_missing_queue_error(queue: str) -> BrokerUnavailableError:
+    """Build the error for a subscription to a passive queue that does not exist."""
+    return BrokerUnavailableError(f"the queue {queue} does not exist; waiting for a scheduler to declare it")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from datetime import datetime
 
 from warrener.core.field_types import MAX_DURATION_S
@@ -13,9 +13,17 @@ from warrener.db.rows.runs import RunRow
 from warrener.messages.control import RunCompletionStatus
 
 
-def load_run_statuses(tx: Transaction, runs: Collection[RunId], now: datetime) -> list[RunCompletionStatus]:
-    """Return the completion status of each of these runs. Runs that are not in the database are omitted."""
-    return [_build_run_status(row, now) for row in tx.runs.load(runs).values()]
+def load_run_statuses(
+    tx: Transaction, runs: Collection[RunId], now: datetime, is_visible: Callable[[str], bool] = lambda _: True
+) -> list[RunCompletionStatus]:
+    """Return the completion status of each of these runs. Runs that are not in the database are omitted.
+
+    A run in a project that `is_visible` rejects appears unfinished. If it were omitted, its files would be removed.
+    """
+    return [
+        _build_run_status(row, now) if is_visible(row.project) else RunCompletionStatus(run=row.id)
+        for row in tx.runs.load(runs).values()
+    ]
 
 
 def _build_run_status(row: RunRow, now: datetime) -> RunCompletionStatus:

@@ -8,7 +8,8 @@ All bodies are written by `encode` and read by `decode`.
 Most messages are batches that carry many submissions, dispatches, claims, replies or reports.
 
 Messages are authenticated. Submissions carry an HMAC of the body, and dispatches carry an Ed25519 signature of the
-body. Reports and heartbeats carry the claim token of each attempt that they mention.
+body. Reports and heartbeats carry the claim token of each attempt that they mention. Every message from a worker
+states its broker user, which identifies the worker's pool.
 
     base.py                base classes, field types, encoding and decoding
     signing.py             keys, signatures and claim tokens

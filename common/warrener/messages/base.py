@@ -57,8 +57,9 @@ class MessageBody(MessageModel):
 
     Each subclass defines a `kind` field with a default of the form `<name>/<version>`.
 
-    The fields defined here form the envelope. Senders fill them in where they can, but this version does not rely on
-    any of them. Workers and gossip do not know the installation's time, and gossip messages are too small for a key ID.
+    The fields defined here form the envelope. Senders fill them in where they can, and workers check `to` and
+    `expires_at` in dispatches. Workers and gossip do not know the installation's time, and gossip messages are too
+    small for a key ID.
     """
 
     KIND: ClassVar[str]

@@ -59,7 +59,7 @@ class CacheProbeRequest(MessageBody):
 
     With `job`, the worker hashes the inputs that the job would have if the attempts in `holders` were restored first.
     With `glob`, it lists the items of a map in the same situation. Otherwise it checks that their outputs are intact.
-    The response is published to the topic `cache-probe.<token>`.
+    The response is published with the routing key `reply.<token>`.
     """
 
     kind: Literal["cache-probe-request/1"] = "cache-probe-request/1"

@@ -197,10 +197,11 @@ class RunCompletionStatus(MessageModel):
 class RunCompletionRequest(MessageBody):
     """A request for the completion status of runs, sent by a worker that is cleaning up its site.
 
-    The response is published to the topic `run-completions.<token>`.
+    The response is sent to the worker's inbox.
     """
 
     kind: Literal["run-completion-request/1"] = "run-completion-request/1"
+    worker: WorkerNameText
     runs: list[RunIdText] = Field(max_length=1_000)
     token: Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
 

@@ -1,4 +1,4 @@
-"""Worker heartbeats, and the message with which a scheduler requests them."""
+"""Worker heartbeats, a scheduler's request for them, and a worker's request for its queues."""
 
 from __future__ import annotations
 
@@ -42,6 +42,29 @@ HEARTBEAT_TTL = timedelta(seconds=35)
 """How long a heartbeat remains valid. A worker that sends none for longer receives no dispatches."""
 HEARTBEAT_OVERDUE_AFTER = timedelta(seconds=15)
 """The longest expected gap between the heartbeats of a healthy worker, which sends one at least every ten seconds."""
+
+
+class QueueRequest(MessageBody):
+    """A worker's request that a scheduler declare its inbox and its dispatch queues.
+
+    A worker repeats it until `QueuesDeclared` arrives: before its first heartbeat, and whenever a queue is missing.
+    """
+
+    MAX_BYTES = 16 * 1024
+    kind: Literal["queue-request/1"] = "queue-request/1"
+    worker: WorkerNameText
+    instance_id: InstanceIdText
+    task_kind: TaskKind
+    apps: list[NameText] = Field(default_factory=list, max_length=64)
+    wants_demand: bool = False
+    """Whether the inbox should receive the schedulers' demand for the worker's pool."""
+
+
+class QueuesDeclared(MessageBody):
+    """A scheduler's confirmation that the queues of a worker instance exist and are bound."""
+
+    kind: Literal["queues-declared/1"] = "queues-declared/1"
+    instance_id: InstanceIdText
 
 
 class HeartbeatRequest(MessageBody):

@@ -146,7 +146,7 @@ class FullLogChunk(MessageModel):
 class FullLogRequest(MessageBody, AttemptScopedModel):
     """A gateway's request to a worker for one page of an attempt's full log.
 
-    The response is published to the topic `full-log.<token>`.
+    The response is published with the routing key `reply.<token>`.
     """
 
     kind: Literal["full-log-request/1"] = "full-log-request/1"

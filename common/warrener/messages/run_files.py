@@ -18,7 +18,6 @@ from warrener.fs.safe_io import open_directory, open_regular_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import MessageBody, MessageModel, ProjectText, RunIdText, WorkerNameText
 
-RUN_FILE_TOPIC = "run-file"
 PAGE_BYTES = 512 * 1024
 MAX_PATH_LENGTH = 4_096
 PAGE_ENTRIES = 500
@@ -29,7 +28,7 @@ _UNSUPPORTED_CHARACTERS = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 class RunFileRequest(MessageBody):
     """A gateway's request to a worker for one page of a file, or of a directory listing, in a run directory.
 
-    The response is published to the topic `run-file.<token>`.
+    The response is published with the routing key `reply.<token>`.
     """
 
     kind: Literal["run-file-request/1"] = "run-file-request/1"

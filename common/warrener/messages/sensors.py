@@ -52,7 +52,7 @@ class SensorResult(MessageModel):
 
 
 class SensorCheckRequest(MessageBody):
-    """A batch of sensor checks, sent directly to the control queue of one worker instance.
+    """A batch of sensor checks, sent to the inbox of one worker instance.
 
     It is signed like a dispatch.
     """
@@ -66,7 +66,7 @@ class SensorCheckRequest(MessageBody):
 class SensorCheckResponse(MessageBody):
     """The results of sensor checks, in request order.
 
-    They are published to the topic `sensor-results.<worker>.<token>`.
+    They are published with the routing key `reply.<token>`.
     """
 
     kind: Literal["sensor-results/1"] = "sensor-results/1"

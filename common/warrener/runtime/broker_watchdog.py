@@ -11,11 +11,11 @@ case, and restarting the service would not help.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from random import Random, SystemRandom
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 import structlog
 
@@ -55,15 +55,33 @@ class BrokerWatchdogConfig:
     max_failures: int = 3
 
 
+class ProbeRoute(Protocol):
+    """The path of a worker's probes, which pass through its inbox because a worker cannot declare a queue for them."""
+
+    on_probe: Callable[[], None]
+
+    async def send_probe(self) -> None:
+        """Publish a probe. Raise `BrokerUnavailableError` if the broker does not accept it."""
+
+    def get_error(self) -> str:
+        """Return why probes cannot arrive even over a working connection, or an empty string."""
+
+
 class BrokerWatchdog:
     """Detects broker connections that look healthy but deliver nothing, by sending itself periodic probe messages.
 
-    `service_name` becomes part of the probe queue's name.
+    `service_name` becomes part of the probe queue's name. No such queue is used if `route` is given.
     """
 
     def __init__(
-        self, broker: Broker, service_name: str, rng: Random, config: BrokerWatchdogConfig | None = None
+        self,
+        broker: Broker,
+        service_name: str,
+        rng: Random,
+        config: BrokerWatchdogConfig | None = None,
+        route: ProbeRoute | None = None,
     ) -> None:
+        self._route = route
         self._broker, self._service_name, self._rng = broker, service_name, rng
         self._config = config or BrokerWatchdogConfig()
         token = new_token(rng)
@@ -80,6 +98,8 @@ class BrokerWatchdog:
 
     def get_error(self) -> str:
         """Return an error message if no probe has arrived recently, and an empty string otherwise."""
+        if self._route is not None and (error := self._route.get_error()):
+            return error
         age_s = self.get_probe_age_s()
         if age_s is None:
             return "no probe message has arrived through the broker yet"
@@ -93,9 +113,16 @@ class BrokerWatchdog:
             tasks.create_task(self._receive_probes())
             tasks.create_task(self._monitor(tasks))
 
+    def _record_probe(self) -> None:
+        self._last_probe_s, self._failure_count, self._last_error = _now_s(), 0, ""
+
     async def _receive_probes(self) -> None:
+        if self._route is not None:
+            self._route.on_probe = self._record_probe
+            return
+
         async def on_probe(_: Sequence[BrokerDelivery]) -> None:
-            self._last_probe_s, self._failure_count, self._last_error = _now_s(), 0, ""
+            self._record_probe()
 
         def on_unavailable(error: BrokerUnavailableError) -> None:
             self._last_error = str(error)
@@ -117,13 +144,17 @@ class BrokerWatchdog:
             await asyncio.sleep(self._config.interval_s)
             tasks.create_task(self._send_probe())  # The broker client's timeouts bound this task.
             now_s = _now_s()
-            if self._broker.get_error() or now_s - checked_s > 2 * self._config.interval_s:
+            is_down = self._broker.get_error() or (self._route is not None and self._route.get_error())
+            if is_down or now_s - checked_s > 2 * self._config.interval_s:
                 self._silence_start_s = now_s  # The broker is down, or this process was suspended.
             checked_s = now_s
             self._check_silence(now_s)
 
     async def _send_probe(self) -> None:
         try:
+            if self._route is not None:
+                await self._route.send_probe()
+                return
             await self._broker.publish(
                 Message(
                     CONTROL_EXCHANGE, self._topic, PROBE_KIND, b"{}", new_token(self._rng), durable=False, priority=9
@@ -168,17 +199,21 @@ async def monitor_service(
     membership: ClusterMembership | None = None,
     requires_membership: bool = False,
     extra_checks: Mapping[str, HealthCheck] | None = None,
+    probe_route: ProbeRoute | None = None,
+    sends_probes: bool = True,
 ) -> AsyncIterator[None]:
     """Run the broker watchdog and the health endpoint of a service while the context is open.
 
     `name` is the prefix of the names of the service's own queues. The health of the service's dependencies is also
-    exported as metrics.
+    exported as metrics. A worker passes its inbox as `probe_route`. A process that only hosts workers, each with its
+    own watchdog, turns `sends_probes` off.
 
     Raises:
         InvalidSettingsError: If `WARRENER_HEALTH` cannot be used.
         BrokerUnavailableError: If the service should be restarted. The body of the context is cancelled first.
     """
-    watchdog = None if settings.has_memory_broker else BrokerWatchdog(broker, name, SystemRandom())
+    has_watchdog = sends_probes and not settings.has_memory_broker
+    watchdog = BrokerWatchdog(broker, name, SystemRandom(), route=probe_route) if has_watchdog else None
     dependency_checks = _build_health_checks(broker, watchdog, store, membership)
     checks = {**dependency_checks, **(extra_checks or {})}
     optional = frozenset() if requires_membership else frozenset({"gossip"})

@@ -1,7 +1,7 @@
 """Messaging patterns that services build on the broker.
 
 * `consume_forever` consumes queues and resubscribes after broker outages.
-* `request_reply` sends a request on the `warrener.control` exchange and waits for the reply.
+* `request_reply` sends a request to a worker and waits for its reply.
 * `send_alert` raises an alert from a service without database access. The broker holds the alert until an alert
   processor stores it.
 """
@@ -10,20 +10,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from random import Random
 from typing import TypeVar
 
 import structlog
 
 from warrener.broker.base import Broker, BrokerDelivery, Message, QueueDeclaration
-from warrener.broker.topology import ALERTS_QUEUE, CONTROL_EXCHANGE, REPORTS_EXCHANGE, get_control_queue
+from warrener.broker.topology import (
+    ALERTS_QUEUE,
+    INBOX_EXCHANGE,
+    REPORTS_EXCHANGE,
+    get_reply_queue,
+)
 from warrener.core.backoff import Backoff
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, UnroutableError
 from warrener.core.ids import new_token
+from warrener.core.pools import DEFAULT_POOL, get_worker_pool, parse_pool_user
 from warrener.messages.base import MessageBody, decode, encode
 from warrener.messages.cache import CacheProbeRequest
-from warrener.messages.control import RunCompletionRequest
 from warrener.messages.events import AlertMessage
 from warrener.messages.reports import FullLogRequest
 from warrener.messages.run_files import RunFileRequest
@@ -90,59 +95,63 @@ def decode_deliveries(deliveries: Iterable[BrokerDelivery], *kinds: type[B]) -> 
             log.debug("ignored an unreadable message", queue=delivery.queue, kind=delivery.kind, reason=str(error))
 
 
-T = TypeVar("T")
+def build_inbox_message(
+    key: str, body: MessageBody, message_id: str, *, signer: DispatchSigner | None = None, ttl_s: float = 60.0
+) -> Message:
+    """Build a message for the inboxes of workers. It is dropped if no inbox has the routing key, or after `ttl_s`."""
+    raw = encode(body)
+    return Message(
+        INBOX_EXCHANGE, key, body.KIND, raw, message_id, durable=False, mandatory=False,
+        expires=timedelta(seconds=ttl_s), headers={} if signer is None else {SIGNATURE_HEADER: signer.sign(raw)},
+    )  # fmt: skip
 
 
 async def request_reply(
     broker: Broker,
     requester: str,
-    topic: str,
-    request: RunCompletionRequest | FullLogRequest | RunFileRequest | CacheProbeRequest | SensorCheckRequest,
-    parse_reply: Callable[[BrokerDelivery], T | None],
+    worker: str,
+    request: FullLogRequest | RunFileRequest | CacheProbeRequest | SensorCheckRequest,
+    reply_type: type[B],
     *,
     timeout_s: float,
     signer: DispatchSigner | None = None,
-    direct_queue: str | None = None,
-) -> T:
-    """Publish a request and return the first valid reply.
+) -> B:
+    """Send a request to a worker's inbox, and return the first reply that comes from the worker's pool.
 
-    Replies are published to `<topic>.<request token>`, and arrive in a temporary queue that exists only during this
-    call.
+    The reply arrives in a temporary queue that exists only during this call.
 
     Args:
         broker: The broker to use.
         requester: The name of the calling service, which becomes part of the reply queue's name.
-        topic: The control topic to which the request is published.
+        worker: The worker's full name. The caller must have checked that its pool may see the request.
         request: The request to send.
-        parse_reply: Converts a delivery to the result, or returns `None` to ignore it. Its exceptions propagate.
+        reply_type: The expected type of the reply.
         timeout_s: How long to wait for a reply.
         signer: The key with which to sign the request, if any.
-        direct_queue: A queue to which the request is sent directly instead. Any process can bind to a topic, but none
-            can bind to the default exchange. Only this queue's consumer then learns the token, so no other process can
-            reply first.
 
     Raises:
         TimeoutError: If no reply arrives within `timeout_s`.
+        InvalidMessageError: If the reply is invalid.
         BrokerUnavailableError: If the broker is unavailable.
     """
-    queue = get_control_queue(f"{requester}.{request.token}", f"{topic}.{request.token}")
-    body = encode(request)
-    headers = {} if signer is None else {SIGNATURE_HEADER: signer.sign(body)}
-    exchange, key = (CONTROL_EXCHANGE, topic) if direct_queue is None else ("", direct_queue)
+    pool = get_worker_pool(worker)
+    message = build_inbox_message(f"worker.{worker}", request, request.token, signer=signer, ttl_s=timeout_s)
     async with asyncio.timeout(timeout_s):
-        replies = await broker.subscribe([queue], prefetch=1)
+        replies = await broker.subscribe([get_reply_queue(requester, request.token, pool)], prefetch=1)
         try:
-            await broker.publish(
-                Message(
-                    exchange, key, request.KIND, body, request.token, durable=False, mandatory=False, headers=headers
-                )
-            )
+            await broker.publish(message)
             while True:
-                for delivery in await replies.receive(1):
-                    if (reply := parse_reply(delivery)) is not None:
-                        return reply
+                (reply,) = await replies.receive(1)
+                if reply.user_id and get_login_pool(reply.user_id) == pool:
+                    return decode(reply.kind, reply.body, reply_type)
+                await replies.ack([reply])
         finally:
             await replies.close()
+
+
+def get_login_pool(user: str) -> str:
+    """Return the pool of a worker that connects as this broker user. Whether the user is accepted is not checked."""
+    return parse_pool_user(user) or DEFAULT_POOL
 
 
 def build_alert_message(alert: Alert, at: datetime, *, message_id: str) -> Message:

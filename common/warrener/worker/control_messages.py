@@ -14,7 +14,7 @@ from warrener.messages.cache import CacheProbeRequest, CacheProbeResponse
 from warrener.messages.dispatches import DuplicateWorkerNotice
 from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import FullLogPage, FullLogRequest
-from warrener.messages.run_files import RUN_FILE_TOPIC, RunFileRequest
+from warrener.messages.run_files import RunFileRequest
 from warrener.messages.sensors import (
     SENSOR_CHECK_TIMEOUT_S,
     SensorCheck,
@@ -40,7 +40,7 @@ log = structlog.get_logger("warrener.worker")
 
 
 class ControlMessageHandler:
-    """Handles the control messages that are broadcast to all workers.
+    """Handles the control messages in a worker's inbox.
 
     `on_heartbeat_request` is called for each general heartbeat request, which suggests that a scheduler has just
     started.
@@ -123,8 +123,7 @@ class ControlMessageHandler:
             response = SensorCheckResponse(
                 results=await asyncio.gather(*(run_sensor_check(executor, check) for check in request.checks))
             )
-            topic = f"sensor-results.{self._instance.identity.name}.{request.token}"
-            await self._instance.publisher.send_control(topic, response)
+            await self._instance.publisher.send_control(f"reply.{request.token}", response)
         except Exception:
             log.exception("cannot send sensor results, the scheduler will repeat the checks")
         finally:
@@ -143,7 +142,7 @@ class ControlMessageHandler:
     async def _send_file_page(self, executor: LogRetainingExecutor, request: RunFileRequest) -> None:
         try:
             page = await executor.read_run_file(request)
-            await self._instance.publisher.send_control(f"{RUN_FILE_TOPIC}.{request.token}", page)
+            await self._instance.publisher.send_control(f"reply.{request.token}", page)
         except Exception:
             log.exception("cannot send a page of a run's file, the gateway will repeat its request")
         finally:
@@ -179,7 +178,7 @@ class ControlMessageHandler:
             self._cache_probes.pop(request.probe, None)
             response = result.result()
         try:
-            await self._instance.publisher.send_control(f"cache-probe.{request.token}", response)
+            await self._instance.publisher.send_control(f"reply.{request.token}", response)
         except InvalidMessageError as error:
             log.debug("invalid response to a cache probe", reason=str(error))
 
@@ -195,8 +194,9 @@ class ControlMessageHandler:
             for request in decode_deliveries([delivery], FullLogRequest):
                 if request.worker == self._instance.identity.name and isinstance(self._executor, LogRetainingExecutor):
                     page = await self._executor.read_full_log(request.ref, request.start)
-                    topic = f"full-log.{request.token}"
-                    await self._instance.publisher.send_control(topic, page or FullLogPage(available=False))
+                    await self._instance.publisher.send_control(
+                        f"reply.{request.token}", page or FullLogPage(available=False)
+                    )
         except InvalidMessageError as error:
             log.debug("invalid log request or response", reason=str(error))
         except Exception as error:

@@ -2,7 +2,8 @@
 
 The subscription is paused while no slot is free, so that prefetched dispatches go to another worker instead of waiting
 here. It is also paused while no scheduler answers claims. A dispatch without a valid signature from this installation's
-schedulers is dead-lettered and never runs.
+schedulers, or one that is addressed to another pool or queue, is dead-lettered and never runs. An expired dispatch runs
+only if a scheduler grants a claim for it. It is not simply dropped, because the worker's clock may be wrong.
 """
 
 from __future__ import annotations
@@ -13,12 +14,13 @@ from collections.abc import Callable
 import structlog
 
 from warrener.broker import topology
-from warrener.broker.base import BrokerDelivery, QueueSubscription
+from warrener.broker.base import BrokerDelivery, QueueDeclaration, QueueSubscription
 from warrener.broker.topology import CLAIM_HEADER
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import BrokerUnavailableError, ForgedMessageError, InvalidMessageError
 from warrener.core.ids import get_run_shard
+from warrener.core.pools import qualify_name
 from warrener.core.task_kinds import TaskKind
 from warrener.messages.base import decode
 from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, DispatchBatch
@@ -48,6 +50,9 @@ class DispatchConsumer:
         """Create the consumer. `on_queue_lost` is called with the name of a task queue that has been deleted."""
         self._instance, self._slots, self._queue_lost_callback = instance, slots, on_queue_lost
         self._identity = instance.identity
+        pool, task_queues = self._identity.pool, self._identity.task_queues
+        self._task_queues = {topology.get_dispatch_queue(name, pool).name: name for name in task_queues}
+        self._addresses = {qualify_name(pool, name) for name in task_queues}
         self._pause_reasons: set[str] = set()
         self._unpaused = asyncio.Event()
         self._unpaused.set()
@@ -59,7 +64,7 @@ class DispatchConsumer:
 
     async def run(self, attempts: AttemptManager, subscribed: Callable[[], None]) -> None:
         """Consume dispatches until cancelled, and resubscribe if the subscription is lost."""
-        queues = [topology.get_dispatch_queue(task_queue) for task_queue in self._identity.task_queues]
+        queues = [QueueDeclaration(name, passive=True) for name in self._task_queues]
         broker, publisher = self._instance.broker, self._instance.publisher
         while True:
             subscription = await publisher.retry_until_available(
@@ -105,7 +110,7 @@ class DispatchConsumer:
         self._wakeup.set()
 
     def _on_lost(self, queue: str) -> None:
-        self._queue_lost_callback(queue.removeprefix(topology.get_dispatch_queue("").name))
+        self._queue_lost_callback(self._task_queues[queue])
 
     def _get_prefetch(self) -> int:
         if self._identity.kind is TaskKind.CALL:
@@ -149,6 +154,8 @@ class DispatchConsumer:
                     f"a dispatch of kind {dispatch.task_kind} was sent to {self._identity.name}, "
                     f"a worker of kind {self._identity.kind}"
                 )
+        if message.to not in self._addresses:
+            raise InvalidMessageError(f"a dispatch for the queue {message.to!r} was sent to {self._identity.name}")
         # The schedulers know that this worker's jobs are detached, and do not start a second copy.
         if self._identity.detached_jobs:
             held = {"on_lost": "hold"}
@@ -162,7 +169,9 @@ class DispatchConsumer:
     def _is_direct(self, delivery: BrokerDelivery, message: DispatchBatch) -> bool:
         if message.claim or delivery.redelivered or delivery.headers.get(CLAIM_HEADER) == "1":
             return False
-        return abs(self._instance.clock.now() - message.issued_at) < DIRECT_DISPATCH_TTL
+        now = self._instance.clock.now()
+        is_expired = message.expires_at is None or now >= message.expires_at
+        return not is_expired and abs(now - message.issued_at) < DIRECT_DISPATCH_TTL
 
     async def _send_to_dead_letter(
         self, delivery: BrokerDelivery, subscription: QueueSubscription, reason: str

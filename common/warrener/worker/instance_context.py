@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 import structlog
 
 from warrener.broker.base import MAX_BODY_BYTES, Broker, BrokerDelivery, Message
-from warrener.broker.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE
+from warrener.broker.topology import get_upstream_exchange
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.clock import Clock
 from warrener.core.concurrency import RECANCEL_INTERVAL_S
@@ -38,21 +38,20 @@ log = structlog.get_logger("warrener.worker")
 
 
 class WorkerPublisher:
-    """Publishes a worker's messages, and logs each broker outage only once.
+    """Publishes a worker's messages to its pool's upstream exchange, and logs each broker outage only once.
 
     Nothing is published while `can_publish` returns false, which means that another worker may have taken over this
     worker's name.
     """
 
-    def __init__(self, broker: Broker, rng: Random, can_publish: Callable[[], bool]) -> None:
+    def __init__(self, broker: Broker, pool: str, rng: Random, can_publish: Callable[[], bool]) -> None:
         self._broker, self._can_publish = broker, can_publish
-        self._rng = rng
+        self._exchange, self._rng = get_upstream_exchange(pool), rng
         self._broker_down = False
         self._unroutable_keys: set[str] = set()
 
     async def send(
         self,
-        exchange: str,
         key: str,
         body: MessageBody,
         *,
@@ -63,17 +62,17 @@ class WorkerPublisher:
         """Publish a message, and return whether the broker accepted it."""
         return await self._publish(
             Message(
-                exchange, key, body.KIND, encode(body), new_token(self._rng),
+                self._exchange, key, body.KIND, encode(body), new_token(self._rng),
                 durable=durable, mandatory=mandatory, expires=expires,
             )
         )  # fmt: skip
 
-    async def send_control(self, topic: str, body: MessageBody) -> bool:
+    async def send_control(self, key: str, body: MessageBody) -> bool:
         """Publish a control message, which is not durable and may have no receiver."""
-        return await self.send(CONTROL_EXCHANGE, topic, body, durable=False, mandatory=False)
+        return await self.send(key, body, durable=False, mandatory=False)
 
     async def send_to_dead_letter(self, delivery: BrokerDelivery, reason: str) -> None:
-        """Publish a copy of an unusable message to the dead-letter queue, retrying until the broker accepts it."""
+        """Publish a copy of an unusable message for the schedulers to store, retrying until the broker accepts it."""
         headers: Mapping[str, str] = {
             **delivery.headers,
             "reason": " ".join(reason.split())[:_MAX_REASON_CHARS],
@@ -87,8 +86,8 @@ class WorkerPublisher:
         tries = 0
         while not await self._publish(
             Message(
-                DEAD_LETTER_EXCHANGE,
-                "",
+                self._exchange,
+                "rejected",
                 delivery.kind,
                 delivery.body[:MAX_BODY_BYTES],
                 new_token(self._rng),
@@ -199,6 +198,7 @@ class WorkerInstanceContext:
         self.broker, self.verifier = dependencies.broker, dependencies.verifier
         self.publisher = WorkerPublisher(
             dependencies.broker,
+            identity.pool,
             dependencies.rng,
             dependencies.failover.has_valid_lease if dependencies.failover else lambda: True,
         )

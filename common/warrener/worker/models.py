@@ -11,6 +11,7 @@ from typing import Literal, NamedTuple
 from warrener.broker.base import BrokerDelivery, QueueSubscription
 from warrener.core import task_queues
 from warrener.core.ids import AttemptRef, InstanceId, WorkerName
+from warrener.core.pools import get_worker_pool
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
@@ -139,6 +140,10 @@ class WorkerIdentity:
     detached_jobs: bool = False
     """Whether the worker's jobs keep running without it and without a lease."""
     dedicated: tuple[str, ...] = ()
+
+    @property
+    def pool(self) -> str:
+        return get_worker_pool(self.name)
 
     @property
     def task_queues(self) -> list[str]:

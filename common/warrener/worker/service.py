@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Iterable
 from contextlib import suppress
 
 import structlog
 
-from warrener.broker import topology
-from warrener.broker.base import BrokerDelivery, QueueDeclaration
-from warrener.core.concurrency import raise_if_cancelled
+from warrener.broker.base import BrokerDelivery
+from warrener.core.concurrency import raise_if_cancelled, wait_for_event
 from warrener.core.errors import InvalidMessageError, InvalidSettingsError
 from warrener.core.ids import NO_ATTEMPT
 from warrener.core.task_kinds import TaskKind
 from warrener.membership.tags import WorkerGossipTag
 from warrener.messages.base import decode
 from warrener.messages.dispatches import SchedulerReplyToWorker
-from warrener.runtime.messaging import consume_forever
 from warrener.runtime.metrics import Sample
 from warrener.runtime.readiness import notify_ready
 from warrener.worker.attempt_manager import AttemptManager
@@ -33,12 +31,14 @@ from warrener.worker.persistence.restart_history import WorkerRestartHistory
 from warrener.worker.persistence.spool import DirectoryWorkerStorage
 from warrener.worker.protocol.claims import AttemptClaimSender
 from warrener.worker.protocol.heartbeats import HeartbeatSender
+from warrener.worker.protocol.inbox import WorkerInbox
 from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener.worker.protocol.log_sender import LogSender
 from warrener.worker.protocol.reports import SpooledReportSender
 from warrener.worker.slots import SlotPool
 
 _FINAL_REPORT_TIMEOUT_S = 3.0
+_SCHEDULER_WAIT_S = 10.0
 
 log = structlog.get_logger("warrener.worker")
 
@@ -59,7 +59,7 @@ class WorkerService:
         self.identity = identity
         self.ready = asyncio.Event()
         """Set once the worker is consuming dispatches."""
-        self._broker, self._load, self._grace_s = dependencies.broker, dependencies.load, config.grace_s
+        self._load, self._grace_s = dependencies.load, config.grace_s
         self.slots = SlotPool(identity.slots, config.max_slots, dependencies.resource_pool)
         self._log_sender = LogSender(instance)
         self._history = WorkerRestartHistory(identity, storage)
@@ -84,7 +84,13 @@ class WorkerService:
             spooled_reports=self._spooled_reports,
             lease_s=config.lease_s,
         )
-        self._consumer = DispatchConsumer(instance, self.slots, self.heartbeats.report_lost_queue)
+        self.inbox = WorkerInbox(
+            instance,
+            lease_s=config.lease_s,
+            holds_leases=lambda: bool(self._leases.held),
+            on_restored=self._on_inbox_restored,
+        )
+        self._consumer = DispatchConsumer(instance, self.slots, self._on_queue_lost)
         self._attempts = AttemptManager(
             instance,
             executor,
@@ -94,7 +100,7 @@ class WorkerService:
             spooled_reports=self._spooled_reports,
             log_sender=self._log_sender,
             attempt_table=self._history.attempt_table,
-            on_claim_result=self._consumer.on_claim_result,
+            on_claim_result=self._on_claim_result,
         )
         self._control = ControlMessageHandler(instance, executor, self.heartbeats, self._resend_all)
 
@@ -186,14 +192,16 @@ class WorkerService:
         self.heartbeats.recovery_complete = await self._attempts.recover()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._spooled_reports.run_writer())
-            tasks.create_task(self._spooled_reports.run_sender())
             tasks.create_task(self._leases.enforce_expiry())
             tasks.create_task(self._log_sender.run())
             tasks.create_task(self._slot_limiter.watch())
-            tasks.create_task(self._listen(topology.get_reply_queue(identity.name), self._on_reply_deliveries))
-            control_queue = topology.get_worker_control_queue(identity.name, identity.instance_id)
-            tasks.create_task(self._listen(control_queue, self._control.handle_deliveries))
-            tasks.create_task(self._run_heartbeats())
+            tasks.create_task(self.inbox.run(self._handle_delivery))
+            if not await wait_for_event(self.inbox.is_open, _SCHEDULER_WAIT_S):
+                log.warning("not ready yet", worker=identity.name, reason=self.inbox.get_error())
+                notify_ready()  # A supervisor must not restart the worker because the schedulers are down.
+                await self.inbox.is_open.wait()
+            tasks.create_task(self.heartbeats.run())
+            tasks.create_task(self._spooled_reports.run_sender())
             tasks.create_task(self._run_consumer())
 
     async def _run_consumer(self) -> None:
@@ -211,16 +219,18 @@ class WorkerService:
         self.ready.set()
         notify_ready()
 
-    async def _run_heartbeats(self) -> None:
-        """Declare the queues that the replies need, and then send heartbeats until cancelled."""
-        identity = self.identity
-        queues = [
-            topology.get_reply_queue(identity.name),
-            *(topology.get_dispatch_queue(task_queue) for task_queue in identity.task_queues),
-            topology.DEAD_LETTER_QUEUE,
-        ]
-        await self._instance.publisher.retry_until_available(lambda: self._broker.declare(queues))
-        await self.heartbeats.run()
+    def _on_queue_lost(self, task_queue: str) -> None:
+        self.heartbeats.report_lost_queue(task_queue)
+        self.inbox.request_queues()
+
+    def _on_claim_result(self, answered: bool) -> None:  # noqa: FBT001 - used as a callback
+        self._consumer.on_claim_result(answered)
+        if not answered:  # The inbox may have lost its bindings.
+            self.inbox.request_queues()
+
+    def _on_inbox_restored(self) -> None:
+        self.heartbeats.trigger()
+        self._resend_all()
 
     async def _shut_down(self, tasks: list[asyncio.Task[None]]) -> None:
         """Shut down in order: stop consuming, finish the attempts, send their reports, and send a last heartbeat."""
@@ -248,21 +258,16 @@ class WorkerService:
         except TimeoutError:
             log.warning("timed out sending final reports, spooled reports will be sent at the next start")
 
-    async def _listen(
-        self, queue: QueueDeclaration, handler: Callable[[Sequence[BrokerDelivery]], Awaitable[None]]
-    ) -> None:
-        await consume_forever(
-            self._broker, [queue], handler, rng=self._instance.rng, on_unavailable=self._instance.publisher.log_outage
-        )
-
-    async def _on_reply_deliveries(self, deliveries: Sequence[BrokerDelivery]) -> None:
-        for delivery in deliveries:
-            try:
-                reply = decode(delivery.kind, delivery.body, SchedulerReplyToWorker)
-            except InvalidMessageError as error:
-                await self._instance.publisher.send_to_dead_letter(delivery, str(error))
-            else:
-                await self._handle_reply(reply)
+    async def _handle_delivery(self, delivery: BrokerDelivery) -> None:
+        if delivery.kind.partition("/")[0] != SchedulerReplyToWorker.KIND.partition("/")[0]:
+            await self._control.handle_deliveries([delivery])
+            return
+        try:
+            reply = decode(delivery.kind, delivery.body, SchedulerReplyToWorker)
+        except InvalidMessageError as error:
+            await self._instance.publisher.send_to_dead_letter(delivery, str(error))
+        else:
+            await self._handle_reply(reply)
 
     async def _handle_reply(self, reply: SchedulerReplyToWorker) -> None:
         if reply.instance_id == self.identity.instance_id:

@@ -22,6 +22,7 @@ from warrener.core import task_queues
 from warrener.core.clock import SystemClock
 from warrener.core.errors import MembershipUnavailableError
 from warrener.core.ids import WorkerName, new_instance_id
+from warrener.core.pools import qualify_worker
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.cleanup_policy import CleanerFactory
 from warrener.fs.site_layout import SiteLayout
@@ -30,6 +31,7 @@ from warrener.membership.factory import open_membership
 from warrener.messages.heartbeats import MAX_FILE_ROOTS, HostAttributes, get_worker_resources
 from warrener.messages.signing import read_verifier
 from warrener.runtime.broker_watchdog import monitor_service
+from warrener.runtime.messaging import get_login_pool
 from warrener.runtime.metrics import export_metrics
 from warrener.runtime.service import schedule_forced_exit
 from warrener.scheduling.placement.resources import MIB
@@ -112,7 +114,7 @@ async def run_worker(
         membership = await stack.enter_async_context(open_membership(settings.gossip))
         connection = await stack.enter_async_context(use_or_open_broker(broker, settings.broker_url, name=name))
         identity = WorkerIdentity(
-            name,
+            qualify_worker(get_login_pool(connection.user), name),
             new_instance_id(clock.now(), rng),
             executor.kind,
             tuple(apps),
@@ -123,10 +125,11 @@ async def run_worker(
             detached_jobs=isinstance(executor, RecoverableExecutor) and not executor.enforces_lease,
             dedicated=settings.dedicated,
         )
+        spool_dir = site.get_spool_dir(identity.name)
         attributes = await asyncio.to_thread(_build_host_attributes, settings, executor.kind, site.root)
         dependencies = WorkerDependencies(
             connection, verifier, clock, rng, attributes=attributes, load=get_host_load,
-            sample_host=sample_host, spool=failover.create_spool(site.get_spool_dir(name)) if failover else None,
+            sample_host=sample_host, spool=failover.create_spool(spool_dir) if failover else None,
             failover=failover, resource_pool=_build_resource_pool(identity, attributes, settings),
         )  # fmt: skip
         config = _build_worker_config(settings, max_slots, is_remote=identity.detached_jobs)
@@ -135,8 +138,10 @@ async def run_worker(
         description = f"worker of {' '.join(apps) or executor.kind}"
         try:
             async with (
-                monitor_service(settings, description, name, broker=connection, membership=membership),
-                hold_instance_lock(site.get_spool_dir(name), name) if failover is None else nullcontext(),
+                monitor_service(
+                    settings, description, name, broker=connection, membership=membership, probe_route=service.inbox
+                ),
+                hold_instance_lock(spool_dir, name) if failover is None else nullcontext(),
             ):
                 if slot_group is not None:
                     slot_group.join(task_queue, service)
@@ -164,8 +169,7 @@ def _start_background_tasks(
         site_cleaner = PeriodicSiteCleaner(
             identity.site,
             identity.name,
-            broker=dependencies.broker,
-            verifier=dependencies.verifier,
+            inbox=service.inbox,
             rng=dependencies.rng,
             get_retention=lambda: get_effective_settings(settings).run_dir_retention,
         )

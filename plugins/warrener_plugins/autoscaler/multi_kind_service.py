@@ -96,7 +96,7 @@ def create_multi_kind_worker(
             open_broker(settings.broker_url, name=f"worker-{settings.worker or settings.host}") as broker,
             asyncio.TaskGroup() as workers,
         ):
-            rebalancer = workers.create_task(multi_worker.run(broker))
+            rebalancer = workers.create_task(multi_worker.run())
             async with asyncio.TaskGroup() as kind_tasks:
                 for number, (task_queue, serve) in enumerate(entry_points.items()):
                     kind_settings = _derive_kind_settings(settings, task_queue, first=number == 0)

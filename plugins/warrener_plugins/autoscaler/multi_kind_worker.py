@@ -8,17 +8,14 @@ no attempt is interrupted. Heartbeats stop offering a slot as soon as it is due 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from datetime import timedelta
 from random import Random
 
 import structlog
 
-from warrener.broker.base import Broker, BrokerDelivery
-from warrener.broker.topology import get_control_queue
 from warrener.core.errors import InvalidSettingsError
 from warrener.messages.control import DEMAND_TTL_S, SchedulerDemand
-from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.worker.service import WorkerService
 from warrener.worker.startup import SlotSharingWorkerGroup
 from warrener_plugins.autoscaler.queue_slot_shifting import (
@@ -69,28 +66,18 @@ class MultiKindWorker(SlotSharingWorkerGroup):
         )
 
     def join(self, task_queue: str, member: WorkerService) -> None:
+        if not self._members:
+            member.inbox.on_demand = self.record_demand
         self._members[task_queue] = member
         member.slots.on_freed = self._transfer_free_slots
         if self._members.keys() == self._task_queues.keys():
             self._complete.set()
 
-    async def run(self, broker: Broker) -> None:
+    async def run(self) -> None:
         """Wait until all workers are ready, and then rebalance slots until cancelled."""
         await self._complete.wait()
         await asyncio.gather(*(member.ready.wait() for member in self._members.values()))
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._consume_demand(broker))
-            tasks.create_task(self._rebalance_periodically())
-
-    async def _consume_demand(self, broker: Broker) -> None:
-        identity = next(iter(self._members.values())).identity
-        queue = get_control_queue(f"{identity.name}.{identity.instance_id}.demand", "demand")
-
-        async def handle(deliveries: Sequence[BrokerDelivery]) -> None:
-            for demand in decode_deliveries(deliveries, SchedulerDemand):
-                self.record_demand(demand)
-
-        await consume_forever(broker, [queue], handle, rng=self._rng)
+        await self._rebalance_periodically()
 
     def record_demand(self, demand: SchedulerDemand) -> None:
         """Record a scheduler's latest report of waiting and running tasks, and drop the reports that have expired."""

@@ -25,7 +25,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
     name = settings.worker or f"external-{settings.host}"[:64].strip("-")
     async with (
         use_or_open_broker(broker, settings.broker_url, name=name) as connection,
-        monitor_service(settings, "external", name, broker=connection),
+        monitor_service(settings, "external", name, broker=connection, sends_probes=False),
         asyncio.TaskGroup() as workers,
     ):
         for executor in executors:

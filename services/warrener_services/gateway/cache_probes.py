@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import timedelta
 
-from warrener.broker.topology import get_worker_control_queue
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError
 from warrener.core.ids import AttemptRef, RunId, new_token
 from warrener.core.json_utils import Json
@@ -13,7 +12,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Transaction
 from warrener.db.rows.workers import WorkerRow
-from warrener.messages.base import AttemptScopedModel, decode
+from warrener.messages.base import AttemptScopedModel
 from warrener.messages.cache import CacheProbeRequest, CacheProbeResponse
 from warrener.messages.dispatches import CodePackageDownloadLink
 from warrener.runtime.messaging import request_reply
@@ -94,11 +93,10 @@ class CacheProbeClient:
             response = await request_reply(
                 gateway.broker,
                 gateway.name,
-                "cache-probe",
+                worker.name,
                 request.model_copy(update={"token": new_token(gateway.rng)}),
-                lambda reply: decode(reply.kind, reply.body, CacheProbeResponse),
+                CacheProbeResponse,
                 timeout_s=REPLY_TIMEOUT_S,
-                direct_queue=get_worker_control_queue(worker.name, worker.instance_id).name,
             )
             if not response.is_pending:
                 return response

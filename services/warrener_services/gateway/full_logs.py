@@ -6,14 +6,12 @@ import asyncio
 from datetime import datetime
 
 from warrener.api.tasks import FullLogChunkView, FullLogPageView
-from warrener.broker.base import BrokerDelivery
 from warrener.core.errors import BrokerUnavailableError, ConflictError, InvalidMessageError, NotFoundError
 from warrener.core.ids import AttemptRef, WorkerName, new_token
 from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.workers import WorkerRow
-from warrener.messages.base import decode
 from warrener.messages.reports import FullLogPage, FullLogRequest
 from warrener.runtime.messaging import request_reply
 from warrener_services.gateway.context import GatewayContext
@@ -89,11 +87,7 @@ async def _request_page(gateway: GatewayContext, worker: WorkerName, ref: Attemp
     )
     try:
         return await request_reply(
-            gateway.broker, gateway.name, "full-log", request, _decode_page, timeout_s=REPLY_TIMEOUT_S
+            gateway.broker, gateway.name, worker, request, FullLogPage, timeout_s=REPLY_TIMEOUT_S
         )
     except (TimeoutError, BrokerUnavailableError, InvalidMessageError):
         return None
-
-
-def _decode_page(reply: BrokerDelivery) -> FullLogPage:
-    return decode(reply.kind, reply.body, FullLogPage)

@@ -18,9 +18,11 @@ from warrener.broker.base import Broker
 from warrener.broker.factory import use_or_open_broker
 from warrener.core.errors import UnavailableError
 from warrener.core.ids import new_instance_id
+from warrener.core.pools import qualify_worker
 from warrener.core.redaction import redact_secrets
 from warrener.core.task_kinds import TaskKind
 from warrener.messages.heartbeats import MAX_TARGET_ERROR_CHARS, Heartbeat
+from warrener.runtime.messaging import get_login_pool
 from warrener.targets.provider import TargetProvider
 from warrener.worker.instance_context import WorkerPublisher
 from warrener.worker.targets import get_served_targets
@@ -58,10 +60,11 @@ async def _watch(provider: TargetProvider, broker: Broker | None) -> None:
 
 async def _report_until_connected(provider: TargetProvider, broker: Broker) -> None:
     settings, rng = provider.settings, SystemRandom()
-    publisher, instance_id = WorkerPublisher(broker, rng, lambda: True), new_instance_id(datetime.now(UTC), rng)
+    pool = get_login_pool(broker.user)
+    publisher, instance_id = WorkerPublisher(broker, pool, rng, lambda: True), new_instance_id(datetime.now(UTC), rng)
     while True:
         heartbeat = Heartbeat(
-            worker=provider.worker, instance_id=instance_id, seq=1, task_kind=TaskKind.JOB,
+            worker=qualify_worker(pool, provider.worker), instance_id=instance_id, seq=1, task_kind=TaskKind.JOB,
             apps=list(get_served_targets(settings)), site=settings.site, host=settings.host, slots=settings.slots,
             free=0, detached_jobs=True, state="disconnected",
             target_error=redact_secrets(provider.connection_error)[:MAX_TARGET_ERROR_CHARS],

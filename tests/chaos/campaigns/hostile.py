@@ -10,6 +10,7 @@ import asyncio
 import json
 from datetime import UTC, datetime
 from itertools import cycle, islice
+from urllib.parse import urlsplit
 
 import aio_pika
 from aio_pika.abc import AbstractExchange
@@ -17,7 +18,12 @@ from aio_pika.abc import AbstractExchange
 from tests.chaos.campaign import Campaign
 from tests.support.history.log import now_s
 from tests.support.load.clients import open_load_clients
-from warrener.broker.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE, REPORTS_EXCHANGE
+from warrener.broker.topology import (
+    CONTROL_EXCHANGE,
+    INBOX_EXCHANGE,
+    REPORTS_EXCHANGE,
+    get_upstream_exchange,
+)
 from warrener.messages.submissions import RunSubmission
 
 _SCRIPT_PREFIX = '#!/bin/sh\nown=/proc/$PPID/cwd; [ -f $own/lease ] && [ -f $own/spec ] || exit 66; : >"$FOUND"; '
@@ -46,6 +52,7 @@ _JOBS = {
 }
 JOBS = {name: _SCRIPT_PREFIX + script for name, script in _JOBS.items()}
 """The scripts of the hostile jobs. The environment variable `FOUND` holds the path of the marker file."""
+_UPSTREAM = get_upstream_exchange()
 _SHARDS = 64
 _FORGED = "0" * 32
 _NOBODY = "0" * 16
@@ -87,21 +94,28 @@ async def _have_all_ended(campaign: Campaign) -> bool:
 
 
 async def _send_forged_messages(campaign: Campaign) -> None:
-    """Send every kind of message that a worker's broker permissions allow, several hundred times per second."""
+    """Send every kind of message as a worker that shares the services' broker user, hundreds of times per second."""
     connection = await aio_pika.connect(campaign.installation.rabbitmq.url)
+    user = urlsplit(campaign.installation.rabbitmq.url).username
     async with connection:
         channel = await connection.channel(publisher_confirms=True, on_return_raises=False)
         exchanges = {
             name: await channel.get_exchange(name, ensure=False)
-            for name in (REPORTS_EXCHANGE, CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE)
+            for name in (REPORTS_EXCHANGE, CONTROL_EXCHANGE, INBOX_EXCHANGE, _UPSTREAM)
         }
         while True:
-            await asyncio.gather(*(_publish(exchanges, *message) for message in await _forge_messages(campaign)))
+            await asyncio.gather(
+                *(_publish(exchanges, *message, user=user) for message in await _forge_messages(campaign))
+            )
             await asyncio.sleep(0.1)
 
 
-async def _publish(exchanges: dict[str, AbstractExchange], exchange: str, key: str, kind: str, body: bytes) -> None:
-    message = aio_pika.Message(body, type=kind, content_type="application/json", message_id=f"{now_s():.6f}-{key}")
+async def _publish(
+    exchanges: dict[str, AbstractExchange], exchange: str, key: str, kind: str, body: bytes, *, user: str | None
+) -> None:
+    message = aio_pika.Message(
+        body, type=kind, content_type="application/json", message_id=f"{now_s():.6f}-{key}", user_id=user
+    )
     await exchanges[exchange].publish(message, key, mandatory=False)
 
 
@@ -118,15 +132,15 @@ async def _forge_messages(campaign: Campaign) -> list[tuple[str, str, str, bytes
         identity = {"worker": row["worker"], "instance_id": row["instance_id"]}
         report = {**ref, "token": _FORGED, "outcome": "failed", "cause": "exit", "message": "\x1b]" * 4_000}
         messages += [
-            (REPORTS_EXCHANGE, str(row["shard"]), "reports/1", {**identity, "reports": [report]}),
+            (_UPSTREAM, str(row["shard"]), "reports/1", {**identity, "reports": [report]}),
             (
-                REPORTS_EXCHANGE,
-                f"worker-replies.{row['worker']}",
+                INBOX_EXCHANGE,
+                f"worker.{row['worker']}",
                 "scheduler-reply/1",
                 {**identity, "stops": [{**ref, "reason": "cancelled"}]},
             ),
             (
-                REPORTS_EXCHANGE,
+                _UPSTREAM,
                 str(row["shard"]),
                 "claims/1",
                 {"worker": "ghost", "instance_id": row["instance_id"], "site": "here", "claims": [{**ref, "seq": 1}]},
@@ -150,16 +164,16 @@ async def _forge_messages(campaign: Campaign) -> list[tuple[str, str, str, bytes
         "at": "0001-01-01T00:00:00+23:59",
     }
     messages += [
-        (CONTROL_EXCHANGE, "heartbeat", "heartbeat/1", unknown_worker),
+        (_UPSTREAM, "heartbeat", "heartbeat/1", unknown_worker),
         (REPORTS_EXCHANGE, "alerts", "alert/1", alert),
     ]
     messages.append(
-        (DEAD_LETTER_EXCHANGE, "", "dispatches/1", {"kind": "dispatches/1", "issued_at": datetime.now(UTC).isoformat()})
+        (_UPSTREAM, "rejected", "dispatches/1", {"kind": "dispatches/1", "issued_at": datetime.now(UTC).isoformat()})
     )
     written = [(where, key, kind, json.dumps({"kind": kind, **body}).encode()) for where, key, kind, body in messages]
     odd = rng.choice((b"", b"{", b"null", b"\xff" * 1_000, b"[" * 100_000, b'{"kind":"reports/9"}'))
     return [
         *written,
-        (REPORTS_EXCHANGE, str(rng.randrange(_SHARDS)), "reports/1", odd),
+        (_UPSTREAM, str(rng.randrange(_SHARDS)), "reports/1", odd),
         (CONTROL_EXCHANGE, "member", "members/1", odd),
     ]

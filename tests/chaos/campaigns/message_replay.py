@@ -11,7 +11,13 @@ import aio_pika
 from aio_pika.abc import AbstractChannel, AbstractIncomingMessage
 
 from tests.chaos.campaign import Campaign
-from warrener.broker.topology import CONTROL_EXCHANGE, DISPATCH_EXCHANGE, REPORTS_EXCHANGE
+from warrener.broker.topology import (
+    CONTROL_EXCHANGE,
+    DISPATCH_EXCHANGE,
+    INBOX_EXCHANGE,
+    REPORTS_EXCHANGE,
+    get_upstream_exchange,
+)
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner, read_keys
 
@@ -40,7 +46,7 @@ async def replay_messages(campaign: Campaign) -> None:
         channel = await connection.channel(publisher_confirms=True, on_return_raises=False)
         exchanges = {
             name: await channel.get_exchange(name, ensure=False)
-            for name in (DISPATCH_EXCHANGE, REPORTS_EXCHANGE, CONTROL_EXCHANGE)
+            for name in (DISPATCH_EXCHANGE, REPORTS_EXCHANGE, CONTROL_EXCHANGE, INBOX_EXCHANGE, get_upstream_exchange())
         }
         await _capture_messages(campaign, channel, captured)
         while sent < count:
@@ -62,7 +68,9 @@ async def _capture_messages(campaign: Campaign, channel: AbstractChannel, captur
     workers = [name for name in campaign.installation.processes if name.partition("-")[0] in ("job", "call")]
     keys = {
         DISPATCH_EXCHANGE: ["job", "call.load", *(f"worker.{name}" for name in workers)],
-        REPORTS_EXCHANGE: [*map(str, range(64)), "submissions", *(f"worker-replies.{name}" for name in workers)],
+        REPORTS_EXCHANGE: [*map(str, range(64)), "submissions"],
+        INBOX_EXCHANGE: ["pool.default", *(f"worker.{name}" for name in workers)],
+        get_upstream_exchange(): [*map(str, range(64)), "heartbeat", "requests"],
         CONTROL_EXCHANGE: ["#"],
     }
     queue = await channel.declare_queue("chaos", exclusive=True, arguments={"x-max-length": 50_000})
@@ -85,6 +93,7 @@ def _copy(message: AbstractIncomingMessage | aio_pika.Message, body: bytes, **he
         body, headers={**(message.headers or {}), **headers, _MARK: "1"}, content_type=message.content_type,
         delivery_mode=message.delivery_mode, priority=message.priority, correlation_id=message.correlation_id,
         reply_to=message.reply_to, message_id=message.message_id, type=message.type, timestamp=message.timestamp,
+        user_id=message.user_id,
     )  # fmt: skip
 
 

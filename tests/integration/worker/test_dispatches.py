@@ -24,8 +24,7 @@ from warrener.messages.reports import ClaimBatch
 @virtual_time
 async def test_forged_or_invalid_dispatch_is_dead_lettered_and_not_run() -> None:
     scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
-    await scheduler.broker.declare([topology.DEAD_LETTER_QUEUE])
-    dead_letters = await scheduler.broker.subscribe([topology.DEAD_LETTER_QUEUE], prefetch=10)
+    dead_letters = await scheduler.broker.subscribe([topology.get_rejected_queue()], prefetch=10)
     async with WorkerHarness(scheduler, executor, SITE):
         await scheduler.send_dispatches(scheduler.make_dispatch(), signature="00" * 64)
         await scheduler.send_dispatches(scheduler.make_dispatch(), signature="")

@@ -158,7 +158,7 @@ def test_crash_at_any_point_loses_no_finished_attempt(point: str) -> None:
             await asyncio.sleep(40)
         assert not spool.entries
         assert not len(scheduler.get_queue("dispatches.call.app"))
-        assert len(scheduler.get_queue("dead-letters")) in (1, 2)
+        assert len(scheduler.get_queue("rejected")) in (1, 2)
         replies.cancel()
         done = {report.n for reports in _reports(scheduler) for report in reports.reports}
         # The scheduler requeues an attempt that was granted but did not finish. All other attempts were reported.

@@ -32,6 +32,7 @@ class Member:
     def __init__(self, slots: tuple[int, int]) -> None:
         self.slots = SlotPool(*slots)
         self.identity = SimpleNamespace(site=SimpleNamespace(name="here"))
+        self.inbox = SimpleNamespace()
         self.ready = asyncio.Event()
         self.slot_updates: list[int] = []
         self.accepts_work = True

@@ -92,6 +92,8 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
         "extensions": small_lists(st.fixed_dictionaries({"seq": NUMBERS, "attempts": small_lists(part(), 0)}), 0),
     },
     "heartbeat-request/1": {},
+    "queue-request/1": {**SENDER, "task_kind": st.just("call"), "apps": small_lists(NAMES, 0)},
+    "queues-declared/1": {"instance_id": SENDER["instance_id"]},
     "claims/1": {**SENDER, "site": NAMES, "seq": NUMBERS, "claims": small_lists(part(token=st.none() | TOKENS))},
     "reports/1": {**SENDER, "reports": small_lists(REPORTS)},
     "logs/1": {
@@ -144,7 +146,7 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
         "checks": small_lists(st.fixed_dictionaries({"type": st.just("job"), "location": TEXTS, "job": JSON})),
     },
     "sensor-results/1": {"results": small_lists(st.fixed_dictionaries({"state": st.just("present"), "output": JSON}))},
-    "run-completion-request/1": {"runs": small_lists(RUN_IDS, 0), "token": TOKENS},
+    "run-completion-request/1": {"worker": NAMES, "runs": small_lists(RUN_IDS, 0), "token": TOKENS},
     "run-completions/1": {
         "token": TOKENS,
         "completions": small_lists(

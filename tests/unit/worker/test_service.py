@@ -16,7 +16,6 @@ from tests.support.worker_harness import (
     run_forever,
     run_in_virtual_time,
 )
-from warrener.broker import topology
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 
@@ -67,7 +66,7 @@ def test_worker_stops_if_dispatch_intake_ends_unexpectedly() -> None:
         subscribe = instance.broker.subscribe
 
         async def cancelled(queues, **options):
-            if topology.get_dispatch_queue("job") in queues:
+            if queues[0].name == "dispatches.job":
                 raise asyncio.CancelledError
             return await subscribe(queues, **options)
 

@@ -22,17 +22,19 @@ from warrener.broker.rabbitmq.frame_codec import AmqpConnection
 from warrener.broker.rabbitmq.publisher import ConfirmPublisher, MessageNackedError, MessageReturnedError
 from warrener.broker.rabbitmq.subscription import AmqpSubscription
 from warrener.broker.rabbitmq.topology import (
+    check_upstream_exchange,
     declare_exchanges,
     declare_queues,
     find_missing_queues,
     open_channel,
     rebind_queues,
 )
-from warrener.broker.topology import REJECT_WHEN_FULL_QUEUES
+from warrener.broker.topology import find_destination_queue
 from warrener.broker.validation import build_nack_error, build_unroutable_error, check_publishable, is_publishable
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.concurrency import cancel_and_wait
 from warrener.core.errors import BrokerUnavailableError
+from warrener.core.pools import parse_pool_user
 
 _REBIND_INTERVAL_S = 3.0
 """How often queue bindings are declared again.
@@ -50,6 +52,7 @@ class RabbitMQBroker(AsyncCloseable):
 
     def __init__(self, url: str, *, name: str, timeout_s: float, heartbeat_s: int) -> None:
         nodes = parse_broker_url(url)
+        self.user = nodes.urls[0].user or "guest"
         self._quorum = nodes.quorum
         self._timeout_s = timeout_s
         self._publish_connection: ReconnectingConnection[ConfirmPublisher] = ReconnectingConnection(
@@ -64,9 +67,9 @@ class RabbitMQBroker(AsyncCloseable):
             name=f"{name} consume",
             heartbeat_s=heartbeat_s,
             timeout_s=timeout_s,
-            prepare=_prepare_consuming,
+            prepare=self._prepare_exchanges,
         )
-        self._rejecting_queues = dict(REJECT_WHEN_FULL_QUEUES)
+        self._rejecting_queues: dict[tuple[str, str], QueueDeclaration] = {}
         self._alarm = BrokerResourceAlarm(self._publish_connection.address)
         self._subscriptions: dict[AmqpSubscription, None] = {}
         self._closed = False
@@ -113,9 +116,9 @@ class RabbitMQBroker(AsyncCloseable):
         except MessageReturnedError as error:
             raise build_unroutable_error(message) from error
         except MessageNackedError as error:
-            raise build_nack_error(
-                message, self._rejecting_queues.get((message.exchange, message.routing_key))
-            ) from error
+            route = message.exchange, message.routing_key
+            queue = self._rejecting_queues.get(route) or find_destination_queue(*route)
+            raise build_nack_error(message, queue) from error
 
     async def publish_best_effort(self, messages: Sequence[Message]) -> None:
         publishable = [message for message in messages if is_publishable(message)]
@@ -191,7 +194,7 @@ class RabbitMQBroker(AsyncCloseable):
         """Periodically rebind the consumed queues, because someone may delete a binding or a whole exchange."""
         while True:
             await asyncio.sleep(_REBIND_INTERVAL_S)
-            queues = [queue for subscription in self._subscriptions for queue in subscription.queues]
+            queues = [queue for subscription in self._subscriptions for queue in subscription.queues if queue.bindings]
             if not queues or not self._consume_connection.is_connected:
                 continue
             try:
@@ -224,15 +227,20 @@ class RabbitMQBroker(AsyncCloseable):
         )
         return queue_list
 
+    async def _prepare_exchanges(self, connection: AmqpConnection) -> AmqpConnection:
+        pool = parse_pool_user(self.user)
+        await (declare_exchanges(connection) if pool is None else check_upstream_exchange(connection, pool))
+        return connection
+
     async def _prepare_publishing(self, connection: AmqpConnection) -> ConfirmPublisher:
-        await declare_exchanges(connection)
+        await self._prepare_exchanges(connection)
         channel = await open_channel(connection, confirms=True)
         self._alarm.watch(connection)
         # The broker closes the channel if an exchange has been deleted. Reconnecting declares the exchange again.
         channel.closing.add_done_callback(
             lambda closing: self._publish_connection.reconnect(describe_channel_closure(closing))
         )
-        return ConfirmPublisher(connection, channel)
+        return ConfirmPublisher(connection, channel, self.user)
 
     async def _wait_for_connection(self, connection: ReconnectingConnection[T]) -> T:
         self._check_open()
@@ -247,8 +255,3 @@ class RabbitMQBroker(AsyncCloseable):
     def _check_open(self) -> None:
         if self._closed:
             raise BrokerUnavailableError("this connection to the broker was closed")
-
-
-async def _prepare_consuming(connection: AmqpConnection) -> AmqpConnection:
-    await declare_exchanges(connection)
-    return connection

@@ -27,7 +27,7 @@ from pamqp import decode
 from pamqp.encode import field_table
 from yarl import URL
 
-from warrener.broker.base import Message
+from warrener.broker.base import MAX_BODY_BYTES, Message
 
 _MAX_TABLE_BYTES = 8 * 1024
 """The maximum size of a header table to decode. For each value, the library copies the whole rest of the table."""
@@ -77,6 +77,8 @@ _HEARTBEAT_FRAME = b"\x08\0\0\0\0\0\0\xce"
 _HEARTBEAT_INTERVAL_S = 1.0
 _MAX_SHORT_STRING_BYTES = 255
 _READ_CHUNK_BYTES = 256 * 1024
+_MAX_KEPT_BODY_BYTES = 2 * MAX_BODY_BYTES
+"""The size at which a body is truncated. The broker may accept far larger ones, which every reader rejects anyway."""
 
 _DELIVER, _RETURN, _ACK, _NACK = (bytes((0, 60, 0, method)) for method in (60, 50, 80, 120))
 _CONFIRM = Struct(">QB")
@@ -93,6 +95,7 @@ class MessageProperties(NamedTuple):
     reply_to: str | None
     correlation_id: str | None
     headers: dict[str, Any]
+    user_id: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +139,7 @@ class ChannelFrameHandler:
         # The callback for the message that is currently being received.
         self._current_callback: Callable[[IncomingAmqpMessage], None] | None = None
         self._method = self._header = b""
-        self._missing_bytes = 0
+        self._body_bytes = self._missing_bytes = 0
         self._parts: list[bytes] = []
 
     def handle_frame(self, kind: int, payload: bytes) -> bool:
@@ -147,8 +150,10 @@ class ChannelFrameHandler:
             return False
         if kind == _HEADER:
             self._header, self._missing_bytes = payload, _SIZE_AND_FLAGS.unpack_from(payload)[0]
+            self._body_bytes = self._missing_bytes
         else:
-            self._parts.append(payload)
+            if self._body_bytes - self._missing_bytes < _MAX_KEPT_BODY_BYTES:
+                self._parts.append(payload)
             self._missing_bytes -= len(payload)
         if self._missing_bytes <= 0:
             self._complete()
@@ -203,6 +208,7 @@ _LAYOUT = (
     (0x0080, "message_id", _SHORT_STRING),
     (0x0040, "timestamp", 8),
     (0x0020, "kind", _SHORT_STRING),
+    (0x0010, "user_id", _SHORT_STRING),
 )
 """The flag bit, name and size of each message property, in wire order. Later properties are not parsed."""
 
@@ -226,11 +232,11 @@ def parse_properties(header: bytes) -> MessageProperties:
     get = found.get
     return MessageProperties(
         get("kind", ""), get("message_id", ""), get("priority", 0), get("reply_to"), get("correlation_id"),
-        get("headers", {}),
+        get("headers", {}), get("user_id"),
     )  # fmt: skip
 
 
-def encode_content_frames(message: Message, channel: int, max_frame_bytes: int) -> list[bytes]:
+def encode_content_frames(message: Message, channel: int, max_frame_bytes: int, user: str) -> list[bytes]:
     """Encode the header and body frames that follow a publish method frame.
 
     Each body frame holds at most `max_frame_bytes` of the body.
@@ -241,7 +247,7 @@ def encode_content_frames(message: Message, channel: int, max_frame_bytes: int) 
         (0x0200, message.reply_to),
         (0x0100, _format_expiration(message)),
     )
-    flags = 0x98A0  # Content type, delivery mode, priority, message ID and type are always present.
+    flags = 0x98B0  # Content type, delivery mode, priority, message ID, type and user ID are always present.
     encoded_fields = b""
     for bit, value in optional_fields:
         if value is not None:
@@ -260,6 +266,7 @@ def encode_content_frames(message: Message, channel: int, max_frame_bytes: int) 
             encoded_fields,
             _encode_short_string(message.message_id),
             _encode_short_string(message.kind),
+            _encode_short_string(user),
         )
     )
     parts = (

@@ -39,8 +39,8 @@ class MessageNackedError(Exception):
 class ConfirmPublisher:
     """Publishes messages on a channel in confirm mode. Nothing else may publish on that channel."""
 
-    def __init__(self, connection: AmqpConnection, channel: Channel) -> None:
-        self._channel = channel
+    def __init__(self, connection: AmqpConnection, channel: Channel, user: str) -> None:
+        self._channel, self._user = channel, user
         self._frame_batch: _FrameBatch | None = None
         self._sequence = 0
         # Maps sequence numbers, in ascending order, to the confirm future and the message ID.
@@ -95,7 +95,7 @@ class ConfirmPublisher:
     def _encode_frames(self, message: Message) -> list[bytes]:
         number = self._channel.number
         method = _encode_publish_method(message.exchange, message.routing_key, message.mandatory, number)
-        return [method, *encode_content_frames(message, number, self._channel.max_content_size)]
+        return [method, *encode_content_frames(message, number, self._channel.max_content_size, self._user)]
 
     def _on_return(self, content: IncomingAmqpMessage) -> None:
         number = self._sequence_by_message_id.get(content.properties.message_id, 0)

@@ -6,6 +6,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
@@ -19,6 +20,7 @@ from warrener.broker.rabbitmq.connection import ReconnectingConnection
 from warrener.broker.rabbitmq.errors import AMQP_ERRORS, describe_error, translate_errors
 from warrener.broker.rabbitmq.frame_codec import AmqpConnection, ChannelFrameHandler, IncomingAmqpMessage
 from warrener.broker.rabbitmq.topology import declare_queues, find_missing_queues, open_channel
+from warrener.broker.validation import build_missing_queue_error
 from warrener.core.backoff import Backoff
 from warrener.core.concurrency import cancel_and_wait, count_cancellations, raise_if_cancelled, wait_for_event
 from warrener.core.errors import BrokerUnavailableError
@@ -28,6 +30,8 @@ _TIMEOUT_PER_QUEUE_S = 0.5
 _HEALTH_CHECK_INTERVAL_S = 10.0
 _MAX_STALLED_CHECKS = 2
 _CLOSE_TIMEOUT_S = 5.0
+_MAX_UNTRUSTED_BYTES = 256 * 1024 * 1024
+"""How much of a worker pool's messages is buffered. The broker limits only their number, and does so for each queue."""
 
 log = structlog.get_logger(__name__)
 
@@ -63,6 +67,7 @@ class AmqpSubscription:
         self._channel: Channel | None = None
         self._consuming: set[str] = set()  # Queue names, which also serve as consumer tags.
         self._arrived: deque[IncomingAmqpMessage] = deque()
+        self._arrived_bytes = 0
         self._unacked: dict[int, None] = {}  # The tags that `receive` has returned, in ascending order.
         self._consumer_lock = asyncio.Lock()
         self._ack_lock = asyncio.Lock()  # Separate, so that an ack does not wait for the round trips of `pause`.
@@ -199,9 +204,14 @@ class AmqpSubscription:
 
     async def _report_missing_queues(self, connection: AmqpConnection) -> None:
         """Call the queue-lost callback for each missing durable queue, because its messages have been lost."""
+        queues = [queue for queue in self._queues.values() if queue.passive or self._on_queue_lost is not None]
+        missing = await find_missing_queues(connection, queues)
         if self._on_queue_lost is not None:
-            for name in await find_missing_queues(connection, self._queues.values()):
+            for name in missing:
                 self._on_queue_lost(name)
+        for name in missing:
+            if self._queues[name].passive:
+                raise build_missing_queue_error(name)
 
     def _on_cancelled(self, frame: spec.Basic.Cancel | spec.Basic.CancelOk) -> None:
         """Handle the broker cancelling a consumer, which means that its queue was deleted or its node went down."""
@@ -258,6 +268,11 @@ class AmqpSubscription:
     def _on_deliver(self, channel: Channel, content: IncomingAmqpMessage) -> None:
         if channel is self._channel:
             self._delivery_count += 1
+            if not self._arrived:
+                self._arrived_bytes = 0
+            if self._arrived_bytes > _MAX_UNTRUSTED_BYTES and self._queues[content.method_fields[0]].untrusted:
+                content = replace(content, body=b"")
+            self._arrived_bytes += len(content.body)
             self._arrived.append(content)
             self._changed.set()
 
@@ -293,12 +308,13 @@ class AmqpSubscription:
 
     def _build_delivery(self, content: IncomingAmqpMessage) -> BrokerDelivery:
         self._unacked[content.delivery_tag] = None
-        kind, message_id, priority, reply_to, correlation_id, headers = content.properties
+        self._arrived_bytes -= len(content.body)
+        kind, message_id, priority, reply_to, correlation_id, headers, user_id = content.properties
         queue, exchange, key = content.method_fields
         text_headers = {name: _to_text(value) for name, value in headers.items()} if headers else {}
         return BrokerDelivery(
             queue, exchange, key, kind, content.body, message_id, content.redelivered, priority, reply_to,
-            correlation_id, text_headers, _DeliveryTag(self._channel, content.delivery_tag),
+            correlation_id, text_headers, _DeliveryTag(self._channel, content.delivery_tag), user_id,
         )  # fmt: skip
 
     # Error reporting

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 
@@ -21,7 +21,7 @@ from aiormq.exceptions import (
 
 from warrener.broker.base import QueueDeclaration
 from warrener.broker.rabbitmq.errors import AMQP_ERRORS, describe_error
-from warrener.broker.topology import DEAD_LETTER_EXCHANGE, EXCHANGES
+from warrener.broker.topology import DEAD_LETTER_EXCHANGE, EXCHANGES, get_upstream_exchange
 from warrener.core.errors import BrokerUnavailableError
 
 _CLOSE_TIMEOUT_S = 2.0
@@ -85,7 +85,20 @@ async def _declare_exchanges(connection: AbstractConnection, *, passive: bool) -
             await channel.exchange_declare(name, exchange_type=kind, durable=True, passive=passive)
 
 
-async def rebind_queues(connection: AbstractConnection, queues: Iterable[QueueDeclaration]) -> None:
+async def check_upstream_exchange(connection: AbstractConnection, pool: str) -> None:
+    """Raise `ChannelNotFoundEntity` unless a scheduler has declared the pool's upstream exchange."""
+    async with _open_temporary_channel(connection) as channel:
+        await channel.exchange_declare(get_upstream_exchange(pool), passive=True)
+
+
+async def _declare_upstream_exchanges(channel: Channel, queues: Iterable[QueueDeclaration]) -> None:
+    """Declare the pools' exchanges to which these durable queues are bound. Only schedulers declare such queues."""
+    exchanges = {exchange for queue in queues if not queue.exclusive for exchange, _ in queue.bindings}
+    for exchange in sorted(exchanges - EXCHANGES.keys()):
+        await channel.exchange_declare(exchange, exchange_type="direct", durable=True)
+
+
+async def rebind_queues(connection: AbstractConnection, queues: Sequence[QueueDeclaration]) -> None:
     """Declare the bindings of existing queues again.
 
     This function does not wait for a response to each binding, because many services call it every few seconds.
@@ -94,6 +107,7 @@ async def rebind_queues(connection: AbstractConnection, queues: Iterable[QueueDe
         ChannelNotFoundEntity: If a queue or an exchange is missing.
     """
     async with _open_temporary_channel(connection) as channel:
+        await _declare_upstream_exchanges(channel, queues)
         for queue in queues:
             for exchange, key in queue.bindings:
                 await channel.queue_bind(queue.name, exchange, key, nowait=True)
@@ -125,6 +139,8 @@ async def declare_queues(channel: Channel, queues: Iterable[QueueDeclaration], *
         BrokerUnavailableError: If a queue exists with different arguments or belongs to another connection. The broker
             closes the channel in that case.
     """
+    queues = [queue for queue in queues if not queue.passive]
+    await _declare_upstream_exchanges(channel, queues)
     for queue in queues:
         try:
             await channel.queue_declare(
@@ -168,4 +184,6 @@ def _build_quorum_arguments(queue: QueueDeclaration) -> ArgumentsType:
     arguments: ArgumentsType = {"x-queue-type": "quorum", "x-queue-leader-locator": "balanced"}
     if any(exchange == DEAD_LETTER_EXCHANGE for exchange, _ in queue.bindings):
         return {**arguments, "x-delivery-limit": _NO_LIMIT}  # A dead letter cannot be dead-lettered again.
+    if queue.untrusted:
+        return {**arguments, "x-delivery-limit": _DELIVERY_LIMIT}
     return {**arguments, "x-delivery-limit": _DELIVERY_LIMIT, "x-dead-letter-exchange": DEAD_LETTER_EXCHANGE}

@@ -13,25 +13,21 @@ import threading
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import timedelta
-from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, TypeVar
 
 import structlog
 
-from warrener.broker.base import Broker, BrokerDelivery
-from warrener.core.errors import ForgedMessageError, InvalidMessageError, UnavailableError
+from warrener.core.errors import UnavailableError
 from warrener.core.ids import RunId, WorkerName, new_token
 from warrener.fs.cleanup_policy import Cleaner, CleanerFactory, SelectedRemoval, get_default_retention, select_removals
 from warrener.fs.safe_io import close_on_fork, get_filesystem_time_s, try_lock
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.maintenance.site_cleanup import CleanupStoppedError, LocalSiteCleaner
-from warrener.messages.base import decode
-from warrener.messages.control import RunCompletionRequest, RunCompletionResponse, RunCompletionStatus
-from warrener.messages.signing import SIGNATURE_HEADER, DispatchVerifier
-from warrener.runtime.messaging import request_reply
+from warrener.messages.control import RunCompletionRequest, RunCompletionStatus
+from warrener.worker.protocol.inbox import WorkerInbox
 
 T = TypeVar("T")
 _MAX_INTERVAL_S = 3600.0
@@ -57,12 +53,11 @@ class PeriodicSiteCleaner:
         site: SiteLayout,
         worker: WorkerName,
         *,
-        broker: Broker,
-        verifier: DispatchVerifier,
+        inbox: WorkerInbox,
         rng: Random,
         get_retention: Callable[[], timedelta | None],
     ) -> None:
-        self._site, self._worker, self._broker, self._verifier = site, worker, broker, verifier
+        self._site, self._worker, self._inbox = site, worker, inbox
         self._rng, self._get_retention = rng, get_retention
 
     @property
@@ -147,27 +142,15 @@ class PeriodicSiteCleaner:
 
     async def _request_run_completions(self, runs: Collection[RunId]) -> Mapping[RunId, RunCompletionStatus]:
         """Query the schedulers for the runs that have finished. Raises `UnavailableError` if none responds."""
-        request = RunCompletionRequest(runs=list(runs), token=new_token(self._rng))
-        read = partial(self._parse_verified_reply, request.token)
+        request = RunCompletionRequest(worker=self._worker, runs=list(runs), token=new_token(self._rng))
         try:
-            completions = await request_reply(
-                self._broker, self._worker, "run-completions", request, read, timeout_s=_REPLY_TIMEOUT_S
-            )
+            async with asyncio.timeout(_REPLY_TIMEOUT_S):
+                response = await self._inbox.request_run_completions(request)
         except TimeoutError:
             raise UnavailableError(
                 "no scheduler responded with the list of finished runs, so no directories were removed"
             ) from None
-        return {completion.run: completion for completion in completions}
-
-    def _parse_verified_reply(self, token: str, delivery: BrokerDelivery) -> list[RunCompletionStatus] | None:
-        """Return the run statuses in a reply, or `None` unless a scheduler signed it and it answers this request."""
-        try:
-            self._verifier.verify(delivery.body, delivery.headers.get(SIGNATURE_HEADER, ""))
-            response = decode(delivery.kind, delivery.body, RunCompletionResponse)
-        except (ForgedMessageError, InvalidMessageError) as error:
-            log.debug("ignored an invalid or unsigned reply", reason=str(error))
-            return None
-        return response.completions if response.token == token else None
+        return {completion.run: completion for completion in response.completions}
 
 
 class _CleanupThread:

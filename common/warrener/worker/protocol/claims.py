@@ -6,7 +6,6 @@ import asyncio
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from warrener.broker.topology import REPORTS_EXCHANGE
 from warrener.core.backoff import Backoff
 from warrener.core.ids import AttemptRef, get_run_shard
 from warrener.messages.dispatches import ClaimRejection, Dispatch, RunSite, SchedulerReplyToWorker
@@ -130,7 +129,7 @@ class AttemptClaimSender:
             claims=[pending.claim for pending in batch],
         )
         expires = timedelta(seconds=CLAIM_TIMEOUT_S)
-        if not await self._instance.publisher.send(REPORTS_EXCHANGE, str(shard), body, durable=False, expires=expires):
+        if not await self._instance.publisher.send(str(shard), body, durable=False, expires=expires):
             return False
         crash_point("worker.claimed")
         return True

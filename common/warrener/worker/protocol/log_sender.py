@@ -22,7 +22,6 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Literal
 
-from warrener.broker.topology import REPORTS_EXCHANGE
 from warrener.core.backoff import Backoff
 from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import get_run_shard
@@ -154,7 +153,7 @@ class LogSender:
             body = LogBatch(
                 worker=self._instance.identity.name, instance_id=self._instance.identity.instance_id, chunks=batch
             )
-            if not await self._instance.publisher.send(REPORTS_EXCHANGE, str(shard), body):
+            if not await self._instance.publisher.send(str(shard), body):
                 return False
         self._release_chunks(chunks)
         return True

@@ -16,7 +16,6 @@ from dataclasses import dataclass
 
 import structlog
 
-from warrener.broker.topology import REPORTS_EXCHANGE
 from warrener.core.backoff import compute_backoff_s
 from warrener.core.concurrency import wait_for_event
 from warrener.core.ids import AttemptRef, InstanceId, get_run_shard
@@ -119,8 +118,7 @@ class DirectCallReportSender:
         )
         tries = 0
         while not (
-            await self._send_logs(report_shard, batch)
-            and await self._instance.publisher.send(REPORTS_EXCHANGE, str(report_shard), body)
+            await self._send_logs(report_shard, batch) and await self._instance.publisher.send(str(report_shard), body)
         ):
             tries += 1
             await asyncio.sleep(compute_backoff_s(tries, self._instance.rng, initial_s=0.5, max_s=10))
@@ -338,7 +336,6 @@ class SpooledReportSender:
         first = batch[0].spooled
         shard = get_run_shard(first.report.run)
         arrived = await self._send_logs(shard, batch) and await self._instance.publisher.send(
-            REPORTS_EXCHANGE,
             str(shard),
             ReportBatch(worker=first.worker, instance_id=first.instance_id, reports=reports),
         )

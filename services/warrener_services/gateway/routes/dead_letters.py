@@ -15,10 +15,11 @@ from fastapi import Path, Query
 from warrener.api.alerts import DeadLetterDetailView, DeadLetterReasonView, DeadLetterView
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.broker.base import Message
-from warrener.broker.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE, REPORTS_EXCHANGE
+from warrener.broker.topology import CONTROL_EXCHANGE, DEAD_LETTER_EXCHANGE, REPORTS_EXCHANGE, UPSTREAM_EXCHANGE_PREFIX
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.field_types import SanitizeForStorage
 from warrener.core.ids import new_token
+from warrener.core.pools import qualify_name, split_name
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.logs_and_messages import DeadLetterRow
@@ -35,7 +36,7 @@ _URL_PATH_PATTERN = re.compile(r'(https?://[^\s"/?]{1,300}+[/?])[^\s"\\]+')
 _HIDDEN = "(not shown)"
 _SUBMISSION_KINDS = frozenset({"submit", "cancel"})
 _SHARD_KINDS = frozenset({"claims", "reports", "logs"})
-_CONTROL_ROUTING_KEYS = {"heartbeat": "heartbeat", "members": "member", "wake": "wake"}
+_CONTROL_ROUTING_KEYS = {"members": "member", "wake": "wake"}
 
 
 def build_replay_message(dead_letter: DeadLetterRow, message_id: str) -> Message:
@@ -52,11 +53,15 @@ def build_replay_message(dead_letter: DeadLetterRow, message_id: str) -> Message
 
 def _get_replay_route(dead_letter: DeadLetterRow) -> tuple[str, str]:
     name = dead_letter.kind.partition("/")[0]
-    if name in _SUBMISSION_KINDS:
+    pool, shard = split_name(dead_letter.routing_key)
+    # A pool chooses the kind and the routing key, and must not gain the gateway's permissions through a replay.
+    if is_from_pool := dead_letter.exchange.startswith(UPSTREAM_EXCHANGE_PREFIX):
+        pool = dead_letter.exchange.removeprefix(UPSTREAM_EXCHANGE_PREFIX)
+    if name in _SUBMISSION_KINDS and not is_from_pool:
         return REPORTS_EXCHANGE, "submissions"
-    if name in _SHARD_KINDS and dead_letter.routing_key.isascii() and dead_letter.routing_key.isdecimal():
-        return REPORTS_EXCHANGE, dead_letter.routing_key
-    if name in _CONTROL_ROUTING_KEYS:
+    if name in _SHARD_KINDS and shard.isascii() and shard.isdecimal():
+        return REPORTS_EXCHANGE, qualify_name(pool, shard)
+    if name in _CONTROL_ROUTING_KEYS and not is_from_pool:
         return CONTROL_EXCHANGE, _CONTROL_ROUTING_KEYS[name]
     raise ConflictError(f"message {dead_letter.id} cannot be replayed: schedulers do not handle messages of its kind")
 

@@ -13,7 +13,6 @@ from fastapi import Path, Query
 from fastapi.responses import StreamingResponse
 
 from warrener.api.run_files import RunFilePageView
-from warrener.broker.topology import get_worker_control_queue
 from warrener.core.errors import (
     BrokerUnavailableError,
     ConflictError,
@@ -26,8 +25,7 @@ from warrener.core.ids import new_token
 from warrener.db.rows.runs import RunRow
 from warrener.fs.job_files import split_relative_path
 from warrener.fs.remote_files import has_stores, iter_remote_links
-from warrener.messages.base import decode
-from warrener.messages.run_files import MAX_PATH_LENGTH, RUN_FILE_TOPIC, RunFilePage, RunFileRequest, read_run_file
+from warrener.messages.run_files import MAX_PATH_LENGTH, RunFilePage, RunFileRequest, read_run_file
 from warrener.runtime.messaging import request_reply
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.full_logs import find_job_worker
@@ -139,10 +137,8 @@ async def _request_page(gateway: GatewayContext, run: RunRow, path: str, start: 
         )  # fmt: skip
         try:
             return await request_reply(
-                gateway.broker, gateway.name, RUN_FILE_TOPIC, request,
-                lambda reply: decode(reply.kind, reply.body, RunFilePage), timeout_s=_REPLY_TIMEOUT_S,
-                direct_queue=get_worker_control_queue(worker.name, worker.instance_id).name,
-            )  # fmt: skip
+                gateway.broker, gateway.name, worker.name, request, RunFilePage, timeout_s=_REPLY_TIMEOUT_S
+            )
         except (TimeoutError, BrokerUnavailableError, InvalidMessageError):
             continue
     raise ConflictError(

@@ -243,7 +243,7 @@ class AlertProcessor(HealthListener):
     def _parse_delivery(self, delivery: BrokerDelivery) -> tuple[Alert, datetime, str]:
         """Return the alert in a broker message, with its time and the message's ID.
 
-        Any worker can send such a message, so test alerts and run completion alerts raise `InvalidMessageError`.
+        Such messages are not signed, so test alerts and run completion alerts raise `InvalidMessageError`.
         """
         message = decode(delivery.kind, delivery.body, AlertMessage)
         # A test alert would go to every address immediately, even during quiet hours.

@@ -12,6 +12,7 @@ from warrener.broker.topology import DISPATCH_EXCHANGE
 from warrener.core import task_queues
 from warrener.core.ids import DEFAULT_PROJECT, RunId, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
+from warrener.core.pools import qualify_name
 from warrener.core.task_kinds import RECREATE_SUFFIX, TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.core.trace_ids import format_traceparent
@@ -112,7 +113,7 @@ def send_batch(tick: Tick, rows: Sequence[TaskRow], task_queue: TaskQueue, *, tt
         rows[0].shard,
         Message(
             exchange=DISPATCH_EXCHANGE,
-            routing_key=task_queue,
+            routing_key=qualify_name(rows[0].pool, task_queue),
             kind=DispatchBatch.KIND,
             body=body,
             message_id=new_token(tick.config.rng),
@@ -134,8 +135,9 @@ def serialize_dispatches(
     # Any of this scheduler's shards would work, but all of its dispatches name the same one.
     home = min(tick.state.epochs)
     expires_at = (tick.now + (ttl or tick.config.dispatch_timeout)).isoformat()
+    address = qualify_name(rows[0].pool, task_queue)
     head = (
-        f'"kind":"{DispatchBatch.KIND}","to":"{task_queue}","expires_at":"{expires_at}","kid":"{tick.config.keys.signer.kid}",'
+        f'"kind":"{DispatchBatch.KIND}","to":"{address}","expires_at":"{expires_at}","kid":"{tick.config.keys.signer.kid}",'
         f'"issued_at":"{issued_at}","claim":{flag},"report_shard":{home}'
     )
     return f'{{{head},"dispatches":[{dispatches}]}}'.encode()

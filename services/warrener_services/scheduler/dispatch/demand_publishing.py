@@ -90,6 +90,8 @@ def publish_demand(tick: Tick) -> None:
         reserved=dict(islice(reservations.iter_published_reservations(tick), _MAX_RESERVATIONS)),
     )
     tick.outbox.send_hint("demand", demand)
+    for pool in tick.state.fleet.pools.active:
+        tick.outbox.send_to_inboxes(f"demand.{pool}", demand.for_pool(pool))
     peers.mark_published(demands, tick.now)
 
 

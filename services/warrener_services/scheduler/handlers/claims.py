@@ -10,9 +10,9 @@ from warrener.core.site_location import SiteLocation
 from warrener.core.task_states import LEASED_STATES, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import ClaimGrant, ClaimRejection
-from warrener.messages.heartbeats import HeartbeatRequest
 from warrener.messages.reports import AttemptClaim, ClaimBatch
 from warrener_services.scheduler.dispatch.placement_inputs import explain_worker_mismatch
+from warrener_services.scheduler.handlers.worker_authentication import is_task_of_pool
 from warrener_services.scheduler.handlers.worker_failures import record_silence
 from warrener_services.scheduler.lifecycle.site_pinning import (
     get_cross_site_origin,
@@ -110,7 +110,7 @@ def process_pending_claims(tick: Tick) -> None:
         *pending.take_heartbeat_requests(tick.now),
         *tick.state.fleet.duplicates.take_heartbeat_requests(tick.now),
     ]:
-        tick.outbox.send_hint("heartbeat-request", HeartbeatRequest(describe=names))
+        tick.outbox.request_heartbeats(names)
 
 
 def _build_refusal(message: ClaimBatch, claim: AttemptClaim, reason: str, *, requeue: bool = False) -> ClaimRejection:
@@ -124,7 +124,7 @@ def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: A
     """Return why a claim must be refused, or None if the worker may take the attempt or already holds it."""
     row = tick.state.attempts.get(claim.task, claim.attempt)
     if row is None:
-        if claim.token is not None:
+        if claim.token is not None and is_task_of_pool(tick, claim.task, worker.pool):
             # A direct call is claimed soon after it starts, so a late claim suggests that the call blocked its worker.
             record_silence(tick, claim.ref)
         return "superseded"

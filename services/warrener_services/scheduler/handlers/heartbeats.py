@@ -15,7 +15,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.messages.base import AttemptScopedModel
 from warrener.messages.control import MembershipUpdate
 from warrener.messages.dispatches import DuplicateWorkerNotice, StopAttemptCommand
-from warrener.messages.heartbeats import EndedWorkerInstance, Heartbeat, HeartbeatAttempt, HeartbeatRequest
+from warrener.messages.heartbeats import EndedWorkerInstance, Heartbeat, HeartbeatAttempt
 from warrener.messages.signing import is_same_token
 from warrener.messages.usage_and_progress import TargetJobReport
 from warrener.scheduling.alerts import Alert, AlertKind
@@ -27,6 +27,7 @@ from warrener_services.scheduler.handlers.token_verification import (
     verify_instance_token,
     was_granted,
 )
+from warrener_services.scheduler.handlers.worker_authentication import remove_foreign_attempts
 from warrener_services.scheduler.handlers.worker_failures import (
     record_direct_crash,
     record_worker_crash,
@@ -120,7 +121,7 @@ def _handle_duplicate_name(
             instance_id=heartbeat.instance_id,
             host=duplicate.hosts[duplicate.first],
         )
-        tick.outbox.send_hint("heartbeat-request", taken, signed=True)
+        tick.outbox.send_to_inboxes(f"worker.{heartbeat.worker}", taken, signed=True)
 
 
 def _stop_unowned_attempt(tick: Tick, heartbeat: Heartbeat, held: HeartbeatAttempt) -> None:
@@ -164,11 +165,13 @@ def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
         return
     if tick.state.fleet.pending_claims:
         for message in tick.state.fleet.pending_claims.take(heartbeat.worker):
-            handle_claims(tick, message, has_heartbeat=True)
+            handle_claims(tick, remove_foreign_attempts(tick, message), has_heartbeat=True)
     for lost in heartbeat.lost_queues:
         if fleet.serves(heartbeat.worker, TaskQueue(lost.task_queue)):
             tick.state.lost_queues.record_report(
-                get_dispatch_queue(lost.task_queue).name, tick.now - timedelta(seconds=lost.ago_s), tick.now
+                get_dispatch_queue(lost.task_queue, get_worker_pool(heartbeat.worker)).name,
+                tick.now - timedelta(seconds=lost.ago_s),
+                tick.now,
             )
         else:
             tick.state.count_ignored("lost queue report for another task queue")
@@ -177,7 +180,7 @@ def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
 def request_worker_attributes(tick: Tick) -> None:
     """Request the attributes of workers whose heartbeats carry an unknown attribute digest."""
     if names := tick.state.fleet.take_attribute_requests(tick.now):
-        tick.outbox.send_hint("heartbeat-request", HeartbeatRequest(describe=names))
+        tick.outbox.request_heartbeats(names)
 
 
 def _handle_ended_instances(tick: Tick, heartbeat: Heartbeat) -> None:

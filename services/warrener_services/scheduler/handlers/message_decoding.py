@@ -5,12 +5,12 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 
 import structlog
 
 from warrener.broker.base import MAX_BODY_BYTES, BrokerDelivery
-from warrener.broker.topology import DEAD_LETTER_EXCHANGE
+from warrener.broker.topology import DEAD_LETTER_EXCHANGE, get_queue_type, get_sending_pool
 from warrener.core.errors import ForgedMessageError, InvalidMessageError
 from warrener.core.field_types import sanitize_for_storage
 from warrener.db.rows.logs_and_messages import DeadLetterRow
@@ -21,6 +21,7 @@ from warrener.messages.reports import ClaimBatch, LogBatch, ReportBatch
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.submissions import CancelRunsMessage, SubmitMessage
 from warrener_services.scheduler.handlers.submissions import build_rejections, check_reply_to
+from warrener_services.scheduler.handlers.worker_authentication import check_worker_name, remove_foreign_attempts
 from warrener_services.scheduler.tick.tick import Tick
 
 log = structlog.get_logger(__name__)
@@ -33,13 +34,17 @@ the state of its attempt.
 """
 _ACCEPTED_TYPES: Mapping[str, tuple[type[MessageBody], ...]] = {
     "submissions": (SubmitMessage, CancelRunsMessage),
-    "reports": (ClaimBatch, ReportBatch, LogBatch, SchedulerWakeupMessage),
-    "control": (Heartbeat, MembershipUpdate, SchedulerWakeupMessage),
+    "reports": (ClaimBatch, ReportBatch, LogBatch),
+    "heartbeats": (Heartbeat,),
+    "control": (MembershipUpdate, SchedulerWakeupMessage),
 }
 """The message types that each queue accepts, by the first segment of the queue's name.
 
 This keeps a service with write access to one queue from sending every type of message.
 """
+MAX_POOL_DEAD_LETTERS = 500
+"""The number of dead letters that are stored per pool and hour. A larger one than `_DEAD_LETTER_BYTES` counts more."""
+_DEAD_LETTER_BYTES = 32 * 1024
 HINT_KINDS = frozenset({Heartbeat.KIND, MembershipUpdate.KIND, SchedulerWakeupMessage.KIND, LogBatch.KIND})
 """Message kinds that are resent soon or are safe to lose. They are dropped on failure instead of dead-lettered."""
 
@@ -51,26 +56,50 @@ def decode_deliveries(tick: Tick, deliveries: Sequence[BrokerDelivery]) -> list[
     """
     decoded: list[tuple[BrokerDelivery, MessageBody]] = []
     for delivery in deliveries:
-        if delivery.queue == "dead-letters":
-            tick.dead_letter(_build_foreign_dead_letter(delivery, tick.now))
+        queue_type, pool = get_queue_type(delivery.queue), get_sending_pool(delivery.queue)
+        if queue_type in ("dead-letters", "rejected"):
+            if _reserve_dead_letter(tick, delivery, pool):
+                tick.dead_letter(_build_foreign_dead_letter(delivery, pool, tick.now))
             continue
         try:
             _check_body_size(delivery)
-            body = decode(delivery.kind, delivery.body, *_ACCEPTED_TYPES[delivery.queue.partition(".")[0]])
+            body = decode(delivery.kind, delivery.body, *_ACCEPTED_TYPES[queue_type])
+            if pool is not None:
+                check_worker_name(body, pool)
+                body = remove_foreign_attempts(tick, body)
             if isinstance(body, SubmitMessage | CancelRunsMessage):
                 tick.config.keys.submit.verify(delivery.body, delivery.headers.get(SIGNATURE_HEADER, ""))
                 check_reply_to(delivery)
             decoded.append((delivery, body))
         except (InvalidMessageError, ForgedMessageError) as error:
-            if delivery.queue.startswith("control."):
+            if queue_type in ("control", "heartbeats"):
                 tick.state.count_ignored("invalid control message")
                 log.debug("dropped control message", reason=str(error), kind=delivery.kind)
                 continue
-            if isinstance(error, InvalidMessageError) and _reply_to_invalid_submission(tick, delivery, str(error)):
+            if (
+                pool is None
+                and isinstance(error, InvalidMessageError)
+                and _reply_to_invalid_submission(tick, delivery, str(error))
+            ):
                 continue
-            log.warning("dead-lettered message", reason=str(error), kind=delivery.kind)
-            tick.dead_letter(build_dead_letter(delivery, str(error), tick.now))
+            if _reserve_dead_letter(tick, delivery, pool):
+                log.warning("dead-lettered message", reason=str(error), kind=delivery.kind)
+                tick.dead_letter(build_dead_letter(delivery, str(error), tick.now))
     return _drop_duplicates(tick, decoded)
+
+
+def _reserve_dead_letter(tick: Tick, delivery: BrokerDelivery, pool: str | None) -> bool:
+    """Return whether a dead letter may be stored. Each pool has an hourly quota, so that none can fill the database."""
+    if pool is None:
+        return True
+    since, used_bytes = tick.state.dead_letter_usage.get(pool, (tick.now, 0))
+    if tick.now - since >= timedelta(hours=1):
+        since, used_bytes = tick.now, 0
+    if used_bytes >= MAX_POOL_DEAD_LETTERS * _DEAD_LETTER_BYTES:
+        tick.state.count_ignored("dead letter over the pool's quota")
+        return False
+    tick.state.dead_letter_usage[pool] = since, used_bytes + max(len(delivery.body), _DEAD_LETTER_BYTES)
+    return True
 
 
 def _reply_to_invalid_submission(tick: Tick, delivery: BrokerDelivery, problem: str) -> bool:
@@ -146,7 +175,7 @@ def build_dead_letter(delivery: BrokerDelivery, reason: str, now: datetime) -> D
     )
 
 
-def _build_foreign_dead_letter(delivery: BrokerDelivery, now: datetime) -> DeadLetterRow:
+def _build_foreign_dead_letter(delivery: BrokerDelivery, pool: str | None, now: datetime) -> DeadLetterRow:
     """Build a dead letter row for a message that another service has rejected.
 
     The origin and the reason come from headers that any sender can forge. They are therefore only quoted, and the row
@@ -154,5 +183,6 @@ def _build_foreign_dead_letter(delivery: BrokerDelivery, now: datetime) -> DeadL
     """
     headers = delivery.headers
     origin = f"{headers.get('origin_exchange', '')} {headers.get('origin_routing_key', '')}".strip()
-    reason = f'rejected by another service: "{headers.get("reason", "")[:1_000]}"; unverified origin: "{origin[:500]}"'
+    sender = "another service" if pool is None else f"a worker of the pool {pool}"
+    reason = f'rejected by {sender}: "{headers.get("reason", "")[:1_000]}"; unverified origin: "{origin[:500]}"'
     return build_dead_letter(replace(delivery, exchange=DEAD_LETTER_EXCHANGE), reason, now)

@@ -8,14 +8,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from warrener.broker.base import Broker, Message
-from warrener.broker.topology import CONTROL_EXCHANGE, get_worker_control_queue
+from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.core.clock import Clock
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, StoreUnavailableError
 from warrener.core.ids import new_token
 from warrener.core.task_queues import TaskQueue
 from warrener.db.base import Store
 from warrener.external.base import validate_output
-from warrener.messages.base import decode, encode
+from warrener.messages.base import encode
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.sensors import (
     MAX_SENSOR_CHECKS,
@@ -142,12 +142,11 @@ class EventProcessorLoop:
             response = await request_reply(
                 self._broker,
                 config.name,
-                f"sensor-results.{worker.name}",
+                worker.name,
                 request,
-                lambda entry: decode(entry.kind, entry.body, SensorCheckResponse),
+                SensorCheckResponse,
                 timeout_s=SENSOR_CHECK_TIMEOUT_S + 5,
                 signer=config.keys.signer,
-                direct_queue=get_worker_control_queue(worker.name, worker.instance_id).name,
             )
             results = zip(requests.items(), response.results, strict=False)
             self._results |= {name: (entry, result) for (name, entry), result in results if _is_valid_result(result)}

@@ -13,10 +13,13 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from warrener.broker.base import MAX_PRIORITY, BrokerDelivery, QueueSubscription
+from warrener.broker.topology import get_sending_pool
 
 _RECEIVE_BATCH_SIZE = 1_000
 _MAX_BATCH_BYTES = 8 * 1024 * 1024
 """The maximum total size of a batch. A decoded message needs many times the memory of its text."""
+_MAX_POOL_BATCH_BYTES = 256 * 1024
+"""The size at which one pool's part of a batch ends if there are other pools, which must wait for the whole tick."""
 _SMALL_SUBMISSIONS_BYTES = 32 * 1024
 """Small submissions up to this total size are always taken together.
 
@@ -66,14 +69,14 @@ class IncomingMessageBuffer:
             self.add(await self._subscription.receive(_RECEIVE_BATCH_SIZE))
             self._wakeup.set()
 
-    def take_batch(self, limit: int, small_bytes: int = 0) -> list[BrokerDelivery]:
+    def take_batch(self, limit: int, small_bytes: int = 0, max_bytes: int = _MAX_BATCH_BYTES) -> list[BrokerDelivery]:
         """Remove and return up to `limit` messages, or fewer if they are large. The caller must acknowledge them.
 
         Beyond `limit`, more messages are added as long as the batch is smaller than `small_bytes`.
         """
         picked: list[BrokerDelivery] = []
         size_bytes = 0
-        while self._waiting and size_bytes < (_MAX_BATCH_BYTES if len(picked) < limit else small_bytes):
+        while self._waiting and size_bytes < (max_bytes if len(picked) < limit else small_bytes):
             picked.append(heapq.heappop(self._waiting).delivery)
             size_bytes += len(picked[-1].body)
         return picked
@@ -85,6 +88,38 @@ class IncomingMessageBuffer:
 
     async def ack(self, deliveries: Iterable[BrokerDelivery]) -> None:
         await self._subscription.ack(deliveries)
+
+
+class FairMessageBuffer:
+    """Takes equal parts of each batch from the buffers of the worker pools and from that of the services.
+
+    Attributes:
+        buffers: The buffers by pool, in the order of their next turn. The key of the services' buffer is `None`.
+    """
+
+    def __init__(self, services: IncomingMessageBuffer) -> None:
+        self.buffers: dict[str | None, IncomingMessageBuffer] = {None: services}
+
+    def __len__(self) -> int:
+        return sum(map(len, self.buffers.values()))
+
+    def take_batch(self, limit: int) -> list[BrokerDelivery]:
+        """Remove and return up to `limit` messages. The caller must acknowledge them."""
+        waiting = [pool for pool, buffer in self.buffers.items() if buffer][:limit]
+        max_bytes = _MAX_POOL_BATCH_BYTES if len(self.buffers) - 1 > 1 else _MAX_BATCH_BYTES
+        picked: list[BrokerDelivery] = []
+        for number, pool in enumerate(waiting):
+            buffer = self.buffers[pool] = self.buffers.pop(pool)
+            picked += buffer.take_batch((limit - len(picked)) // (len(waiting) - number), max_bytes=max_bytes)
+        return picked
+
+    async def ack(self, deliveries: Iterable[BrokerDelivery]) -> None:
+        by_pool: dict[str | None, list[BrokerDelivery]] = {}
+        for delivery in deliveries:
+            by_pool.setdefault(get_sending_pool(delivery.queue), []).append(delivery)
+        for pool, handled in by_pool.items():
+            if (buffer := self.buffers.get(pool)) is not None:  # The pool may have been revoked in the meantime.
+                await buffer.ack(handled)
 
 
 class MessageBatchSizer:

@@ -15,10 +15,11 @@ from typing import Any
 import structlog
 
 from warrener.broker.base import Broker, Message, QueueDeclaration, QueueLostCallback
-from warrener.broker.topology import DISPATCH_EXCHANGE, REPORTS_EXCHANGE, get_dispatch_queue, get_report_queue
+from warrener.broker.topology import (
+    find_destination_queue,
+)
 from warrener.core.backoff import Backoff
-from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, UnroutableError
-from warrener.core.task_queues import is_worker_queue
+from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
 from warrener.messages.submissions import SubmitReply
 from warrener_services.scheduler.loop.crash_points import crash_point
 
@@ -139,11 +140,13 @@ class OutboxPublisher:
             async with self._slots:
                 await self._broker.publish(message)
         except UnroutableError:
-            queue = _get_destination_queue(message)
-            if queue is None:
-                return True  # The worker is gone. The task is requeued when its dispatch times out.
-            await self._redeclare_queue(queue)
-            return False
+            queue = find_destination_queue(message.exchange, message.routing_key)
+            if queue is not None:
+                await self._redeclare_queue(queue)
+            return queue is None
+        except QueueFullError:
+            # A pool has filled its own report queue. Waiting would stop all ticks, and its workers resend what matters.
+            return True
         except InvalidRequestError as error:
             log.error("broker rejected message", kind=message.kind, reason=str(error))
             return True
@@ -158,12 +161,3 @@ class OutboxPublisher:
                 self._on_queue_lost(queue.name)
         except BrokerUnavailableError as error:
             log.warning("cannot declare a queue", queue=queue.name, reason=str(error))
-
-
-def _get_destination_queue(message: Message) -> QueueDeclaration | None:
-    """Return the queue to redeclare for an unroutable message, or None if it belonged to a worker that is gone."""
-    if message.exchange == DISPATCH_EXCHANGE and not is_worker_queue(message.routing_key):
-        return get_dispatch_queue(message.routing_key)
-    if message.exchange == REPORTS_EXCHANGE and message.routing_key.isdecimal():
-        return get_report_queue(int(message.routing_key))
-    return None

@@ -18,25 +18,15 @@ from datetime import datetime, timedelta
 import structlog
 from pydantic import ValidationError
 
-from warrener.broker.base import Broker, BrokerDelivery, Message, QueueDeclaration
-from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.config.dynamic import apply_overrides
 from warrener.config.settings import SchedulerSettings
 from warrener.core.clock import Clock
 from warrener.core.durations import MAX_DURATION
-from warrener.core.errors import StoreUnavailableError
-from warrener.core.ids import new_token
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.configuration import get_setting_values
 from warrener.db.rows.retention import ArchiveRow
 from warrener.db.rows.schedules import COMPACT_AFTER
 from warrener.maintenance.archive import ArchiveWriter
-from warrener.maintenance.run_status import load_run_statuses
-from warrener.messages.base import encode
-from warrener.messages.control import RunCompletionRequest, RunCompletionResponse
-from warrener.messages.signing import SIGNATURE_HEADER
-from warrener.runtime.messaging import consume_forever, decode_deliveries
-from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.runs import DIGEST_CACHE_TTL
 
 log = structlog.get_logger(__name__)
@@ -208,41 +198,3 @@ async def _run_throttled(step: Awaitable[int]) -> int:
 def _delete_rows(tx: Transaction, epochs: Mapping[int, int], rows: Sequence[ArchiveRow], before: datetime) -> None:
     tx.shards.fence(epochs)
     tx.retention.delete_rows(rows, before)
-
-
-async def serve_run_end_requests(
-    broker: Broker, queue: QueueDeclaration, store: Store, clock: Clock, config: SchedulerConfig
-) -> None:
-    """Answer workers' requests about finished runs until cancelled.
-
-    After an error, a request goes unanswered, and the worker repeats it at its next cleanup.
-    """
-
-    async def handle(deliveries: Sequence[BrokerDelivery]) -> None:
-        for request in decode_deliveries(deliveries, RunCompletionRequest):
-            await _answer_run_end_request(request, broker, store, clock, config)
-
-    await consume_forever(broker, [queue], handle, rng=config.rng, prefetch=1)
-
-
-async def _answer_run_end_request(
-    request: RunCompletionRequest, broker: Broker, store: Store, clock: Clock, config: SchedulerConfig
-) -> None:
-    try:
-        ends = await store.read(lambda tx: load_run_statuses(tx, request.runs, clock.now()))
-    except StoreUnavailableError as error:
-        log.debug("cannot answer run completion request", reason=str(error))
-        return
-    body = encode(RunCompletionResponse(kid=config.keys.signer.kid, token=request.token, completions=ends))
-    await broker.publish(
-        Message(
-            CONTROL_EXCHANGE,
-            f"run-completions.{request.token}",
-            RunCompletionResponse.KIND,
-            body,
-            new_token(config.rng),
-            durable=False,
-            mandatory=False,
-            headers={SIGNATURE_HEADER: config.keys.signer.sign(body)},
-        )
-    )

@@ -15,7 +15,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 import structlog
 
@@ -26,7 +26,6 @@ from warrener.broker.topology import (
     DEAD_LETTER_QUEUE,
     SUBMISSIONS_QUEUE,
     get_control_queue,
-    get_report_queue,
 )
 from warrener.core.backoff import Backoff
 from warrener.core.clock import MAX_CLOCK_SKEW, Clock, DatabaseSyncedClock
@@ -55,15 +54,17 @@ from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import OUTBOX_BATCH_SIZE, SchedulerEngine
 from warrener_services.scheduler.loop.crash_points import crash_point
 from warrener_services.scheduler.loop.event_processing import EventProcessorLoop
-from warrener_services.scheduler.loop.input_buffer import IncomingMessageBuffer
+from warrener_services.scheduler.loop.input_buffer import FairMessageBuffer, IncomingMessageBuffer
 from warrener_services.scheduler.loop.large_run_planner import LargeRunPlanner
 from warrener_services.scheduler.loop.limit_allocator import LimitAllocator
 from warrener_services.scheduler.loop.metrics import SchedulerMetrics
 from warrener_services.scheduler.loop.planning_process import PlanningRunner, create_inline_runner
+from warrener_services.scheduler.loop.pool_consumer import PoolConsumer
 from warrener_services.scheduler.loop.publisher import OutboxPublisher
-from warrener_services.scheduler.loop.retention import RetentionCleaner, RetentionPolicy, serve_run_end_requests
+from warrener_services.scheduler.loop.retention import RetentionCleaner, RetentionPolicy
 from warrener_services.scheduler.loop.shard_leases import ShardLeaseManager
 from warrener_services.scheduler.loop.tick_loop import TickLoop
+from warrener_services.scheduler.loop.worker_requests import WorkerRequestHandler
 from warrener_services.scheduler.loop.worker_table_writer import WorkerTableWriter
 from warrener_services.scheduler.tick.activity import TickActivity
 from warrener_services.scheduler.tick.alerts import build_clock_skew_alert
@@ -119,6 +120,7 @@ class SchedulerService:
         self._wakeup = asyncio.Event()
         self._retention = RetentionCleaner(store, self._clock, get_retention)
         self._event_processing = EventProcessorLoop(self._engine, store, broker, self._clock, config)
+        self._requests = WorkerRequestHandler(broker, store, self._clock, config, self._on_queue_lost)
         self._planning_runner = planning_runner or create_inline_runner(store)
         self.metrics, self._export_spans = SchedulerMetrics(), export_spans
 
@@ -193,15 +195,26 @@ class SchedulerService:
     async def _serve_shards(self, epochs: Mapping[int, int]) -> None:
         """Subscribe to the broker queues, start the background jobs, and run ticks until shards must be rebalanced."""
         wakeup = self._wakeup
-        control_queue = get_control_queue(f"{self._name}.{new_token(self._config.rng)}", "heartbeat", "member", "wake")
-        queues = [DEAD_LETTER_QUEUE, control_queue, *(get_report_queue(shard) for shard in sorted(epochs))]
+        consumer = f"{self._name}.{new_token(self._config.rng)}"
+        control_queue = get_control_queue(consumer, "member", "wake", *(f"wake.{shard}" for shard in sorted(epochs)))
         async with AsyncExitStack() as stack:
-            reports = await self._subscribe_with_retry(queues, prefetch=PREFETCH)
-            stack.push_async_callback(reports.close)
+            control = await self._subscribe_with_retry([DEAD_LETTER_QUEUE, control_queue], prefetch=PREFETCH)
+            stack.push_async_callback(control.close)
             submissions = await self._subscribe_with_retry([SUBMISSIONS_QUEUE], prefetch=SUBMISSIONS_PREFETCH)
             stack.push_async_callback(submissions.close)
             tasks = await stack.enter_async_context(asyncio.TaskGroup())
-            buffers = IncomingMessageBuffer(reports, wakeup), IncomingMessageBuffer(submissions, wakeup)
+            buffers = IncomingMessageBuffer(control, wakeup), IncomingMessageBuffer(submissions, wakeup)
+            pools = PoolConsumer(
+                self._broker,
+                FairMessageBuffer(buffers[0]),
+                self._requests,
+                await self._store.read(lambda tx: tx.pools.load()),
+                name=consumer,
+                shards=sorted(epochs),
+                rng=self._config.rng,
+                wakeup=wakeup,
+                on_queue_lost=self._on_queue_lost,
+            )
             planner = LargeRunPlanner(self._engine, self._planning_runner, self._clock, wakeup.set)
             allocator = LimitAllocator(self._engine, self._store, epochs, wakeup.set)
             coroutines = (
@@ -209,7 +222,7 @@ class SchedulerService:
                 self._save_run_times_periodically(),
                 self._retention.run(epochs),
                 self._listen_for_demand(),
-                self._serve_run_ends(),
+                pools.run(),
                 planner.run(),
                 allocator.run(),
                 allocator.run_token_refill(self._clock),
@@ -220,13 +233,14 @@ class SchedulerService:
             if WORKER_TABLE_SHARD in epochs:
                 writer = WorkerTableWriter(self._engine, self._store, self._clock, epochs[WORKER_TABLE_SHARD])
                 background.append(tasks.create_task(writer.run()))
-            await self._run_ticks(*buffers, planner, allocator, wakeup)
+            await pools.has_started.wait()
+            await self._run_ticks(pools, buffers[1], planner, allocator, wakeup)
             for task in background:
                 task.cancel()
 
     async def _run_ticks(
         self,
-        reports: IncomingMessageBuffer,
+        pools: PoolConsumer,
         submissions: IncomingMessageBuffer,
         planner: LargeRunPlanner,
         allocator: LimitAllocator,
@@ -237,6 +251,7 @@ class SchedulerService:
             async with asyncio.timeout(None) as deadline, asyncio.TaskGroup() as tasks:
                 publisher = OutboxPublisher(self._broker, tasks, self._on_queue_lost, self._config.rng)
                 leftover = await self._load()
+                pools.get_pools = lambda: self._engine.state.fleet.pools
                 crash_point("scheduler.loaded")
                 unsent = await self._flush_outbox(leftover, publisher)
                 publisher.publish([_require_claim(message) for message in unsent], [self._build_heartbeat_request()])
@@ -247,7 +262,7 @@ class SchedulerService:
                     self._store,
                     self._clock,
                     publisher,
-                    reports=reports,
+                    reports=pools.messages,
                     submissions=submissions,
                     wakeup=wakeup,
                     load=self._load,
@@ -298,9 +313,9 @@ class SchedulerService:
                     raise  # End the session, so that other schedulers can take their shards.
                 await backoff.wait()
 
-    def _on_queue_lost(self, queue: str) -> None:
+    def _on_queue_lost(self, queue: str, before: datetime | None = None) -> None:
         """Record that a broker queue was deleted, or was lost with the broker's data."""
-        self._engine.record_lost_queue(queue, self._clock.now())
+        self._engine.record_lost_queue(queue, before or self._clock.now())
         self._wakeup.set()
 
     async def _load(self) -> list[Message]:
@@ -366,10 +381,6 @@ class SchedulerService:
                 peers.record_demand(demand, self._clock.now())
 
         await consume_forever(self._broker, [queue], handle, rng=self._config.rng)
-
-    async def _serve_run_ends(self) -> None:
-        queue = get_control_queue(f"{self._name}.{new_token(self._config.rng)}", "run-completions")
-        await serve_run_end_requests(self._broker, queue, self._store, self._clock, self._config)
 
     async def _purge_periodically(self) -> None:
         while True:

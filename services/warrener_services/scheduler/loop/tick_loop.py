@@ -34,7 +34,7 @@ from warrener.db.changes import ChangeSet
 from warrener_services.scheduler.engine import PostCommitActions, SchedulerEngine
 from warrener_services.scheduler.handlers.message_decoding import HINT_KINDS, split_reports
 from warrener_services.scheduler.loop.crash_points import crash_point
-from warrener_services.scheduler.loop.input_buffer import IncomingMessageBuffer, MessageBatchSizer
+from warrener_services.scheduler.loop.input_buffer import FairMessageBuffer, IncomingMessageBuffer, MessageBatchSizer
 from warrener_services.scheduler.loop.metrics import SchedulerMetrics
 from warrener_services.scheduler.loop.publisher import OutboxPublisher
 from warrener_services.scheduler.tick.activity import TickActivity
@@ -80,7 +80,7 @@ class TickLoop:
         clock: Clock,
         publisher: OutboxPublisher,
         *,
-        reports: IncomingMessageBuffer,
+        reports: FairMessageBuffer,
         submissions: IncomingMessageBuffer,
         wakeup: asyncio.Event,
         load: Callable[[], Awaitable[object]],

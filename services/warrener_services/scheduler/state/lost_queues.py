@@ -96,7 +96,7 @@ class LostQueueTracker:
             return False
         task_queue = row.task_queue if row.worker is None else task_queues.get_worker_queue(row.worker)
         lost_at = (
-            self._queues.get(get_dispatch_queue(task_queue).name),
-            self._queues.get(get_report_queue(row.shard).name),
+            self._queues.get(get_dispatch_queue(task_queue, row.pool).name),
+            self._queues.get(get_report_queue(row.shard, row.pool).name),
         )
         return any(at is not None and (row.dispatched_at < at or row.dispatched_at > now) for at in lost_at)

@@ -95,6 +95,8 @@ class SchedulerState:
     schedules: SchedulePollTimer = field(default_factory=SchedulePollTimer)
     targets: ActiveTargetsConfig = NO_ACTIVE_TARGETS
     """The targets file as of the last time that a run was planned."""
+    dead_letter_usage: dict[str, tuple[datetime, int]] = field(default_factory=dict)
+    """For each pool, the start of its current hour, and the bytes of its dead letters since then."""
     has_new_dead_letters: bool = True
     """Whether dead letters were stored since the last poll. Initially True, because that is unknown."""
     _cleaned_up_at: datetime | None = None
@@ -127,6 +129,7 @@ class SchedulerState:
             cpu_usage=self.cpu_usage,
             scheduling=self.scheduling,
             ignored=self.ignored,
+            dead_letter_usage=self.dead_letter_usage,
         )
 
     def load(self, tx: Transaction, previous: SchedulerState, config: SchedulerConfig, now: datetime) -> None:

@@ -19,10 +19,11 @@ import structlog
 from pydantic import ValidationError
 
 from warrener.broker.base import MAX_BODY_BYTES, Message
-from warrener.broker.topology import CONTROL_EXCHANGE, EVENTS_EXCHANGE, REPORTS_EXCHANGE
+from warrener.broker.topology import CONTROL_EXCHANGE, EVENTS_EXCHANGE, INBOX_EXCHANGE, REPORTS_EXCHANGE
 from warrener.core.errors import FailureCause
 from warrener.core.field_types import MAX_SHORT_STRING_LENGTH
-from warrener.core.ids import DEFAULT_PROJECT, InstanceId, RunId, TaskRef, get_run_shard, new_token
+from warrener.core.ids import DEFAULT_PROJECT, InstanceId, RunId, TaskRef, WorkerName, get_run_shard, new_token
+from warrener.core.pools import get_worker_pool, qualify_name
 from warrener.core.task_states import SkipReason, TaskState, TaskTransition
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -38,8 +39,10 @@ from warrener.messages.dispatches import (
     WorkerSlotLimit,
 )
 from warrener.messages.events import StateChangeEventBatch
-from warrener.messages.signing import SIGNATURE_HEADER
+from warrener.messages.heartbeats import HeartbeatRequest
+from warrener.messages.reports import ClaimBatch, ReportBatch
 from warrener.messages.submissions import MAX_RUNS_PER_MESSAGE, SubmissionResult, SubmitReply
+from warrener.runtime.messaging import build_inbox_message
 from warrener_services.scheduler.config import SchedulerConfig
 
 log = structlog.get_logger(__name__)
@@ -155,32 +158,45 @@ class TickOutbox:
             )
         )  # fmt: skip
 
-    def forward(self, message: MessageBody, field: str, parts: Sequence[AttemptScopedModel]) -> None:
+    def forward(self, message: ClaimBatch | ReportBatch, field: str, parts: Sequence[AttemptScopedModel]) -> None:
         """Forward the parts of a message that were misrouted or arrived after a rebalance to their shard leaders."""
         by_shard: dict[int, list[AttemptScopedModel]] = {}
         for part in parts:
             by_shard.setdefault(get_run_shard(part.run), []).append(part)
         for shard, batch in by_shard.items():
             if shard >= self._config.shards:
-                log.warning("dropped message parts for unknown shard", shard=shard, kind=message.KIND)
+                log.debug("dropped message parts for unknown shard", shard=shard, kind=message.KIND)
                 continue
             body = message.model_copy(update={field: batch})
-            self.reliable.append((shard, self._encode_message(REPORTS_EXCHANGE, str(shard), body)))
+            key = qualify_name(get_worker_pool(message.worker), str(shard))
+            self.reliable.append((shard, self._encode_message(REPORTS_EXCHANGE, key, body)))
 
     def wake(self, shard: int) -> None:
         """Notify the leader of another shard that the database has new work for it."""
         self._shards_to_wake.add(shard)
 
-    def send_hint(self, topic: str, body: MessageBody, *, signed: bool = False) -> None:
+    def send_hint(self, topic: str, body: MessageBody) -> None:
         """Broadcast a best-effort message on a control topic. Losing the message must be harmless."""
         raw = encode(body)
         self.best_effort.append(
             Message(
                 exchange=CONTROL_EXCHANGE, routing_key=topic, kind=body.KIND, body=raw,
                 message_id=new_token(self._config.rng), durable=False, mandatory=False,
-                headers={SIGNATURE_HEADER: self._config.keys.signer.sign(raw)} if signed else {},
             )
         )  # fmt: skip
+
+    def send_to_inboxes(self, key: str, body: MessageBody, *, signed: bool = False) -> None:
+        """Send a best-effort message to the workers whose inboxes have this routing key."""
+        signer = self._config.keys.signer if signed else None
+        self.best_effort.append(build_inbox_message(key, body, new_token(self._config.rng), signer=signer))
+
+    def request_heartbeats(self, workers: Sequence[WorkerName]) -> None:
+        """Ask workers for a heartbeat with their attributes. Each pool learns only the names of its own workers."""
+        by_pool = defaultdict[str, list[WorkerName]](list)
+        for worker in workers:
+            by_pool[get_worker_pool(worker)].append(worker)
+        for pool, names in by_pool.items():
+            self.send_to_inboxes(f"pool.{pool}", HeartbeatRequest(describe=names[:MAX_REPLY_ITEMS]))
 
     def add_run_event(self, run: RunRow) -> None:
         extra_fields = "" if run.parent is None else f',"parent":"{run.parent}","parent_n":{json.dumps(run.parent_n)}'
@@ -236,7 +252,7 @@ class TickOutbox:
         for shard in sorted(self._shards_to_wake):
             wake = SchedulerWakeupMessage(shards=[shard])
             self.best_effort.append(
-                self._encode_message(REPORTS_EXCHANGE, str(shard), wake, mandatory=False, expires=_WAKE_TTL)
+                self._encode_message(CONTROL_EXCHANGE, f"wake.{shard}", wake, mandatory=False, expires=_WAKE_TTL)
             )
         self._accepted.clear()
         self._replies.clear()
@@ -258,9 +274,7 @@ class TickOutbox:
                 last_heartbeat_seq=self._get_heartbeat_seq(worker),
                 instance_token=replies.proof,
             )
-            message = self._encode_message(
-                REPORTS_EXCHANGE, f"worker-replies.{worker}", body, priority=9, expires=_REPLY_TTL
-            )
+            message = self._encode_message(INBOX_EXCHANGE, f"worker.{worker}", body, priority=9, expires=_REPLY_TTL)
             if len(message.body) <= MAX_BODY_BYTES or number <= 1:
                 self.best_effort.append(message)
                 return

@@ -76,7 +76,7 @@ async def filter_frames(pieces: list[bytes], handler: ChannelFrameHandler) -> by
 def test_encoded_message_is_decoded_identically_by_library_and_fast_path(body, expires, headers, durable, **fields):
     ttl = None if expires is None else timedelta(milliseconds=expires)
     message = Message("", "key", body=body, expires=ttl, headers=headers, durable=durable, **fields)
-    header, *parts = encode_content_frames(message, 7, 16)
+    header, *parts = encode_content_frames(message, 7, 16, "ada")
     _, channel, read = unmarshal(header)
     assert isinstance(read, ContentHeader)
     properties = read.properties
@@ -89,7 +89,8 @@ def test_encoded_message_is_decoded_identically_by_library_and_fast_path(body, e
     assert properties.expiration == (None if expires is None else str(expires))
     assert b"".join(unmarshal(part)[2].value for part in parts) == body
     ours = parse_properties(header[7:-1])
-    assert ours._asdict() == {**fields, "headers": headers}
+    assert ours._asdict() == {**fields, "headers": headers, "user_id": "ada"}
+    assert properties.user_id == "ada"
 
 
 async def test_only_deliveries_are_intercepted_however_stream_is_split():
@@ -151,5 +152,5 @@ def test_properties_with_invalid_utf8_can_be_encoded_again() -> None:
     found = parse_properties(header)
     assert (found.kind, found.correlation_id) == ("?" * 255, "?" * 255)
     message = Message("e", "k", found.kind, b"", "é" * 255, correlation_id=found.correlation_id)
-    [written] = encode_content_frames(message, 1, 1000)
+    [written] = encode_content_frames(message, 1, 1000, "ada")
     assert b"?" * 255 in written

@@ -107,7 +107,7 @@ def test_worker_without_heartbeat_must_return_dispatch_to_queue(harness: Schedul
     unknown_worker = FakeWorker("job-z", TaskKind.JOB)
     harness.deliver(unknown_worker.claim(harness.last_dispatch()))
     harness.advance(seconds=3)
-    (answer,) = [item for item in harness.effects.best_effort_messages if item.routing_key == "worker-replies.job-z"]
+    (answer,) = [item for item in harness.effects.best_effort_messages if item.routing_key == "worker.job-z"]
     assert [refusal.requeue for refusal in decode(answer.kind, answer.body, SchedulerReplyToWorker).rejections] == [
         True
     ]

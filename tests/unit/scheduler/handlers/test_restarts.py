@@ -181,6 +181,7 @@ def lost_row(n: int) -> TaskRow:
     return cast(
         "TaskRow",
         SimpleNamespace(
+            pool="default",
             ref=(f"r{n}", 0),
             attempt=1,
             state=TaskState.DISPATCHED,

@@ -60,7 +60,7 @@ def test_shard_leader_is_woken_immediately_for_new_run(harness: SchedulerHarness
         for message in harness.effects.best_effort_messages
         if message.kind == SchedulerWakeupMessage.KIND
     ]
-    assert woken == [("1", "wake/1"), ("2", "wake/1"), ("3", "wake/1")]
+    assert woken == [("wake.1", "wake/1"), ("wake.2", "wake/1"), ("wake.3", "wake/1")]
 
 
 def test_shard_leader_is_woken_immediately_for_cancel(harness: SchedulerHarness) -> None:

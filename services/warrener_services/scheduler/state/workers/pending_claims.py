@@ -7,11 +7,13 @@ can claim it.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from warrener.core.ids import WorkerName
+from warrener.core.pools import get_worker_pool
 from warrener.messages.reports import ClaimBatch
 
 HEARTBEAT_WAIT = timedelta(seconds=2)
@@ -19,7 +21,7 @@ HEARTBEAT_WAIT = timedelta(seconds=2)
 
 HEARTBEAT_REQUEST_INTERVAL = timedelta(seconds=1)
 MAX_PENDING_CLAIMS = 1_000
-"""The maximum number of buffered claim messages. Beyond that, the oldest are refused."""
+"""The maximum number of buffered claim messages of one pool. Beyond that, its oldest are refused."""
 
 
 @dataclass(slots=True)
@@ -28,7 +30,7 @@ class PendingClaimBuffer:
 
     _claims: dict[WorkerName, list[tuple[datetime, ClaimBatch]]] = field(default_factory=dict)
     _requested_at: dict[WorkerName, datetime] = field(default_factory=dict)
-    _count: int = 0
+    _counts: Counter[str] = field(default_factory=Counter)
 
     def __bool__(self) -> bool:
         return bool(self._claims)
@@ -36,22 +38,21 @@ class PendingClaimBuffer:
     def add(self, message: ClaimBatch, now: datetime) -> None:
         """Buffer a claim message until its worker sends a heartbeat."""
         self._claims.setdefault(message.worker, []).append((now, message))
-        self._count += 1
+        self._counts[get_worker_pool(message.worker)] += 1
 
     def take(self, worker: WorkerName) -> Sequence[ClaimBatch]:
         """Remove and return the buffered claims of a worker."""
         claims = self._claims.pop(worker, [])
         self._requested_at.pop(worker, None)
-        self._count -= len(claims)
+        self._counts[get_worker_pool(worker)] -= len(claims)
         return [message for _, message in claims]
 
     def take_expired(self, now: datetime) -> Sequence[ClaimBatch]:
         """Remove and return the claims that have waited too long for a heartbeat, or that exceed the buffer's size."""
         expired: list[ClaimBatch] = []
         for worker, claims in list(self._claims.items()):
-            if now - claims[0][0] < HEARTBEAT_WAIT and self._count <= MAX_PENDING_CLAIMS:
-                break
-            expired += self.take(worker)
+            if now - claims[0][0] >= HEARTBEAT_WAIT or self._counts[get_worker_pool(worker)] > MAX_PENDING_CLAIMS:
+                expired += self.take(worker)
         return expired
 
     def take_heartbeat_requests(self, now: datetime) -> list[WorkerName]:
