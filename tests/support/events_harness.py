@@ -49,6 +49,8 @@ def _get_app() -> Any:
 
 
 class _InProcessConnection(BlockingGatewayConnection):
+    has_api_token = False
+
     def __init__(self, events_harness: EventsHarness) -> None:
         self._harness, self._session = events_harness, None
 
