@@ -353,15 +353,15 @@ def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporte
 
     Tasks that declare their expected run time are not added to the history.
     """
+    task = qualify_workflow(row.project, row.workflow), row.history_name
     worker = state.fleet.get(reporter) if seconds > MIN_RUN_TIME_S else None
     if worker is not None and not worker.jobs_outlive_worker:
-        task = row.workflow, row.history_name
         state.fleet.get_observations(worker.pool).speeds.record(
             row.kind, worker.host, task, seconds, get_expected_s(state.history, row)
         )
         seconds *= worker.speed
     if row.policy.expected_duration_s is None:
-        state.history.record(qualify_workflow(row.project, row.workflow), row.history_name, seconds)
+        state.history.record(*task, seconds)
 
 
 def record_job(tick: Tick, row: TaskRow, job: TargetJobReport) -> None:

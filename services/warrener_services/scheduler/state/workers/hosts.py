@@ -21,7 +21,7 @@ from typing import TypeVar
 
 from cachetools import FIFOCache
 
-from warrener.core.ids import TaskRef
+from warrener.core.ids import TaskRef, qualify_workflow
 from warrener.db.rows.suspensions import (
     WORKER_SCOPES,
     ActiveSuspensions,
@@ -116,7 +116,7 @@ class HostFailureHistory:
         The host is at fault if another host recently succeeded at this kind of task, and no other host failed at this
         task.
         """
-        hosts = self._failed.setdefault((row.workflow, row.name), {})
+        hosts = self._failed.setdefault((qualify_workflow(row.project, row.workflow), row.name), {})
         _record_observation(hosts, host, now)
         failed_on_others = len(hosts) > 1
         succeeded_on_others = any(
