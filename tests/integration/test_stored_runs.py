@@ -323,3 +323,14 @@ def test_staged_file_hides_no_file_of_another_task(old: str, new: str, n: int) -
     state.apply(record := LogRecord("commit", n, 2, outputs={new: StoredFile("file")}))
     assert bool(state.refusals[record.id]) == (n == 2)
     assert state.get_file(old if n == 2 else new) == StoredFile("file")
+
+
+@pytest.mark.parametrize("outputs", [[], ["stolen"]])
+async def test_job_cannot_obtain_a_file_of_another_project_by_its_digest(
+    create_worker: WorkerFactory, outputs: list[str]
+) -> None:
+    worker = create_worker("a")
+    digest, _ = await worker.run(0, "printf private > f; sha256sum f", outputs=["f"])
+    script = f"ln -s not-downloaded-from:storage/{digest}/token/7/644 stolen"
+    with pytest.raises(TaskFailedError, match="was not given"):
+        await worker.run(1, script, {"run": RunId("1" * 16), "project": "land"}, outputs=outputs)

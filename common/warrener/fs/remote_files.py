@@ -110,6 +110,10 @@ class RemoteStore:
             os.link(base, record, src_dir_fd=parent_fd, follow_symlinks=False)
         return link
 
+    def has_created(self, link: RemoteLink, inode: int) -> bool:
+        """Return whether the symlink with this inode comes from `create_link`, and not from a job."""
+        return read_remote_link(self._directory / "links" / f"{link.token}.{inode}") == link
+
     def list_unused_links(self) -> dict[Path, RemoteLink]:
         """Return the records of the links that no longer exist anywhere else."""
         unused = {}

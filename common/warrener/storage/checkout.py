@@ -36,7 +36,7 @@ from warrener.fs.job_files import (
     open_file,
     open_parent,
 )
-from warrener.fs.remote_files import install_download, iter_remote_links
+from warrener.fs.remote_files import RemoteStore, install_download, iter_remote_links
 from warrener.fs.remote_links import DOWNLOADS_DIR, RemoteLink, parse_remote_link
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.shared_files import MAX_SHARED_ENTRIES, wait_for_timestamps
@@ -87,7 +87,7 @@ class Checkout:
         self, site: SiteLayout, dispatch: Dispatch, report_wait: WaitReporter, *,
         storage: Storage, log: RunLog, cache: BlobCache,
     ) -> None:  # fmt: skip
-        self._dispatch, self._report_wait = dispatch, report_wait
+        self._site, self._dispatch, self._report_wait = site, dispatch, report_wait
         self._storage, self._log, self._cache = storage, log, cache
         self._digests = FileDigestStore(site.digests_dir, is_read_only=True)
         self.directory = site.checkouts_dir / dispatch.ref.file_name
@@ -366,11 +366,23 @@ class Checkout:
                 digest = self._digests.get_digest(opened)
             return StoredFile("file", normalize_mode(stats), stats.st_size, digest, mtime_ns=stats.st_mtime_ns)
         if (link := parse_remote_link(target := os.readlink(path))) is not None:  # noqa: PTH115 - keeps the exact text
+            self._check_link(name, link, stats.st_ino)
             return StoredFile("file", link.mode, link.size_bytes, link.sha256, mtime_ns=stats.st_mtime_ns)
         for root in (directory.absolute(), directory.resolve()):  # The next attempt's run directory has another path.
             if Path(target).is_relative_to(root):
                 target = os.path.relpath(target, (root / name).parent)
         return StoredFile("link", 0, link=target)
+
+    def _check_link(self, name: str, link: RemoteLink, inode: int) -> None:
+        """Reject a remote link that a job has made up. All projects share the blobs, so it could obtain any of them."""
+        if (
+            (name in self.files and self.files[name].sha256 == link.sha256)
+            or RemoteStore(self._site, link.store).has_created(link, inode)
+            or any(file.sha256 == link.sha256 for file in self.files.values())
+        ):
+            return
+        message = f"{name} is a link to a stored file that the job was not given; make the job write the file itself"
+        raise TaskFailedError(FailureCause.REJECTED, message)
 
     # Temporary outputs
 
