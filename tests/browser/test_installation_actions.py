@@ -81,9 +81,8 @@ async def test_pause_and_resume_a_schedule(page: Page, ui_server: UiServer):
     await page.goto("workflows/report")
     await press(page, "Pause schedule…")
     await page.get_by_label("Reason").fill("Audit")
-    await page.get_by_label("Your name").fill("grace")
     await confirm(page, "Pause")
-    assert (await read(ui_server, "/schedules/report"))["pause_reason"] == "grace: Audit"
+    assert (await read(ui_server, "/schedules/report"))["pause_reason"] == "local: Audit"
     await press(page, "Resume schedule")
     await confirm(page, "Resume schedule")
     await expect(page.locator(".page-title .state")).to_have_text("Scheduled")
@@ -174,7 +173,6 @@ async def test_acknowledge_one_alert_and_then_several(page: Page, ui_server: UiS
     await page.locator(f"#alert-{first}").get_by_role("button").click()
     dialog = page.get_by_role("dialog")
     await dialog.get_by_label("Note").fill("Mine")
-    await dialog.get_by_label("Your name").fill("ada")
     await confirm(page, "Acknowledge")
     await expect(page.locator("#alert-rows tr")).to_have_count(2)
 
@@ -183,7 +181,7 @@ async def test_acknowledge_one_alert_and_then_several(page: Page, ui_server: UiS
     await press(page, "Acknowledge")
     await expect(page.locator(".empty-title")).to_have_text("No open alerts")
     alerts = await ui_server.client.list_alerts()
-    assert [(alert.acked_by, alert.note) for alert in alerts] == [("ada", ""), ("ada", ""), ("ada", "Mine")]
+    assert [(alert.acked_by, alert.note) for alert in alerts] == [("local", ""), ("local", ""), ("local", "Mine")]
 
 
 async def test_replay_and_delete_dead_letters(page: Page, ui_server: UiServer):

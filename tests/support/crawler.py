@@ -56,7 +56,7 @@ class Visit:
         for form in self.document.select("form[action]:not([data-method], [method=dialog])"):
             query = urlencode([(field["name"], field.get("value", "")) for field in form.select("[type=hidden][name]")])
             for action in (form["action"], *(button["formaction"] for button in form.select("[formaction]"))):
-                yield urljoin(here, action) + (query and f"?{query}")
+                yield urlsplit(urljoin(here, action))._replace(query=query).geturl()
 
 
 def list_routes() -> list:

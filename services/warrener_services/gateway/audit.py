@@ -2,6 +2,7 @@
 
 `middleware/audit.py` creates an event for every request that may change something, so a route needs no code for it.
 Code that learns more about a request, such as the project of its object, adds that with the functions in this module.
+They have no effect inside a transaction, which may run in another thread.
 
 No request waits for its event to be written. A gateway that is killed therefore loses the events of its last moment.
 

@@ -242,6 +242,10 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /queues/{name}": VIEW_SHARED,
     "GET /limits/{name}": VIEW_SHARED,
     "GET /alerts": VIEW_SHARED,
+    "GET /projects": ANY_USER,
+    "GET /tokens": ANY_USER,
+    "GET /members": VIEW_PROJECT,
+    "GET /audit": MAINTAIN_LIST,
     "GET /dead-letters": ADMIN,
     "GET /dead-letters/{dead_letter_id}": ADMIN,
 }

@@ -221,6 +221,7 @@ async def validate_submission(
     submission = submission or await asyncio.to_thread(_validate_in_thread, body, run_check, gateway.cpu_clock)
     submission = submission or await _validate_in_subprocess(body, now, shards, project, files, caller=caller)
     for named_project in sorted({row.project for row in submission.rows}):
+        add_audit_project(named_project)
         current_access.get().check(named_project)
     return submission
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import httpx
 
 from tests.support.gateway import TOKEN, WORKFLOW, make_http_client, make_settings, run_gateway
-from tests.support.users import bearer
+from tests.support.users import bearer, create_user
 from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
@@ -59,3 +59,43 @@ async def test_events_are_written_in_the_background_and_at_shutdown(settings: Se
     last, _ = await store.read(lambda tx: tx.audit.find(EVERYTHING))
     assert (last.project, last.status) == ("default", 202)
     assert run.id in last.detail
+
+
+async def test_maintainers_see_exactly_the_events_of_their_projects(
+    client: AsyncClient, raw: httpx.AsyncClient, store: Store
+) -> None:
+    roles = {
+        "ada": {"north": "maintainer", "south": "submitter"},
+        "bob": {"south": "maintainer"},
+        "vic": {"north": "viewer"},
+    }
+    tokens = {name: await create_user(store, name, held) for name, held in roles.items()}
+
+    async def send(user: str, method: str, path: str, **body: object) -> httpx.Response:
+        return await raw.request(method, f"/api/v1{path}", json=body or None, headers=bearer(tokens[user]))
+
+    async def read_log(user: str) -> list[tuple[str, int, object]]:
+        events = (await send(user, "GET", "/audit-events")).json()
+        return [(event["user"], event["status"], event["detail"].get("runs")) for event in reversed(events)]
+
+    north, south = [(await client.submit(WORKFLOW, project=name)).id for name in ("north", "south")]
+    await send("vic", "POST", "/runs", workflow=WORKFLOW)
+    await send("vic", "POST", f"/runs/{north[:10]}/cancel")
+    await send("bob", "POST", f"/runs/{north}/cancel")
+    await send("bob", "PUT", "/projects/north/members/user/bob", role="maintainer")
+    await send("ada", "POST", "/runs/cancel", runs=[north, south])
+    await raw.post(f"/api/v1/runs/{south[:10]}/cancel")
+    await send("ada", "PUT", "/projects/north/members/user/vic", role="submitter")
+    created = (await send("ada", "POST", "/tokens", name="ci")).json()["token"]
+    await send("ada", "DELETE", f"/tokens/{created}")
+
+    assert await read_log("ada") == [
+        ("local", 202, [north]), ("vic", 403, None), ("vic", 403, [north]), ("ada", 202, [north]), ("ada", 200, None),
+    ]  # fmt: skip
+    assert await read_log("bob") == [("local", 202, [south]), ("ada", 202, [south]), ("local", 202, [south])]
+    assert (await send("ada", "GET", "/audit-events?project=south")).status_code == 403
+    assert [event.status for event in await client.list_audit_events(user="bob")] == [404, 404]
+    (granted,) = await client.list_audit_events(search="user/vic")
+    assert granted.detail == {"role": ["submitter"]}
+    assert granted.token_id == (await send("ada", "GET", "/me")).json()["token_id"]
+    assert created not in repr(await client.list_audit_events())

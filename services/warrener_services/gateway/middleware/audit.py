@@ -94,8 +94,10 @@ class AuditMiddleware:
             fields = {} if caller is None or path.startswith(_PAYLOAD_PATHS) else _read_fields(body)
             path = _clean_text(_CALLBACK_TOKEN.sub(f"/callbacks/{REDACTED}", path))
             method = _clean_text(scope["method"])
+            # Outsiders must not be able to write into a project's log.
+            projects = {name: runs for name, runs in request.runs.items() if caller is None or caller.get_role(name)}
             # Each project gets its own event, so that its maintainers do not see the runs of the others.
-            for project, runs in (request.runs or {"": []}).items():
+            for project, runs in (projects or {"": []}).items():
                 unnamed = [run for run in dict.fromkeys(runs) if run not in path]
                 detail = dump_json(fields | {"runs": unnamed} if unnamed else fields)
                 yield AuditEventRow(

@@ -29,6 +29,7 @@ from cachetools import LRUCache
 from warrener.core.errors import UnavailableError
 from warrener.db.base import Transaction
 from warrener.db.rows.sessions import LoginCodeRow, SessionRow
+from warrener_services.gateway.audit import set_audit_user
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import ApiCaller
 from warrener_services.gateway.middleware.request_limits import ConcurrentRequestLimiter
@@ -196,6 +197,7 @@ class SessionManager:
 
         if (caller := await self._gateway.write(write)) is None:
             return None
+        set_audit_user(user)
         session = self._cache[credentials] = Session(credentials, row, now, caller)
         return session
 

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Annotated, Any, TypeVar
 
 from fastapi import APIRouter, Depends, Path, Request
 from fastapi.routing import APIRoute
 
 from warrener.api.links import API_PREFIX
-from warrener.core.errors import InvalidRequestError, InvalidSettingsError
+from warrener.core.errors import ForbiddenError, InvalidRequestError, InvalidSettingsError, NotFoundError
 from warrener.core.ids import is_valid_name
 from warrener.core.users import Role
 from warrener.core.validation_messages import format_name
 from warrener.db.base import Transaction
 from warrener.messages.base import ProjectText
+from warrener_services.gateway.audit import add_audit_project
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY, ApiCaller
 from warrener_services.gateway.permissions import (
@@ -94,8 +96,12 @@ async def authorize(request: Request) -> None:
         return
     access = grant_access(request, permission)
     # To read an object, it is enough that the limited transaction finds it.
-    if permission.scope is RoleScope.OBJECT and permission.role is not Role.VIEWER and not access.caller.is_admin:
-        access.check(*await gateway.read(lambda tx: _find_object(tx, request.path_params)))
+    if permission.scope is RoleScope.OBJECT and permission.role is not Role.VIEWER:
+        # An administrator's object is looked up only for the audit log, so the route reports its own errors.
+        with suppress(*((NotFoundError, InvalidRequestError) if access.caller.is_admin else ())):
+            project, owner = await gateway.read(lambda tx: _find_object(tx, request.path_params))
+            add_audit_project(project, [request.path_params["run"]] if "run" in request.path_params else [])
+            access.check(project, owner)
 
 
 def grant_access(request: Request, permission: Permission) -> RequestAccess:
@@ -107,7 +113,14 @@ def grant_access(request: Request, permission: Permission) -> RequestAccess:
         raise InvalidRequestError(f"project: {format_name(selected)!r} is not a valid name; use only a-z, 0-9 and -")
     access = RequestAccess(caller, permission, selected)
     current_access.set(access)
-    access.check_route()
+    if permission.scope is RoleScope.PROJECT:
+        add_audit_project(access.project)
+    try:
+        access.check_route()
+    except ForbiddenError:
+        if permission.scope is RoleScope.BODY:  # The body, which could name another project, will not be parsed.
+            add_audit_project(access.project)
+        raise
     return access
 
 

@@ -41,6 +41,7 @@ from warrener.messages.base import MAX_TAGS, ProjectText, TagText
 from warrener.messages.control import RunCompletionStatus
 from warrener.scheduling.joins import ON_SUCCEEDED, EdgeCondition
 from warrener.workflows.spec.params import parse_params
+from warrener_services.gateway.audit import add_audit_project
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import add_wait_reasons, build_run_explanation
 from warrener_services.gateway.explain.tasks import MAX_EXPLAINED
@@ -374,6 +375,7 @@ async def _submit_bulk_command(
     now, ids = gateway.clock.now(), await _resolve_run_ids(gateway, request.runs)
     actor = format_actor(request.name)
     create_explainer = await gateway.get_explainer_factory() if request.dry_run else None
+    projects: dict[str, str] = {}
 
     def find_problem(tx: Transaction, run: RunRow) -> str:
         try:
@@ -384,6 +386,7 @@ async def _submit_bulk_command(
 
     def work(tx: Transaction) -> list[BulkCommandResult]:
         rows = tx.runs.load(ids)
+        projects.update((row.id, row.project) for row in rows.values())
         problems = {run: find_problem(tx, rows[run]) if run in rows else format_run_not_found(run) for run in ids}
         if create_explainer is not None:
             found = [rows[run] for run in ids if run in rows]
@@ -401,6 +404,8 @@ async def _submit_bulk_command(
     if request.dry_run:
         return await gateway.read(work)
     results = await gateway.write(work)
+    for run, project in projects.items():
+        add_audit_project(project, [run])
     if shards := {get_run_shard(result.run) for result in results if not result.problem}:
         gateway.wake(shards)
     return results

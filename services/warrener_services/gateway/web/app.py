@@ -20,7 +20,18 @@ from warrener_services.gateway.request_errors import (
 )
 from warrener_services.gateway.routes.dependencies import authorize, list_permissions
 from warrener_services.gateway.web import live, login, static_files
-from warrener_services.gateway.web.pages import alerts, datasets, overview, queues, run, runs, task, workers, workflows
+from warrener_services.gateway.web.pages import (
+    alerts,
+    datasets,
+    overview,
+    queues,
+    run,
+    runs,
+    task,
+    users,
+    workers,
+    workflows,
+)
 from warrener_services.gateway.web.rendering import render_error
 
 _PAGE_ROUTERS: Sequence[APIRouter] = (
@@ -33,6 +44,7 @@ _PAGE_ROUTERS: Sequence[APIRouter] = (
     workers.router,
     queues.router,
     alerts.router,
+    users.router,
 )
 # The public routes come first, so that no other route can receive a request that the guard has exempted.
 WEB_ROUTERS = (login.public_router, static_files.router, login.router, live.router, *_PAGE_ROUTERS)

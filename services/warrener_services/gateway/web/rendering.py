@@ -3,7 +3,10 @@
 Templates are autoescaped, and an undefined name is an error. All links go through `url`, which adds the base path.
 
 Deployments and datasets belong to a project. `url` therefore adds the page's project to their pages and REST routes, so
-that a link or a button never reaches something of the same name in another project.
+that a link or a button never reaches something of the same name in another project. The overview and the lists of
+runs and audit events cover all of the viewer's projects, unless one is selected.
+
+`can` looks up a route in the permission table, so that a page offers only what its viewer may do. It protects nothing.
 
 Every text that a template prints has the passwords and queries of its URLs redacted. A value that the browser submits
 or copies must therefore be marked with the filter `exact`.
@@ -34,8 +37,11 @@ from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.redaction import redact_urls
 from warrener.core.sizes import format_binary_size, format_size
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
+from warrener_services.gateway.middleware.auth import BUILT_IN_ADMIN, CALLER_SCOPE_KEY, ApiCaller
 from warrener_services.gateway.middleware.browsers import CSRF_TOKEN_SCOPE_KEY
+from warrener_services.gateway.permissions import current_access, is_allowed
 from warrener_services.gateway.queries.runs import is_date_text
+from warrener_services.gateway.routes.dependencies import GATEWAY_SCOPE_KEY
 from warrener_services.gateway.web import formatting, outputs
 from warrener_services.gateway.web.static_files import get_static_version
 from warrener_services.gateway.web.template_cache import TemplateCache
@@ -62,18 +68,28 @@ NAVIGATION = (
     NavigationItem("Dead letters", "/dead-letters", "letter", "l"),
 )
 """The links in the sidebar. A template selects its own with `{% set section = "Runs" %}`."""
+USER_NAVIGATION = (
+    NavigationItem("Projects", "/projects", "folder", "p"),
+    NavigationItem("Members", "/members", "user", "m"),
+    NavigationItem("Audit log", "/audit", "history", "h"),
+    NavigationItem("API tokens", "/tokens", "key", "t"),
+)
+"""The further links of an installation that several people share."""
 
-_PROJECT_PATHS = ("/workflows", "/datasets", f"{API_PREFIX}/workflows", f"{API_PREFIX}/schedules")
-"""The prefixes of the paths that take the query parameter `project`."""
+_PROJECT_PATHS = ("/workflows", "/datasets", "/members", f"{API_PREFIX}/workflows", f"{API_PREFIX}/schedules")
+"""The prefixes of the paths that concern the one project which the query parameter `project` names."""
+_LIST_PATHS = frozenset({"/", "/runs", "/runs/cancel", "/runs/rerun", "/audit"})
+"""The paths that cover all of the viewer's projects unless they get that parameter."""
 
 # These are context variables because imported macros, which Jinja caches, cannot see the variables of a template.
 _base_path: ContextVar[str] = ContextVar("base_path", default="")
-_project: ContextVar[str] = ContextVar("project", default=DEFAULT_PROJECT)
+_project: ContextVar[str] = ContextVar("project", default="")
+_viewer: ContextVar[ApiCaller] = ContextVar("viewer", default=BUILT_IN_ADMIN)
 _has_inline_icons: ContextVar[bool] = ContextVar("has_inline_icons", default=False)
 
 
 def render(
-    request: Request, template: str, /, *, status_code: int = 200, project: str = DEFAULT_PROJECT, **context: Any
+    request: Request, template: str, /, *, status_code: int = 200, project: str = "", **context: Any
 ) -> HTMLResponse:
     """Render a page.
 
@@ -81,16 +97,31 @@ def render(
         request: The request, which gives the base path and the CSRF token.
         template: The name of a file in `templates/`.
         status_code: The HTTP status of the response.
-        project: The project of the workflows and datasets that the page names.
-        **context: The template's variables. It also gets `request` and `csrf_token`.
+        project: The project that the page shows. It is empty if the page is not limited to one.
+        **context: The template's variables. It also gets `request`, `csrf_token`, `viewer` and `is_shared`.
     """
     csrf_token = request.scope.get(CSRF_TOKEN_SCOPE_KEY) or ""
-    variables = {"request": request, "csrf_token": csrf_token, **context}
-    project_token = _project.set(project)
+    viewer: ApiCaller = request.scope.get(CALLER_SCOPE_KEY) or ApiCaller("")
+    is_shared = not (viewer.is_built_in and request.scope[GATEWAY_SCOPE_KEY].is_single_user)
+    if project == DEFAULT_PROJECT and viewer.is_built_in and not request.query_params.get("project"):
+        project = ""  # Somebody who does not use projects never sees one mentioned.
+    variables = {"request": request, "csrf_token": csrf_token, "viewer": viewer, "is_shared": is_shared, **context}
+    project_token, viewer_token = _project.set(project), _viewer.set(viewer)
     try:
         return HTMLResponse(render_template(template, variables, base_path=get_base_path(request)), status_code)
     finally:
         _project.reset(project_token)
+        _viewer.reset(viewer_token)
+
+
+def get_selected_project() -> str:
+    """Return the project that the current request selects, or an empty string."""
+    return current_access.get().selected_project or ""
+
+
+def choose_project(viewer: ApiCaller) -> str:
+    """Return the project to show if a page needs one and none is selected."""
+    return viewer.project if viewer.get_role(viewer.project) else min(viewer.roles, default=viewer.project)
 
 
 def render_template(
@@ -128,12 +159,15 @@ def build_url(path: str, /, **query: Any) -> str:
 
     Args:
         path: An absolute path that is already percent-encoded.
-        **query: Query parameters. A list repeats its parameter. `None` and empty strings are omitted. For a workflow
-            or a dataset, `project` defaults to the page's project.
+        **query: Query parameters. A list repeats its parameter. `None` and empty strings are omitted. For a path
+            that takes it, `project` defaults to the page's project.
     """
     if path.startswith(_PROJECT_PATHS):
-        project = query.get("project", _project.get())
-        query["project"] = None if project == DEFAULT_PROJECT else project
+        project = query.get("project") or _project.get() or choose_project(_viewer.get())
+        # Users have different default projects, so their links always name one.
+        query["project"] = None if project == DEFAULT_PROJECT and _viewer.get().is_built_in else project
+    elif path in _LIST_PATHS:
+        query.setdefault("project", _project.get())
     if not query:  # A table has several such links and icons in each row.
         return _base_path.get() + path
     given = {name: value for name, value in query.items() if value is not None and value != ""}
@@ -177,9 +211,24 @@ def _build_reference_url(reference: ReferenceView) -> str:
     return build_url(formatting.build_reference_path(reference), project=reference.project)
 
 
-def _get_named_project() -> str:
-    """Return the page's project, or an empty string for the default project, which pages do not mention."""
-    return "" if _project.get() == DEFAULT_PROJECT else _project.get()
+def _can(route: str, project: str | None = None, owner: str | None = None) -> bool:
+    """Return whether the viewer may use a route of `ROUTE_PERMISSIONS`, by default in the page's project."""
+    return is_allowed(_viewer.get(), route, (_project.get() or None) if project is None else project, owner)
+
+
+def _list_navigation(project: str, *, is_shared: bool) -> dict[NavigationItem, str]:
+    """Return the links of the sidebar that the viewer may follow, with URLs that keep a project selected."""
+    links = {}
+    for item in NAVIGATION + (USER_NAVIGATION if is_shared else ()):
+        selected = project or (choose_project(_viewer.get()) if item.path in _PROJECT_PATHS else None)
+        if is_allowed(_viewer.get(), f"GET {item.path}", selected):
+            links[item] = build_url(item.path, project=selected)
+    return links
+
+
+def _has_several_projects() -> bool:
+    """Return whether the page can have runs of several projects."""
+    return not _project.get() and (_viewer.get().is_admin or len(_viewer.get().roles) > 1)
 
 
 def _redact_output(value: Any) -> Any:
@@ -211,8 +260,10 @@ def get_environment() -> Environment:
         task_url=_build_task_url,
         page_url=_build_page_url,
         reference_url=_build_reference_url,
-        named_project=_get_named_project,
-        navigation=NAVIGATION,
+        named_project=_project.get,
+        has_several_projects=_has_several_projects,
+        can=_can,
+        list_navigation=_list_navigation,
         publish_task_name=PUBLISH_TASK_NAME,
         split_bar=formatting.split_bar,
         state_order=formatting.STATE_ORDER,

@@ -7,8 +7,8 @@ from fastapi import APIRouter, Request, Response
 from warrener.api.runs import RunView
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener_services.gateway.routes import alerts, monitoring, runs, workflows
-from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
-from warrener_services.gateway.web.rendering import render
+from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
+from warrener_services.gateway.web.rendering import choose_project, get_selected_project, render
 
 router = APIRouter()
 
@@ -19,7 +19,7 @@ _LISTED_ALERTS = 4
 
 
 @router.get("/")
-async def show_overview(request: Request, project: ProjectDep, gateway: GatewayDep) -> Response:
+async def show_overview(request: Request, caller: CallerDep, gateway: GatewayDep) -> Response:
     """Show the overview or, if there are no runs at all, the deployed workflows or how to write one."""
     overview = await monitoring.get_overview(gateway)
     query = runs.ListRunsRequest(state=_UNFINISHED_STATES, progress=True, wait_reason=True, limit=_EXAMINED_RUNS)
@@ -28,11 +28,13 @@ async def show_overview(request: Request, project: ProjectDep, gateway: GatewayD
     query = runs.ListRunsRequest(until=gateway.clock.now(), limit=_EXAMINED_RUNS)
     finished = _omit_children((await runs.list_runs(query, gateway)).runs)
     open_alerts = await alerts.list_alerts(alerts.ListAlertsRequest(open_only=True), gateway)
+    project = get_selected_project() or choose_project(caller)
     known = [] if unfinished or finished else (await workflows.list_workflows(project, gateway)).workflows
     return render(
         request,
         "overview.html",
-        project=project,
+        project=get_selected_project(),
+        deployment_project=project,
         overview=overview,
         running=[run for run in unfinished if not _is_waiting(run)],
         waiting=sorted(filter(_is_waiting, unfinished), key=lambda run: not _is_stuck(run)),

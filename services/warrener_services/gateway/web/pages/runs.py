@@ -21,7 +21,7 @@ from warrener_services.gateway.routes import runs
 from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.routes.runs import ListRunsRequest
 from warrener_services.gateway.web.formatting import quote_argument
-from warrener_services.gateway.web.rendering import render
+from warrener_services.gateway.web.rendering import get_selected_project, render
 
 router = APIRouter()
 
@@ -89,6 +89,7 @@ async def show_runs(request: Request, gateway: GatewayDep, before: str = "") -> 
     return render(
         request,
         "runs.html",
+        project=get_selected_project(),
         status_code=422 if problems else 200,
         page=page,
         problems=problems,
@@ -130,6 +131,7 @@ async def _show_preview(request: Request, gateway: GatewayContext, action: Liter
     return render(
         request,
         "bulk_preview.html",
+        project=get_selected_project(),
         action=action,
         affected=[result.summary for result in results if not result.problem],
         unaffected=[result for result in results if result.problem],

@@ -10,12 +10,13 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Query, Request, Response
 
 from warrener.api.admin import WorkerView, count_used_slots
-from warrener.core.errors import NotFoundError
+from warrener.core.errors import ForbiddenError, NotFoundError
 from warrener.scheduling.alerts import CAUSE_EXPLANATIONS
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.permissions import is_allowed
 from warrener_services.gateway.queries.workers import add_worker_tasks
 from warrener_services.gateway.routes import cluster_status, monitoring
-from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
 from warrener_services.gateway.web.rendering import render
 
 router = APIRouter(prefix="/workers")
@@ -23,11 +24,14 @@ router = APIRouter(prefix="/workers")
 PAGE_SIZE = 50
 _STATE_ORDER = ("silent", "disconnected", "quarantined", "draining", "up", "drained", "gone")
 """The order of workers in lists. Those that need attention come first."""
+_RESTRICTED_VIEWS = {"members": "GET /api/v1/members", "groups": "GET /api/v1/scaling-groups"}
+"""The views that show the results of REST routes which need a higher role than the page."""
 
 
 @router.get("")
 async def show_workers(
     request: Request,
+    caller: CallerDep,
     gateway: GatewayDep,
     *,
     view: Literal["workers", "failures", "members", "groups"] = "workers",
@@ -37,8 +41,12 @@ async def show_workers(
 ) -> Response:
     """Show a summary of all workers, and a page of one tab. `search` is part of a name, a host, a queue or a label."""
     workers, text = await cluster_status.list_workers(gateway), search.strip().lower()
-    members = [member for member in await cluster_status.list_members(gateway) if not member.is_query_only]
-    groups = await cluster_status.list_scaling_groups(gateway)
+    forbidden = {name for name, route in _RESTRICTED_VIEWS.items() if not is_allowed(caller, route)}
+    if view in forbidden:
+        raise ForbiddenError("this view needs the role admin; ask an administrator")
+    members = [] if "members" in forbidden else await cluster_status.list_members(gateway)
+    members = [member for member in members if not member.is_query_only]
+    groups = [] if "groups" in forbidden else await cluster_status.list_scaling_groups(gateway)
     failures = await monitoring.list_host_failures(gateway, rates=view == "failures")
     matching: Sequence[object]
     rows: Sequence[object] | None = None
@@ -56,6 +64,7 @@ async def show_workers(
         request,
         "workers.html",
         view=view,
+        forbidden=forbidden,
         search=search,
         state=state,
         rows=matching[offset : offset + PAGE_SIZE] if rows is None else rows,

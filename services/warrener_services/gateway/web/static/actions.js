@@ -9,12 +9,15 @@
  * - `data-confirm`: a question to ask first. `{count}` is the number of requests.
  * - `data-success`: the message to announce afterwards.
  * - `data-redirect`: the page to open afterwards. `{runs.0.id}` is a value of the response.
+ * - `data-reveal`: the ID of a hidden element to show afterwards. Its `data-value`, such as `token`, names the field of
+ *   the response that goes into its `code` element and copy button. This shows a secret without storing it anywhere.
  * - `data-bulk-summary`: for a command on several runs, how the report of its results begins. The page that
  *   `data-redirect` opens shows the report in `#bulk-result`.
  * - `data-each`: the name of a field. One request is sent for each of its values, such as checked boxes.
  *
  * The fields form a JSON object. `a.b` names a nested value, `a[]` an item of a list, and `\.` is a literal dot. A
- * field whose name appears in the URL as `{name}` goes there instead. Fields have these attributes:
+ * field whose name appears in the URL as `{name}` goes there instead. Use `{name:path}` if the route accepts slashes in
+ * it. Fields have these attributes:
  *
  * - `data-type`: `number`, `boolean`, `json`, or `list` for one string on each line. The default follows from `type`.
  * - `data-in="query"`: send the field in the query string. A DELETE request sends all of its fields there.
@@ -163,9 +166,13 @@ export function quoteSegment(text) {
 /** @returns {ApiRequest} */
 function buildRequest(method, action, entries, label = "") {
   const inPath = new Set();
-  const path = action.replace(PLACEHOLDER, (_, name) => {
+  const path = action.replace(PLACEHOLDER, (_, placeholder) => {
+    const [name, type] = placeholder.split(":");
+    const text = entries.find(({ field }) => field.name === name)?.text ?? "";
     inPath.add(name);
-    return quoteSegment(entries.find(({ field }) => field.name === name)?.text ?? "");
+    // A proxy may decode slashes and then resolve dot segments, which would send the request to another route.
+    const isSafePath = type === "path" && !text.split("/").some((part) => part === "." || part === "..");
+    return isSafePath ? encodeURIComponent(text) : quoteSegment(text);
   });
   const url = new URL(path, location.href);
   const body = new Map();
@@ -364,6 +371,17 @@ function fillFromResponse(template, body) {
   );
 }
 
+/** Show a field of a response in an element, until the user leaves the page. */
+function reveal(element, body) {
+  const show = (text) => {
+    element.querySelector("code").textContent = element.querySelector("[data-copy]").dataset.copy = text;
+    element.hidden = !text;
+  };
+  show(body[element.dataset.value]);
+  element.querySelector("[data-copy]").focus();
+  addEventListener("pagehide", () => show(""), { once: true }); // The back button could restore the page.
+}
+
 /** Mark a form as busy. Its button is not `disabled`, because that would take the keyboard focus away from it. */
 function setBusy(form, submitter, isBusy) {
   if (isBusy) {
@@ -380,8 +398,8 @@ function setBusy(form, submitter, isBusy) {
 /** Submit a form and show the result. Return whether the browser is now opening another page. */
 async function submit(form, submitter) {
   // A live update can change the form while the user reads the question, so read everything beforehand.
-  const [question, success, redirect, each] = ["confirm", "success", "redirect", "each"].map((name) =>
-    getOption(form, submitter, name),
+  const [question, success, redirect, each, revealed] = ["confirm", "success", "redirect", "each", "reveal"].map(
+    (name) => getOption(form, submitter, name),
   );
   const requests = buildRequests(form, submitter);
   if (!requests.length) {
@@ -412,10 +430,11 @@ async function submit(form, submitter) {
       form.closest("dialog").close();
       form.reset();
     }
+    if (revealed) reveal(document.getElementById(revealed), body);
     announce(fillCount(success ?? "Done."));
   }
   if (outcomes.some((outcome) => outcome.state !== "error")) {
-    refreshPage({ mayReload: !each && state === "success" }); // A reload would remove the results.
+    refreshPage({ mayReload: !each && !revealed && state === "success" }); // A reload would remove the results.
   }
   return false;
 }

@@ -1,7 +1,6 @@
 /** The behaviour of the components in `components.html`: clickable rows, selection, filters and copy buttons. */
 
 import { announce, createElement } from "./actions.js";
-import { getPreference, setPreference } from "./preferences.js";
 
 // Rows
 
@@ -68,21 +67,6 @@ document.addEventListener("formdata", ({ target, formData }) => {
 });
 
 // Forms
-
-/** Put the name that the user last gave into the fields `by`. As their default value, it survives a reset. */
-function fillNames() {
-  const name = getPreference("name", "");
-  if (name) for (const field of document.querySelectorAll("input[name=by]")) field.defaultValue = name;
-}
-
-document.addEventListener("change", ({ target }) => {
-  if (!target.matches("input[name=by]")) return;
-  setPreference("name", target.value.trim());
-  fillNames();
-});
-
-document.addEventListener("warrener:updated", fillNames);
-fillNames();
 
 // A preview no longer shows what would happen once the form that it is `data-preview-of` has been edited.
 document.addEventListener("input", ({ target }) => {
