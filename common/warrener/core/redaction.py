@@ -106,6 +106,7 @@ _SECRET_PATTERN = re.compile(
       (?:(?<=")(?:\\.|[^"\\\n]){1,500} | (?<=')(?:\\.|[^'\\\n]){1,500} | [^\s"';&]{1,500})
     | (?P<scheme>\b(?:bearer|basic)\s)[A-Za-z0-9+/=._~-]{8,2000}
     | \b(?:AKIA[0-9A-Z]{16}|gh[pousr]_[A-Za-z0-9]{20,255}|glpat-[\w-]{20,100}|xox[abprs]-[\w-]{10,200})
+    | wrn_[0-9a-f]{16,100}
     | \beyJ[\w-]{10,}+(?:\.[\w-]++)*
     | -----BEGIN[ A-Z]{0,40}PRIVATE[ ]KEY-----(?:[^-]++|-(?!----))*(?:-----END[ A-Z]{0,40}-----)?
     | \A(?:[^-]++|-(?!----))*-----END[ A-Z]{0,40}PRIVATE[ ]KEY-----
@@ -114,7 +115,7 @@ _SECRET_PATTERN = re.compile(
 )
 _SECRET_MARKERS = (
     "password", "passwd", "secret", "token", "key", "://", "bearer", "basic", "akia", "ghp_", "gho_", "ghu_", "ghs_",
-    "ghr_", "glpat-", "xox", "eyj",
+    "ghr_", "glpat-", "xox", "eyj", "wrn_",
 )  # fmt: skip
 """Any text that `_SECRET_PATTERN` matches contains one of these. Most texts have none, and skip the slower search."""
 _URL_PATTERN = re.compile(r'(://[^\s?"]++)(\?[^\s"]++)?')
