@@ -60,7 +60,8 @@ def crawled(sample_server: SampleServer, tmp_path_factory: pytest.TempPathFactor
         httpx.Client(timeout=120, trust_env=False) as http,
     ):
         http.headers["Cookie"] = post_login_code(client.create_login_url())
-        start = ["/", *(f"/runs/{run}" for run in runs.values())]
+        # The sidebar has these pages only in a shared installation.
+        start = ["/", "/projects", "/tokens", "/audit", *(f"/runs/{run}" for run in runs.values())]
         hostile = [runs["hostile"], runs["hostile-running"]]
         return CrawlResult(base_url, crawl(http, base_url, start, runs=[*runs.values()], exhaustive=hostile))
 

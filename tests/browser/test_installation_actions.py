@@ -82,7 +82,7 @@ async def test_pause_and_resume_a_schedule(page: Page, ui_server: UiServer):
     await press(page, "Pause schedule…")
     await page.get_by_label("Reason").fill("Audit")
     await confirm(page, "Pause")
-    assert (await read(ui_server, "/schedules/report"))["pause_reason"] == "local: Audit"
+    assert (await read(ui_server, "/schedules/report"))["pause_reason"] == "web UI: Audit"
     await press(page, "Resume schedule")
     await confirm(page, "Resume schedule")
     await expect(page.locator(".page-title .state")).to_have_text("Scheduled")
@@ -181,7 +181,7 @@ async def test_acknowledge_one_alert_and_then_several(page: Page, ui_server: UiS
     await press(page, "Acknowledge")
     await expect(page.locator(".empty-title")).to_have_text("No open alerts")
     alerts = await ui_server.client.list_alerts()
-    assert [(alert.acked_by, alert.note) for alert in alerts] == [("local", ""), ("local", ""), ("local", "Mine")]
+    assert [(alert.acked_by, alert.note) for alert in alerts] == [("web UI", ""), ("web UI", ""), ("web UI", "Mine")]
 
 
 async def test_replay_and_delete_dead_letters(page: Page, ui_server: UiServer):

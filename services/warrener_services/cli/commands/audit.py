@@ -13,7 +13,7 @@ from warrener_services.cli.options import JsonOption, open_client, parse_past_ti
 def audit(
     *,
     project: Annotated[
-        str | None, typer.Option(metavar="NAME", help="Only this project, instead of all that you maintain.")
+        str | None, typer.Option(metavar="NAME", help="Only the requests that concern this project.")
     ] = None,
     user: Annotated[str | None, typer.Option(metavar="NAME", help="Only the requests of this user.")] = None,
     search: Annotated[

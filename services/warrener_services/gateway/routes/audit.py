@@ -43,7 +43,9 @@ async def list_audit_events(
     A maintainer gets the events of the projects that they maintain. An administrator gets all events. A request that
     another gateway has handled can take a second to appear.
     """
-    candidates = [request.project] if request.project else None if caller.is_admin else [*caller.roles]
+    # An administrator's setting `project` must not hide the events of the installation.
+    selected = request.project or (None if caller.is_admin else caller.selected_project)
+    candidates = [selected] if selected else None if caller.is_admin else [*caller.roles]
     projects = candidates and [project for project in candidates if caller.has_role(project, Role.MAINTAINER)]
     filters = AuditEventFilter(projects, **request.model_dump(exclude={"project"}))
     await gateway.audit.flush()

@@ -228,7 +228,7 @@ async function send({ method, url, body }) {
   }
   const result = await response.json().catch(() => null);
   if (response.status === 401) {
-    const message = "Your session has ended, so nothing was changed. Run `warrener ui` to log in again.";
+    const message = "Your session has ended, so nothing was changed. Run `warrener ui` or reload to log in again.";
     return { state: "error", messages: [message] };
   }
   if (!response.ok) {

@@ -64,7 +64,7 @@ const LABELS = { connecting: "Connecting", live: "Live", delayed: "Delayed", pol
 const NOTICES = {
   lost: ["The connection to the server is lost. Reconnecting. If the server has stopped, run ", "warrener ui", "."],
   stopped: ["The server has stopped. To continue, run ", "warrener ui", "."],
-  unauthenticated: ["Your session has ended. To log in again, run ", "warrener ui", "."],
+  unauthenticated: ["Your session has ended. To log in again, reload this page or run ", "warrener ui", "."],
   outdated: ["Reload this page to continue, because the server or your session has changed."],
   error: ["The server cannot update this page at the moment. Reload it to see why."],
 };
