@@ -39,7 +39,7 @@ _CALLBACK_TOKEN = re.compile(rf"(?:^|(?<={API_PREFIX}))/callbacks/.+", re.DOTALL
 _PAYLOAD_PATHS = (f"{API_PREFIX}/hooks/", f"{API_PREFIX}/callbacks/")
 """The paths whose bodies are data of other systems, in which any field may be a secret."""
 _RECORDED_FIELDS = (
-    "name", "user", "owner", "role", "project", "projects", "dataset", "task", "tasks", "dry_run",
+    "name", "user", "owner", "role", "project", "projects", "dataset", "task", "tasks", "dry_run", "finish",
     "is_admin", "is_service_account", "can_impersonate", "is_disabled", "oidc_subject", "requires_containers",
 )  # fmt: skip
 _MAX_TEXT_CHARS = 200

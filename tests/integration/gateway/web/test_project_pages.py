@@ -55,6 +55,7 @@ def list_buttons(visits: list[Visit]) -> set[str]:
     return {text for page in pages for item in page.select(".button") if (text := item.text.strip()).endswith("…")}
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 async def test_pages_have_no_foreign_data_and_no_forbidden_links(ui_server: UiServer, headers: Headers) -> None:
     hidden = ["hidden-lab", "zoe", *await fill_project(ui_server, "hidden-lab", "zoe")]
@@ -72,7 +73,7 @@ async def test_pages_have_no_foreign_data_and_no_forbidden_links(ui_server: UiSe
     assert maintainers_only <= buttons["ada"] - buttons["sam"]
     assert "Drain…" not in buttons["ada"]
     assert failed not in (await ui_server.http.get("/runs?project=west", headers=headers["sam"])).text
-    for view in ("members", "groups"):
+    for view in ("pools", "members", "groups"):
         assert (await ui_server.http.get(f"/workers?view={view}", headers=headers["ada"])).status_code == 403
 
 
@@ -109,6 +110,16 @@ async def test_viewers_of_one_live_page_get_their_own_renders(ui_server: UiServe
             async for _ in stream:
                 pass
     assert "No runs yet" in (await ui_server.http.get("/live?page=/runs", headers=headers["sam"])).text
+
+
+async def test_workers_page_lists_pools_and_filters_by_them(ui_server: UiServer, headers: Headers) -> None:
+    assert not (await ui_server.fetch("/workers")).select("[href*='view=pools']")
+    (await ui_server.http.post("/api/v1/pools", json={"name": "lab", "projects": ["north"]})).raise_for_status()
+    (await ui_server.http.post("/api/v1/pools/lab/rotate", json={})).raise_for_status()
+    cells = [cell.text.strip() for cell in (await ui_server.fetch("/workers?view=pools")).select("#pool-lab td")]
+    assert cells == ["Rotating", "lab", "north", "pool.lab.2, pool.lab.1", "0", "0"]
+    await wait_until(lambda: ui_server.fetch("/workers?pool=default"), lambda page: page.select("#worker-rows tr"))
+    assert not (await ui_server.fetch("/workers?pool=lab")).select("#worker-rows tr")
 
 
 async def test_one_person_sees_nothing_about_users(ui_server: UiServer) -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Literal
 
 from fastapi import APIRouter, Request, Response
-from warrener.api.users import UserName
 
+from warrener.api.users import UserName
 from warrener.core.durations import parse_duration
 from warrener_services.gateway.request_errors import parse_query
 from warrener_services.gateway.routes import audit, users

@@ -1,4 +1,4 @@
-"""The list of workers with the failures by host, the Serf members and the groups, and a worker's page."""
+"""The list of workers with its pools, failures by host, Serf members and scaling groups, and a worker's page."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from warrener.scheduling.alerts import CAUSE_EXPLANATIONS
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.permissions import is_allowed
 from warrener_services.gateway.queries.workers import add_worker_tasks
-from warrener_services.gateway.routes import cluster_status, monitoring
+from warrener_services.gateway.routes import cluster_status, monitoring, pools
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
 from warrener_services.gateway.web.rendering import render
 
@@ -24,7 +24,11 @@ router = APIRouter(prefix="/workers")
 PAGE_SIZE = 50
 _STATE_ORDER = ("silent", "disconnected", "quarantined", "draining", "up", "drained", "gone")
 """The order of workers in lists. Those that need attention come first."""
-_RESTRICTED_VIEWS = {"members": "GET /api/v1/members", "groups": "GET /api/v1/scaling-groups"}
+_RESTRICTED_VIEWS = {
+    "pools": "GET /api/v1/pools",
+    "members": "GET /api/v1/members",
+    "groups": "GET /api/v1/scaling-groups",
+}
 """The views that show the results of REST routes which need a higher role than the page."""
 
 
@@ -34,9 +38,10 @@ async def show_workers(
     caller: CallerDep,
     gateway: GatewayDep,
     *,
-    view: Literal["workers", "failures", "members", "groups"] = "workers",
+    view: Literal["workers", "pools", "failures", "members", "groups"] = "workers",
     search: str = "",
     state: str = "",
+    pool: str = "",
     offset: Annotated[int, Query(ge=0)] = 0,
 ) -> Response:
     """Show a summary of all workers, and a page of one tab. `search` is part of a name, a host, a queue or a label."""
@@ -47,12 +52,19 @@ async def show_workers(
     members = [] if "members" in forbidden else await cluster_status.list_members(gateway)
     members = [member for member in members if not member.is_query_only]
     groups = [] if "groups" in forbidden else await cluster_status.list_scaling_groups(gateway)
+    worker_pools = [] if "pools" in forbidden else await pools.list_pools(gateway)
     failures = await monitoring.list_host_failures(gateway, rates=view == "failures")
     matching: Sequence[object]
     rows: Sequence[object] | None = None
     if view == "workers":
-        matching = found = [worker for worker in workers if state in ("", worker.state) and _matches(worker, text)]
+        matching = found = [
+            worker
+            for worker in workers
+            if state in ("", worker.state) and pool in ("", worker.pool) and _matches(worker, text)
+        ]
         rows = await load_worker_page(gateway, found, offset)
+    elif view == "pools":
+        matching = worker_pools
     elif view == "members":
         members.sort(key=lambda member: (member.status != "failed", member.name))
         matching = members
@@ -67,6 +79,9 @@ async def show_workers(
         forbidden=forbidden,
         search=search,
         state=state,
+        pool=pool,
+        pool_names=sorted({worker.pool for worker in workers}),
+        pool_count=len(worker_pools),
         rows=matching[offset : offset + PAGE_SIZE] if rows is None else rows,
         total=len(matching),
         offset=offset,
