@@ -175,7 +175,7 @@ async def test_ended_session_shows_a_login_notice(page: Page, custom: CustomPage
     await page.context.clear_cookies()
     await set_hidden(page, hidden=False)
     await expect_connection(page, "unauthenticated")
-    await expect(page.locator("#connection")).to_contain_text("To log in again, run warrener ui")
+    await expect(page.locator("#connection")).to_contain_text("reload this page or run warrener ui")
 
 
 async def test_new_static_files_reload_the_page_unless_that_loses_input(
