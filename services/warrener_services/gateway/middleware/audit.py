@@ -14,7 +14,7 @@ from http import HTTPStatus
 from warrener.api.links import API_PREFIX
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.field_types import sanitize_for_storage
-from warrener.core.json_utils import dump_json
+from warrener.core.json_utils import dump_json_unicode
 from warrener.core.redaction import REDACTED, redact_for_sharing
 from warrener.db.rows.audit import AuditEventRow
 from warrener_services.gateway.audit import AuditedRequest, AuditWriter, audited_request
@@ -42,6 +42,7 @@ _RECORDED_FIELDS = (
     "name", "user", "owner", "role", "project", "projects", "dataset", "task", "tasks", "dry_run", "finish",
     "is_admin", "is_service_account", "can_impersonate", "is_disabled", "oidc_subject", "requires_containers",
 )  # fmt: skip
+_LIST_FIELDS = ("projects", "tasks")
 _MAX_TEXT_CHARS = 200
 _MAX_VALUES = 20
 
@@ -99,7 +100,7 @@ class AuditMiddleware:
             # Each project gets its own event, so that its maintainers do not see the runs of the others.
             for project, runs in (projects or {"": []}).items():
                 unnamed = [run for run in dict.fromkeys(runs) if run not in path]
-                detail = dump_json(fields | {"runs": unnamed} if unnamed else fields)
+                detail = dump_json_unicode(fields | {"runs": unnamed} if unnamed else fields)
                 yield AuditEventRow(
                     self._writer.now(), user, token_id, address, _clean_text(project), method, path, status, detail
                 )
@@ -118,7 +119,7 @@ def _read_fields(body: bytearray) -> dict[str, list[str]]:
     fields = {}
     for name in _RECORDED_FIELDS:
         given = content.get(name)
-        values = given[:_MAX_VALUES] if isinstance(given, list) else [given]
+        values = given[:_MAX_VALUES] if name in _LIST_FIELDS and isinstance(given, list) else [given]
         # pydantic also accepts 0 and 1 as flags.
         texts = [value if isinstance(value, str) else json.dumps(value) for value in values if _is_scalar(value)]
         if texts:
