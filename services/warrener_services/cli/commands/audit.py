@@ -6,10 +6,19 @@ from typing import Annotated
 
 import typer
 
+from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_list, print_stderr
 from warrener_services.cli.options import JsonOption, open_client, parse_past_time
 
+_EPILOG = """
+[bold]Examples[/bold]
+  warrener admin audit --user ada
+  warrener admin audit --rejected --since 24h
+  warrener admin audit --project genomics --search /members/
+"""
 
+
+@command(_EPILOG)
 def audit(
     *,
     project: Annotated[
@@ -26,10 +35,7 @@ def audit(
     limit: Annotated[int, typer.Option(min=1, max=1000, help="The maximum number of events.")] = 50,
     as_json: JsonOption = False,
 ) -> None:
-    """Show who changed what, or tried to, newest first.
-
-    Example: warrener admin audit --rejected --since 24h
-    """
+    """Show who changed what, or tried to, newest first."""
     begin, end = parse_past_time("--since", since), parse_past_time("--until", until)
     with open_client() as client:
         found = client.list_audit_events(
