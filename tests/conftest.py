@@ -24,6 +24,7 @@ from tests.support.recorded_migrations import replay_migrations
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL, temporary_database, temporary_vhost
 from tests.support.servers.kubernetes import KubernetesCluster, Namespace, get_shared_cluster
+from tests.support.servers.oidc import GlewlwydServer, VaultServer
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.rabbitmq import RABBITMQ_4, RabbitMQNode
 from tests.support.servers.s3 import Bucket, MinioServer
@@ -104,6 +105,28 @@ def _fast_migrations(request: pytest.FixtureRequest) -> Iterator[None]:
     """Create the tables of empty databases from recorded SQL, unless the test is marked `alembic`."""
     with nullcontext() if request.node.get_closest_marker("alembic") else replay_migrations():
         yield
+
+
+@pytest.fixture(scope="session")
+def glewlwyd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GlewlwydServer]:
+    """Provide one Glewlwyd as an OpenID Connect provider for all tests."""
+    server = GlewlwydServer(tmp_path_factory.mktemp("glewlwyd"))
+    try:
+        server.start()
+        yield server
+    finally:
+        server.stop()
+
+
+@pytest.fixture(scope="session")
+def vault(tmp_path_factory: pytest.TempPathFactory) -> Iterator[VaultServer]:
+    """Provide one Vault as an OpenID Connect provider for all tests."""
+    server = VaultServer(tmp_path_factory.mktemp("vault"))
+    try:
+        server.start()
+        yield server
+    finally:
+        server.stop()
 
 
 @pytest.fixture(scope="session")

@@ -21,6 +21,7 @@ import pytest
 
 from tests.support.servers import kubernetes
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL
+from tests.support.servers.oidc import GLEWLWYD, VAULT
 from tests.support.servers.process import ManagedProcess, MissingProgramError
 from tests.support.servers.rabbitmq import RABBITMQ_4
 from tests.support.servers.s3 import S3_PROGRAMS
@@ -101,6 +102,12 @@ def _unless_container_tools() -> str:
     return "The container engines are not installed. Install micromamba, and run `scripts/setup containers` as root."
 
 
+def _unless_oidc_providers() -> str:
+    if VAULT.exists() and (GLEWLWYD / "bin/glewlwyd").exists():
+        return ""
+    return "Glewlwyd or Vault is not installed. Install micromamba, and run `scripts/setup oidc` as root."
+
+
 def _unless_helm() -> str:
     if (kubernetes.TOOLS / "helm").exists():
         return ""
@@ -153,6 +160,9 @@ REQUIREMENTS = {
         "needs an SSH server", Tier.ALL, ("sshd",), ("sshd",), _unless_installed("OpenSSH's server", "sshd", "cluster")
     ),
     "s3": Requirement("needs MinIO or SeaweedFS", Tier.ALL, ("minio",), ("minio", "weed"), _unless_s3_servers),
+    "oidc": Requirement(
+        "needs Glewlwyd or Vault", Tier.ALL, ("glewlwyd", "vault"), ("glewlwyd", "vault"), _unless_oidc_providers
+    ),
     "rabbitmq4": Requirement(
         "needs RabbitMQ 4", Tier.ALL, ("rabbitmq4", "rabbitmq_cluster"), skip_reason=cache(RABBITMQ_4.get_skip_reason)
     ),
