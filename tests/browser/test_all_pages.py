@@ -23,8 +23,8 @@ from warrener import Client
 
 pytestmark = [pytest.mark.nginx, pytest.mark.timeout(3600)]
 
-NOT_LINKED = {"/live", "/login"}
-"""The routes that no page links to. Scripts request the first, and a missing session redirects to the second."""
+NOT_LINKED = {"/live", "/login", "/login/oidc", "/login/oidc/callback"}
+"""The routes that no page links to. Scripts request the first, and the others belong to a login."""
 HOSTILE_MARKER = "<x-hostile"
 
 

@@ -34,15 +34,16 @@ from warrener_services.gateway.web.static_files import load_static_files
 
 Route = tuple[str, str]
 
-LOGIN_ROUTES = {("GET", "/login"), ("POST", "/login")}
+LOGIN_ROUTES = {("GET", "/login"), ("POST", "/login"), ("GET", "/login/oidc"), ("GET", "/login/oidc/callback")}
 SIGNED_ROUTES = {
+    ("POST", "/api/v1/login"),
     ("POST", "/api/v1/hooks/{source}"),
     ("POST", "/api/v1/callbacks/{token}"),
     ("GET", "/api/v1/code-packages/{digest}/chunks/{n}"),
     ("GET", "/api/v1/code-packages/{digest}/run-values"),
 }
 """The routes that check a signature or a token in the request themselves. They never read a cookie."""
-OPEN_ROUTES = {("GET", "/health"), *SIGNED_ROUTES}
+OPEN_ROUTES = {("GET", "/health"), ("GET", "/api/v1/login"), *SIGNED_ROUTES}
 
 
 def list_routes() -> set[Route]:

@@ -43,7 +43,7 @@ PATH_SETTINGS = frozenset(
     }
 )  # fmt: skip
 """The settings whose value is a path. In a file, a relative path starts at the file's directory."""
-_SECRET_SETTINGS = ("token", "broker", "broker_login", "store", "store_login", "webhook")
+_SECRET_SETTINGS = ("token", "broker", "broker_login", "store", "store_login", "webhook", "oidc_client_secret")
 """The settings that a file may also give as `NAME_file`, the path of a file that contains the value."""
 _CREDENTIALS_BY_ADDRESS = {
     "gateway": ("token",),
@@ -52,6 +52,7 @@ _CREDENTIALS_BY_ADDRESS = {
     "store": ("store_login",),
     "join": ("token", "broker_login", "store_login"),
     "gossip": ("token", "broker_login", "store_login"),
+    "oidc_issuer": ("oidc_client_secret",),
     "mail_servers": ("mail_secret",),
 }
 """The settings that choose a server, each with the credentials that would be sent to that server."""

@@ -529,6 +529,26 @@ class GatewaySettings(CommonSettings):
     It determines the links in emails and on the command line, the base path of all pages, the host name that the
     gateway accepts from browsers, and whether the session cookie is restricted to HTTPS.
     """
+    oidc_issuer: str = ""
+    """The issuer URL of an OpenID Connect provider, which enables single sign-on. It needs `warrener[oidc]`.
+
+    Register `<WARRENER_PUBLIC_URL>/login/oidc/callback` as the redirect URI at the provider.
+    """
+    oidc_client_id: str = ""
+    """The gateway's client ID at the provider."""
+    oidc_client_secret: str = Field(default="", repr=False)
+    """The gateway's client secret at the provider."""
+    oidc_scopes: CommaList = ("profile",)
+    """A comma-separated list of the scopes to request besides `openid`. Some providers need `groups` as well."""
+    oidc_username_claim: str = "preferred_username"
+    """The claim from which a new user gets a name. Use one that people cannot choose themselves."""
+    oidc_groups_claim: str = "groups"
+    """The claim that lists a user's groups. Dots select a nested claim, as in `realm_access.roles`."""
+    oidc_login_lifetime: PositiveDuration = timedelta(hours=24)
+    """How long a user's groups, and the token from `warrener login`, are valid after a login at the provider.
+
+    With a longer time, users log in less often, but somebody who was removed from a group keeps its roles longer.
+    """
     gateway_metrics: MetricsAccess = "token"
     """Who may read `/metrics` on the gateway's own address: `token`, `public` or `off`.
 

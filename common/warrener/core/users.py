@@ -14,6 +14,7 @@ OWNER_SEPARATOR = "--"
 API_TOKEN_PREFIX = "wrn_"  # noqa: S105 - it is public, so that secret scanners can recognize tokens
 DEFAULT_TOKEN_LIFETIME = "30d"  # noqa: S105 - a duration
 USER_NAME_RULE = f"a user name has up to 64 lowercase letters, digits and single hyphens, and is not `{BUILT_IN_USER}`"
+MAX_TOKENS_PER_USER = 200
 PROJECT_HEADER = "Warrener-Project"
 """The request header with which a client selects its project."""
 

@@ -19,7 +19,7 @@ from warrener.core.redaction import redact_secrets, redact_url
 from warrener.plugins import PluginError
 from warrener.scheduling.retries import format_duration
 
-_SECRET_SETTINGS = frozenset({"token", "broker_login", "store_login", "webhook"})
+_SECRET_SETTINGS = frozenset({"token", "broker_login", "store_login", "webhook", "oidc_client_secret"})
 _URL_SETTINGS = frozenset({"broker", "store", "gossip", "gateway", "mail_servers"})
 _COMPUTED_DEFAULTS = {
     "state": "~/.local/state/warrener",

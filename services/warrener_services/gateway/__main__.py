@@ -109,7 +109,12 @@ def _create_browser_access(
     is_reachable = ui_socket is not None or not settings.listen_url.startswith("unix:") or bool(settings.public_url)
     serves_ui = is_reachable and settings.ui_listen != "off"
     link_address = "" if settings.public_url else address.listener_url
-    return BrowserAccess(address, SessionManager(gateway, tokens.accepted, link_address) if serves_ui else None)
+    sessions = SessionManager(gateway, tokens.accepted, link_address) if serves_ui else None
+    if not settings.oidc_issuer and not settings.oidc_client_id:
+        return BrowserAccess(address, sessions)
+    from warrener_services.gateway.oidc.logins import SingleSignOn
+
+    return BrowserAccess(address, sessions, SingleSignOn(gateway, settings))
 
 
 if __name__ == "__main__":

@@ -212,6 +212,8 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/users": ADMIN,
     "POST /api/v1/users": ADMIN,
     "PATCH /api/v1/users/{name}": ADMIN,
+    "GET /api/v1/login": PUBLIC,
+    "POST /api/v1/login": PUBLIC,
     "POST /api/v1/login-codes": ANY_USER,
     "GET /api/v1/email-addresses": ANY_USER,
     "POST /api/v1/email-addresses": ANY_USER,
@@ -220,6 +222,8 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     # Pages
     "GET /login": PUBLIC,
     "POST /login": PUBLIC,
+    "GET /login/oidc": PUBLIC,
+    "GET /login/oidc/callback": PUBLIC,
     "POST /logout": ANY_USER,
     "GET /static/{version}/{name}": ANY_USER,
     "GET /live": ANY_USER,

@@ -13,7 +13,7 @@ import re
 from collections.abc import Mapping, MutableMapping
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlsplit
 
 from warrener.api.links import API_PREFIX
@@ -25,6 +25,9 @@ from warrener_services.gateway.middleware.sessions import (
     SessionCredentials,
     SessionManager,
 )
+
+if TYPE_CHECKING:
+    from warrener_services.gateway.oidc.logins import SingleSignOn
 
 BROWSER_ACCESS_SCOPE_KEY = "warrener.browser_access"
 """The entry of a request's ASGI scope that holds the gateway's `BrowserAccess`."""
@@ -152,6 +155,7 @@ class BrowserAccess:
 
     address: UiAddress
     sessions: SessionManager | None
+    single_sign_on: SingleSignOn | None = None
 
 
 def get_route_path(scope: Mapping[str, Any]) -> str:

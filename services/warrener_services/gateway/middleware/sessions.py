@@ -170,19 +170,28 @@ class SessionManager:
             return None
         return await self._start(found.user, tokens[found.digest], binding, current, found)
 
-    async def start(self, user: str, binding: SessionBinding, current: Session | None) -> Session | None:
+    async def start(
+        self, user: str, binding: SessionBinding, current: Session | None, max_lifetime: timedelta = SESSION_LIFETIME
+    ) -> Session | None:
         """Start a session like `log_in`, for a user whose identity is proven. Return `None` for a disabled user."""
-        return await self._start(user, _USER_KEY, binding, current, None)
+        return await self._start(user, _USER_KEY, binding, current, None, lifetime=min(max_lifetime, SESSION_LIFETIME))
 
     async def _start(
-        self, user: str, key: str, binding: SessionBinding, current: Session | None, code: LoginCodeRow | None
+        self,
+        user: str,
+        key: str,
+        binding: SessionBinding,
+        current: Session | None,
+        code: LoginCodeRow | None,
+        *,
+        lifetime: timedelta = SESSION_LIFETIME,
     ) -> Session | None:
         now, token_id = self.now(), None if code is None else code.token_id
         # The open tabs of another user must not act for this one.
         previous = current.credentials if current is not None and current.row.user == user else None
         credentials = SessionCredentials.generate(binding, previous)
         digest = credentials.compute_digest(key)
-        row = SessionRow(digest, now + SESSION_LIFETIME, now + SESSION_IDLE_TIMEOUT, user, token_id)
+        row = SessionRow(digest, now + lifetime, now + SESSION_IDLE_TIMEOUT, user, token_id)
 
         def write(tx: Transaction) -> ApiCaller | None:
             if code is None:

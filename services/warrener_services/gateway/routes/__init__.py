@@ -43,6 +43,7 @@ ROUTE_MODULES = {
     "cache": r"cache",
     "circuits": r"circuits",
     "subscriptions": r"subscriptions",
+    "login": r"login$",
     "login_codes": r"login-codes",
     "metrics": r"/metrics",
 }

@@ -24,7 +24,7 @@ from warrener.api.users import (
 )
 from warrener.core.durations import parse_duration
 from warrener.core.errors import ConflictError, ForbiddenError, InvalidRequestError, NotFoundError
-from warrener.core.users import MemberKind, Role
+from warrener.core.users import MAX_TOKENS_PER_USER, MemberKind, Role
 from warrener.db.base import Transaction
 from warrener.db.rows.users import ApiTokenRow, ProjectMemberRow, ProjectRow, UserRow
 from warrener.messages.base import ProjectText
@@ -34,7 +34,6 @@ from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep,
 
 router = create_router(tags=["users and projects"])
 
-MAX_TOKENS_PER_USER = 200
 MAX_MEMBERS = 10_000
 _MemberNameParam = Annotated[SingleLineText, Path(min_length=1, description="The name of the user or the OIDC group.")]
 

@@ -22,14 +22,15 @@ from warrener_services.gateway.middleware.browsers import (
     BrowserAccess,
 )
 from warrener_services.gateway.middleware.sessions import Session
-from warrener_services.gateway.web import static_files
+from warrener_services.gateway.oidc.models import START_PATH
+from warrener_services.gateway.web import single_sign_on, static_files
 from warrener_services.gateway.web.rendering import render
 
 PUBLIC_STATIC_FILES = frozenset({"app.css", "icons.svg", "login.js", "theme.js"})
 """The files that the login page needs. No other file is served without a login."""
 _INVALID_CODE = "This login link has already been used, has expired, or belongs to another server."
 
-public_router = APIRouter()
+public_router = APIRouter(routes=[*single_sign_on.public_router.routes])
 router = APIRouter()
 
 
@@ -52,10 +53,13 @@ def is_login_request(scope: MutableMapping[str, Any]) -> bool:
 @public_router.get(LOGIN_PATH)
 async def get_login_page(request: Request, next_path: Annotated[str, Query(alias="next")] = "/") -> Response:
     """Return the page that logs in with the code in the URL's fragment, and then opens the page `next`."""
+    browsers: BrowserAccess = request.scope[BROWSER_ACCESS_SCOPE_KEY]
     return render(
         request,
         "login.html",
         next_path=next_path if is_page_path(next_path) else "/",
+        # The provider returns to the public address, so the login's cookie must be set there too.
+        single_sign_on_url=browsers.single_sign_on and browsers.address.public_url + START_PATH,
         is_logged_in=request.scope[SESSION_SCOPE_KEY] is not None or request.scope[TOKEN_SCOPE_KEY] is not None,
     )
 
