@@ -33,6 +33,7 @@ if TYPE_CHECKING:
         OverloadedError,
         TargetDownError,
         TaskFailedError,
+        UnauthenticatedError,
         UnavailableError,
         WarrenerError,
     )
@@ -59,6 +60,7 @@ __all__ = [
     "RunRequest",
     "TargetDownError",
     "TaskFailedError",
+    "UnauthenticatedError",
     "UnavailableError",
     "WarrenerError",
     "Worker",
@@ -83,6 +85,7 @@ _EXPORT_MODULES = {
     **dict.fromkeys(
         (
             "ClientClosedError", "ConflictError", "ForbiddenError", "GatewayUnavailableError", "InvalidRequestError",
+            "UnauthenticatedError",
             "InvalidSettingsError", "InvalidWorkflowError", "NotFoundError", "OverloadedError", "TargetDownError",
             "NotificationWarning", "TaskFailedError", "UnavailableError", "WarrenerError",
         ),

@@ -62,7 +62,8 @@ class AsyncClient(
                 gateway, or else a running `warrener up`, or else the embedded server of the project in or above the
                 current directory. That server is started on demand, and keeps running until the runs that this client
                 submits have finished.
-            token: An API token, or the gateway's own token. The default is the setting `token`.
+            token: An API token, or the gateway's own token. The default is the setting `token`, or else the token
+                that `warrener login` has stored.
             project: The project of the requests that name none. The default is the setting `project`.
             profile: The profile of `warrener.toml` to use. The default is `WARRENER_PROFILE`.
             overload_timeout_s: How many seconds to keep retrying a request while the gateway is overloaded. After that,

@@ -93,7 +93,7 @@ def resolve_gateway_address(
 
     Args:
         gateway: The address. If it is given, `warrener.toml` is not read, so a token in it stays with its own gateway.
-        token: The token, or `None` to use the configured one.
+        token: The token, or `None` to use the configured one, or else the one that `warrener login` has stored.
         profile: The profile of `warrener.toml` to use.
         directory: The directory of the workflow file, from which the search for the project starts.
 
@@ -126,6 +126,11 @@ def _build_address(
     url = url or f"unix:{Path(settings.get('state') or get_default_state_dir(), GATEWAY_SOCKET).absolute()}"
     address = parse_gateway_url(url, settings.get("token", "").partition(",")[0].strip() if token is None else token)
     check_url(url, "WARRENER_GATEWAY", trust_network=str(settings.get("trust_network")).lower() in _TRUE_VALUES)
+    if token is None and not address.token and address.socket is None:
+        from warrener.client.credentials import load_credential
+
+        if (stored := load_credential(address.base_url)) is not None:
+            address = replace(address, token=stored.token)
     has_broker = not settings.get("broker", "memory:").startswith("memory:")
     is_distributed = bool(settings.get("gateway") or settings.get("join") or has_broker)
     return replace(address, is_distributed=is_distributed, session=session, project=settings.get("project", ""))

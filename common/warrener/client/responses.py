@@ -22,6 +22,7 @@ from warrener.core.errors import (
     NotFoundError,
     OverloadedError,
     TaskFailedError,
+    UnauthenticatedError,
     describe_error,
     explain_connection_error,
 )
@@ -149,6 +150,8 @@ def parse_response(response: HttpResponse, address: GatewayAddress) -> Json:
     problems = _parse_problems(response, address)
     text = "\n".join(problems)
     match response.status:
+        case 401:
+            raise UnauthenticatedError(text)
         case 403:
             raise ForbiddenError(text)
         case 404:

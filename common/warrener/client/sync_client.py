@@ -121,7 +121,8 @@ class Client(BlockingWrapper[_CombinedClientApi]):
                 gateway, or else a running `warrener up`, or else the embedded server of the project in or above the
                 current directory. That server is started on demand, and keeps running until the runs that this client
                 submits have finished.
-            token: An API token, or the gateway's own token. The default is the setting `token`.
+            token: An API token, or the gateway's own token. The default is the setting `token`, or else the token
+                that `warrener login` has stored.
             project: The project of the requests that name none. The default is the setting `project`.
             profile: The profile of `warrener.toml` to use. The default is `WARRENER_PROFILE`.
             overload_timeout_s: How many seconds to keep retrying a request while the gateway is overloaded. After that,
@@ -228,6 +229,8 @@ class Client(BlockingWrapper[_CombinedClientApi]):
 
     # Administration
     get_health = blocking(_CombinedClientApi.get_health)
+    get_login_options = blocking(AdminApi.get_login_options)
+    create_login_token = blocking(AdminApi.create_login_token)
     create_login_url = blocking(AdminApi.create_login_url)
     list_config = blocking(_CombinedClientApi.list_config)
     set_config = blocking(_CombinedClientApi.set_config)

@@ -83,6 +83,10 @@ class StoreRejectedError(InvalidRequestError):
     """The database rejected a value, such as a duplicate key or a number out of range, and rolled back."""
 
 
+class UnauthenticatedError(InvalidRequestError):
+    """The client's token is missing, invalid, expired or revoked."""
+
+
 class ForbiddenError(InvalidRequestError):
     """The caller is authenticated, but is not allowed to make this request."""
 

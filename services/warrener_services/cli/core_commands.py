@@ -26,6 +26,8 @@ CORE_COMMANDS = {
     "events": "events:events_group",
     "events.sources": "consumers:sources",
     "events.subscriptions": "subscriptions:subscriptions",
+    "login": "login:login",
+    "logout": "login:logout",
     "logs": "tasks:logs",
     "pools": "pools:pools",
     "projects": "users:projects",

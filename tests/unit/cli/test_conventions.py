@@ -21,6 +21,8 @@ WITHOUT_JSON = {
     "runs provenance": "both of its formats are JSON",
     "report": "it writes HTML",
     "up": "it runs services",
+    "login": "it is interactive",
+    "logout": "it has no result",
     "ui": "prints only a link",
     "tasks defer": "prints only a token",
     "events subscriptions read": "prints lines of JSON anyway",

@@ -35,7 +35,7 @@ from warrener.api.alerts import (
     EmailAddressView,
 )
 from warrener.api.audit import AuditEventView
-from warrener.api.login import LoginUrlView
+from warrener.api.login import LoginOptionsView, LoginTokenView, LoginUrlView
 from warrener.api.overview import HostFailureList, OverviewView, QueueView
 from warrener.client.endpoints.code_packages import CodePackageApi
 from warrener.client.requests import as_list, build_path, build_run_request, build_submission
@@ -66,6 +66,22 @@ class AdminApi(CodePackageApi):
             ConflictError: If the gateway does not serve the web UI, or does not know its address for browsers.
         """
         return await self._post(LoginUrlView, "/login-codes", {"path": path})
+
+    async def get_login_options(self) -> LoginOptionsView:
+        """Return the gateway's address for single sign-on, if it has one. This needs no token."""
+        return await self._get(LoginOptionsView, "/login")
+
+    async def create_login_token(self, code: str, verifier: str) -> LoginTokenView:
+        """Complete a single sign-on, and return a new API token. This needs no token.
+
+        Args:
+            code: The one-time code that the browser has shown.
+            verifier: The random text whose SHA-256 digest was the query parameter `challenge` of the login.
+
+        Raises:
+            ForbiddenError: If the code is used, has expired, or does not belong to the verifier.
+        """
+        return await self._post(LoginTokenView, "/login", {"code": code, "verifier": verifier}, idempotent=False)
 
     async def list_config(self) -> list[ConfigValueView]:
         """List the installation-wide settings that were configured at run time."""

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
 from contextlib import ExitStack, closing, suppress
-from html import escape
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from warrener.core.errors import NotFoundError
+from warrener_services.cli.browser import has_local_display, open_browser
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_line, print_stderr
 from warrener_services.cli.options import ProfileOption, select_profile, split_run_and_task
@@ -36,12 +32,6 @@ _NO_STATE = (
     "the directory of your workflow file, or run a workflow with `warrener run FILE`. To use a server, start "
     "`warrener up`, or set WARRENER_GATEWAY to the gateway's address"
 )
-_REDIRECT_FILE = "login.html"
-_REDIRECT_PAGE = """\
-<!DOCTYPE html>
-<html lang="en"><meta charset="utf-8"><meta http-equiv="refresh" content="0;url={url}"><title>Warrener</title>
-<p><a href="{url}">Open Warrener</a></p></html>
-"""
 
 
 @command(_EPILOG)
@@ -71,7 +61,7 @@ def ui(
             watcher = stack.enter_context(closing(ServerWatcher(configuration)))
             watcher = watcher if watcher.get_gateway() else None
         try:
-            _print_link(configuration, watcher, names, opens_browser=not no_browser and _has_local_display())
+            _print_link(configuration, watcher, names, opens_browser=not no_browser and has_local_display())
         except GatewayNotRunningError:
             if watcher is None and not is_gateway_configured(configuration):
                 raise NotFoundError(_NO_STATE) from None
@@ -110,7 +100,7 @@ def _print_link(
         if opens_browser:  # With a code of its own, so that the printed link still works.
             # A cloned project, which can name its own gateway too, must not choose where a file is written.
             state = get_default_state_dir() if configuration.is_untrusted("state") else settings.state
-            _open_browser(client.create_login_url(path).url, (watcher and watcher.state_dir) or state)
+            open_browser(client.create_login_url(path).url, (watcher and watcher.state_dir) or state)
 
 
 def _find_page(client: Client, run: str, task: str | None) -> str:
@@ -125,34 +115,3 @@ def _find_page(client: Client, run: str, task: str | None) -> str:
             raise
         return build_run_path(run)  # The page says where to find an archived run.
     return build_run_path(run) if task is None else build_task_path(run, client.get_task(run, task).name)
-
-
-def _has_local_display() -> bool:
-    """Return whether a browser would appear on the user's own screen. Over SSH, a tunnel is faster than X11."""
-    return bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")) and not os.environ.get("SSH_CONNECTION")
-
-
-def _open_browser(url: str, state: Path) -> None:
-    """Open a login link through a private file that redirects to it, because every user can read command lines.
-
-    The file is in the state directory, because a browser from a Snap package cannot read `/tmp`.
-    """
-    if not url.startswith(("http://", "https://")):
-        return
-    path = (state / _REDIRECT_FILE).absolute()
-    try:
-        state.mkdir(parents=True, exist_ok=True, mode=0o700)
-        path.unlink(missing_ok=True)
-        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-            file.write(_REDIRECT_PAGE.format(url=escape(url)))
-        # In a session of its own, the browser survives Ctrl-C. The shell lets this process forget about it.
-        subprocess.run(  # noqa: S603 - these are our own arguments
-            ["/bin/sh", "-c", '"$@" &', "sh", sys.executable, "-P", "-m", "webbrowser", "-t", path.as_uri()],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-            start_new_session=True,
-            check=False,
-        )
-    except OSError as error:
-        print_stderr(f"warning: cannot open a browser ({error}); open the link yourself")
