@@ -149,9 +149,10 @@ class Tick:
         self.tasks.mark_dirty(row)
         self.state.untrack(row)
         if self.state.ready_queues.share_usage.in_flight and new_state not in IN_FLIGHT_STATES:
-            self.state.ready_queues.share_usage.charge_end(
-                row, self.now - (fields.get("started_at") or row.started_at or self.now)
-            )
+            charged_from = fields.get("started_at") or row.started_at or self.now
+            if len(self.state.fleet.pools.rows) > 1:  # An invented run time would delay the owner in other pools.
+                charged_from = max(charged_from, row.dispatched_at or self.now)
+            self.state.ready_queues.share_usage.charge_end(row, self.now - charged_from)
         if fields.get("scheduling_key", row.scheduling_key) != row.scheduling_key:
             self.tasks.mark_key_changed(row)
         if new_state in _LAST_ATTEMPT_STATES and row.state in IN_FLIGHT_STATES:
