@@ -22,6 +22,7 @@ from warrener.broker.base import BrokerDelivery, Message, QueueDeclaration, Queu
 from warrener.broker.memory import DEFAULT_USER, MemoryBroker, MemoryBrokerServer, MemorySubscription, deliver
 from warrener.broker.validation import build_unroutable_error, check_publishable
 from warrener.core.errors import BrokerUnavailableError, InvalidRequestError, QueueFullError, UnroutableError
+from warrener.core.pools import format_pool_user
 
 NO_PROCESS_CONTEXT = Context()
 """The context for timers that belong to no simulated process."""
@@ -51,7 +52,8 @@ class SimBrokerServer:
         message = self.attacker.forge_message()
         if message is not None and self.up:
             self.trace.add("attacker", "publish", message.kind, message.routing_key, len(message.body))
-            self._push_unless_full(message)
+            pool = message.exchange.partition("warrener.up.")[2]  # The attacker has the login of every pool.
+            self._push_unless_full(message, format_pool_user(pool, 1) if pool else DEFAULT_USER)
 
     def push_later(self, message: Message, delay_s: float, user: str = DEFAULT_USER) -> None:
         if message.durable or self.up:

@@ -20,6 +20,7 @@ from tests.support.random_workflows import make_item_page
 from tests.support.spool import MemorySpool
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, TaskRef
+from warrener.core.pools import DEFAULT_POOL, get_worker_pool
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
@@ -59,6 +60,7 @@ class ExecutionLog:
     def __init__(self, loop: SimLoop, trace: Trace) -> None:
         self._loop, self._trace = loop, trace
         self.active: dict[TaskRef, list[Execution]] = {}
+        self.pools: tuple[str, ...] = (DEFAULT_POOL,)
         self.claimed_starts: dict[AttemptRef, str] = {}
         self.outputs: dict[AttemptRef, list[Any]] = {}
         self.results: list[Any] = []
@@ -77,6 +79,8 @@ class ExecutionLog:
         execution = Execution(
             ref, worker, process, assignment, _get_cache_key(dispatch) if dispatch.on_lost == "retry" else None
         )
+        if get_worker_pool(worker) not in self.pools:
+            self._loop.violate(f"{ref} began on {worker}, whose pool does not serve its project")
         self._trace.add(worker, "begin", ref, "claimed" if execution.claimed else "direct")
         if execution.claimed:
             if ref in self.claimed_starts:

@@ -35,12 +35,16 @@ from tests.simulation.loop import CURRENT_PROCESS, InvariantViolation, SimLoop, 
 from tests.simulation.schedules import list_schedule_violations
 from tests.simulation.store import START_TIME, SimDatabase, SimStore
 from tests.simulation.trace import Trace
+from tests.support.scheduler_harness import run_sync
 from warrener.broker.base import Message
+from warrener.broker.memory import DEFAULT_USER
 from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.core.cpu_limit import stopped_cpu_clock
 from warrener.core.errors import BrokerUnavailableError
-from warrener.core.ids import WorkerName, new_instance_id, new_token
+from warrener.core.ids import DEFAULT_PROJECT, WorkerName, new_instance_id, new_token
+from warrener.core.pools import DEFAULT_POOL, format_pool_user, get_worker_pool, qualify_worker
 from warrener.core.task_kinds import TaskKind
+from warrener.db.rows.pools import PoolRow
 from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL
 from warrener.db.sqlite import InlineSqliteDriver
 from warrener.db.store import SqlStore
@@ -130,6 +134,9 @@ class Simulator:
         self.lease_s = self.rng.choice((12.0, 20.0, 30.0))
         self.dispatch_timeout_s = self.rng.choice((15.0, 60.0))
         self.deletes_queues = self.rng.random() < 0.4
+        self.pools = ("lab", "west") if seed % 4 == 3 else (DEFAULT_POOL,)
+        """The worker pools that serve the project of all runs."""
+        self.executions.pools = self.pools
         self.services: list[SimService] = []
         self._workers: dict[str, WorkerIdentity] = {}
         self.spools: dict[str, SimSpool] = {}
@@ -173,6 +180,7 @@ class Simulator:
         self.broker_server = SimBrokerServer(self.loop, Random(f"broker {self.seed}"), self.faults, self.trace)
         self._gossip_link = self.broker_server.connect(SimProcess("gossip"))
         self._create_services()
+        self._save_pools()
         if self.seed % 3 == 2:
             await SqlStore(InlineSqliteDriver(self.database.engine)).transact(
                 lambda tx: producers.set_up(tx, self.shards)
@@ -269,9 +277,29 @@ class Simulator:
         sites = rng.choice((["here"], ["here"], ["here", "there"]))
         for kind in (TaskKind.JOB, TaskKind.STAGE):
             for n in range(max(len(sites), rng.choice((1, 2, 2)))):
-                self._add_worker(f"{kind}-{n}", kind, sites[n % len(sites)], ())
+                self._add_worker(self._name_worker(kind, n), kind, sites[n % len(sites)], ())
         for n in range(rng.choice((1, 2))):
-            self._add_worker(f"call-{n}", TaskKind.CALL, "here", ("app",))
+            self._add_worker(self._name_worker(TaskKind.CALL, n), TaskKind.CALL, "here", ("app",))
+        if DEFAULT_POOL not in self.pools:  # These workers must get nothing.
+            self._add_worker("job-other", TaskKind.JOB, "here", ())
+            self._add_worker("call-other", TaskKind.CALL, "here", ("app",))
+
+    def _name_worker(self, kind: TaskKind, number: int) -> str:
+        return qualify_worker(self.pools[number % len(self.pools)], f"{kind}-{number}")
+
+    def _save_pools(self, revoked: str | None = None) -> None:
+        """Store the named pools. A pool that was revoked before is accepted again."""
+        store = SqlStore(InlineSqliteDriver(self.database.engine))
+        for name in self.pools if DEFAULT_POOL not in self.pools else ():
+            row = PoolRow(name, (DEFAULT_PROJECT,), revoked_at=START_TIME if name == revoked else None)
+            self.trace.add("pools", name, "is revoked" if row.revoked_at else "is active")
+            run_sync(store.transact(lambda tx, row=row: tx.pools.save(row)))
+
+    async def _revoke_pool(self) -> None:
+        await asyncio.sleep(self.rng.uniform(0, 40))
+        self._save_pools(revoked=self.rng.choice(self.pools))
+        await asyncio.sleep(self.rng.choice((2.0, 15.0, 60.0)))
+        self._save_pools()
 
     def _add_service(self, name: str, main: Any) -> None:
         skew = timedelta(seconds=self.rng.choice((0.0, 0.0, self.rng.uniform(-5, 5))))
@@ -282,7 +310,7 @@ class Simulator:
         if kind is TaskKind.JOB:
             rng = Random(f"jobs {name} {self.seed}")
             self.runners[name] = SimJobRunners(name, self.loop, self.executions, rng)
-        first = not any(service.name.startswith(f"{kind}-") for service in self.services) or len(apps) == 0
+        first = not any(f"{kind}-" in service.name for service in self.services) or len(apps) == 0
         # Some worker must be able to run the tasks that need two slots.
         slots = self.rng.choice((2, 3, 4) if first else (1, 2, 4))
 
@@ -297,7 +325,8 @@ class Simulator:
             identity = WorkerIdentity(
                 WorkerName(name), instance_id, kind, tuple(apps), layout, slots, name, f"host-{name}"
             )
-            self._workers[name] = identity
+            if get_worker_pool(name) in self.pools:
+                self._workers[name] = identity
             dependencies = WorkerDependencies(
                 broker, _VERIFIER, service.clock, rng, self.spools[name],
                 sample_host=lambda: HostLoadSample(self.load.get(name, 0.0), 1, 1.0),
@@ -338,6 +367,8 @@ class Simulator:
     def _plan_work(self, client: SimClient) -> None:
         rng = self.rng
         number = 0
+        if len(self.pools) > 1:
+            self._run_in_background(self._revoke_pool())
         if self.seed % 3 == 1:
             self._background_tasks.append(asyncio.ensure_future(client.deploy(self.seed)))
         if self.checks.events:
@@ -459,7 +490,8 @@ class Simulator:
         service.start_count += 1
         self.process_starts += 1
         process = service.process = SimProcess(service.name)
-        service.broker = self.broker_server.connect(process)
+        user = format_pool_user(get_worker_pool(service.name), 1) if service.name in self.spools else DEFAULT_USER
+        service.broker = self.broker_server.connect(process, user)
         rng = Random(f"{service.name} {service.start_count} {self.seed}")
         service.stopping = False
         self.trace.add(service.name, "starts", service.start_count)
