@@ -28,6 +28,7 @@ from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.schedules import WorkflowDeploymentRow, get_schedule_shard
 from warrener.events.journal import open_journal
+from warrener.events.topics import format_topic
 from warrener.events.workflow_links import link_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import build_definition_row
@@ -85,7 +86,7 @@ async def send_events(gateway: GatewayContext, rng: Random) -> None:
         return partial(datasets.announce, announcements, "default", gateway)
 
     retract = partial(datasets.retract, DatasetRetractionRequest(dataset="drafts/2", by="tester"), "default", gateway)
-    trigger = consumers.build_consumer_name("trigger", "default", rng.choice([*_TRIGGERS]))
+    trigger = format_topic("trigger", "default", rng.choice([*_TRIGGERS]))
     trigger_args = (trigger, EventConsumerActionRequest(by="tester"), gateway)
     await asyncio.gather(
         *(
