@@ -32,13 +32,13 @@ class UserApi(ClientApiBase):
 
         return await self._get(list[UserView], "/users", after=after)
 
-    async def create_user(self, name: str, **fields: Any) -> UserView:
+    async def create_user(self, /, name: str, **fields: Any) -> UserView:
         """Add a user, with further `fields` of `CreateUserRequest`. Raise `ConflictError` if the name is taken."""
         from warrener.api.users import UserView
 
         return await self._post(UserView, "/users", {"name": name, **fields}, idempotent=False)
 
-    async def update_user(self, name: str, **fields: Any) -> UserView:
+    async def update_user(self, /, name: str, **fields: Any) -> UserView:
         """Change a user. The `fields` are those of `UpdateUserRequest`, such as `is_disabled`."""
         from warrener.api.users import UserView
 

@@ -62,9 +62,9 @@ async def check_gateway(settings: Settings) -> list[DoctorFinding]:
                 "start `warrener up`; set WARRENER_STATE if it uses another directory, or WARRENER_BROKER for a fleet",
             )
         ]
-    return evaluate_gateway(
-        health, workers, where=redact_secrets(settings.gateway_url), own_version=version("warrener")
-    )
+    return [
+        *evaluate_gateway(health, workers, where=redact_secrets(settings.gateway_url), own_version=version("warrener"))
+    ]
 
 
 def evaluate_gateway(
