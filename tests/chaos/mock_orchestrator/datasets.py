@@ -78,8 +78,10 @@ class DataCampaign:
         client, name = self._client, self._name
         await client.subscribe(name, project=name, topics=["runs", "data"], amqp=True)
         undo.push_async_callback(client.unsubscribe, name, project=name)
-        rule = {"project": name, "filter": "event.size > 0", "key": "event.id"}
-        await client.apply_sources({"sources": {name: {**rule, "map": {"announce": "raw/{{ event.id }}"}}}})
+        rule = {"filter": "event.size > 0", "key": "event.id"}
+        await client.apply_sources(
+            {"sources": {name: {**rule, "map": {"announce": "raw/{{ event.id }}"}}}}, project=name
+        )
         undo.push_async_callback(self._remove_source)
 
         async def deploy(workflow: str, makes: str, key: str, **top: Any) -> None:
@@ -107,9 +109,9 @@ class DataCampaign:
             self._expect_chain(f"at-{instant:%H%M%S}")
 
     async def _remove_source(self) -> None:
-        await self._client.discard_deliveries("source", self._name)
+        await self._client.discard_deliveries("source", self._name, project=self._name)
         with suppress(ConflictError):  # The source's unprocessed events will count as lost.
-            await self._client.remove_source(self._name)
+            await self._client.remove_source(self._name, project=self._name)
 
     def _expect_chain(self, key: str) -> None:
         fails = key.startswith("bad")
@@ -134,7 +136,9 @@ class DataCampaign:
     async def _publish(self, message_id: str, body: str, outcome: str | None) -> None:
         if outcome:
             self._expected["event", self._name, outcome] += 1
-        await self._broker.publish(Message(INGEST_EXCHANGE, self._name, "", body.encode(), message_id))
+        await self._broker.publish(
+            Message(INGEST_EXCHANGE, f"{self._name}.{self._name}", "", body.encode(), message_id)
+        )
 
     async def _listen(self, pages: QueueSubscription) -> None:
         """Count announcements and finished runs. Raise `TimeoutError` once all have arrived and no more follow."""
@@ -155,7 +159,7 @@ class DataCampaign:
         """Fetch the schedule's occurrences and the events' outcomes, which subscriptions do not report."""
         client, name = self._client, self._name
         page = await client.list_occurrences("clock", project=name, limit=2 * _MAX_OCCURRENCES)
-        (source,) = (consumer for consumer in await client.list_consumers("source") if consumer.name == name)
+        (source,) = await client.list_consumers("source", project=name)
         occurrences = Counter(
             ("occurrence", format_timestamp(occurrence.logical_time), occurrence.run_state or occurrence.state)
             for occurrence in page.occurrences
