@@ -291,9 +291,9 @@ class _FastPathMiddleware:
         await response(scope, cast("Any", receive), cast("Any", send))
 
     async def _handle(self, scope: Scope, body: bytes) -> Response:
-        caller = grant_access(Request(scope), ROUTE_PERMISSIONS[f"POST {get_route_path(scope)}"]).caller
+        access = grant_access(Request(scope), ROUTE_PERMISSIONS[f"POST {get_route_path(scope)}"])
         if is_submission(scope):
-            submitted = await accept_submission(self._gateway, caller.project, body)
+            submitted = await accept_submission(self._gateway, access.project, body)
             return Response(submitted.model_dump_json(), 202, media_type="application/json")
         results = await poll_results(parse_body(PollResultsRequest, body), self._gateway)
         return Response(f"[{','.join(map(_dump_result, results))}]", media_type="application/json")

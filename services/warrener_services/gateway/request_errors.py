@@ -121,7 +121,8 @@ def _format_problem(error: Mapping[str, Any], source: str, known: Sequence[str])
         case "json_invalid":
             return f"the body is not valid JSON: {error.get('ctx', {}).get('error', error['msg'])}"
         case "extra_forbidden":
-            return f"{location}: there is no such field{suggest_name(steps[-1], known)}"
+            others = [name for name in known if name != steps[-1]]
+            return f"{location}: there is no such field{suggest_name(steps[-1], others)}"
         case "missing":
             return f"{location}: this field is missing" if location else "the body is missing; send JSON"
         case "model_type" | "model_attributes_type" | "dict_type" if not location:

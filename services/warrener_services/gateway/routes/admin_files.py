@@ -39,9 +39,10 @@ from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContex
 from warrener_services.gateway.dry_run import predict_tasks
 from warrener_services.gateway.explain.placement import list_fair_share_views
 from warrener_services.gateway.explain.run_prediction import build_plan_view
+from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.queries.visibility import is_visible_name, list_visible_suspensions
-from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, create_router
+from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 from warrener_services.gateway.submission_admission import enforce_policies, find_unplaceable_tasks, validate_submission
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
@@ -154,9 +155,9 @@ async def apply_scheduling_policy(request: ApplyConfigFileRequest, gateway: Gate
 
 
 @router.post("/plans", tags=["runs"], summary="Predict how a run would execute")
-async def plan(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> RunPlanView:
+async def plan(request: SubmitRequest, gateway: GatewayDep) -> RunPlanView:
     """Validate a submission as `POST /runs` does, and predict how its first run would execute. Nothing is stored."""
-    submission, definition, planned = await _plan_submission(request, caller.project, gateway)
+    submission, definition, planned = await _plan_submission(request, current_access.get().project, gateway)
     run, predicted = submission.rows[0], None
     with suppress(ConflictError):  # The run is too large for a dry run, so its tasks count as not cached.
         predicted = await predict_tasks(gateway, definition, planned, run)
@@ -168,12 +169,12 @@ async def plan(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -
 
 
 @router.post("/dry-runs", tags=["runs"], summary="Predict which tasks would run")
-async def dry_run(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> DryRunView:
+async def dry_run(request: SubmitRequest, gateway: GatewayDep) -> DryRunView:
     """Validate a submission as `POST /runs` does, and say which tasks of its first run would run, and why.
 
     Nothing is run or stored. A job worker reads the input files, which can take a while if large ones have changed.
     """
-    submission, definition, planned = await _plan_submission(request, caller.project, gateway)
+    submission, definition, planned = await _plan_submission(request, current_access.get().project, gateway)
     tasks = await predict_tasks(gateway, definition, planned, submission.rows[0])
     return DryRunView(workflow=planned.name, tasks=tasks)
 

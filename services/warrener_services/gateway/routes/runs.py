@@ -61,7 +61,7 @@ from warrener_services.gateway.queries.runs import (
     list_run_results,
     load_outputs,
 )
-from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, RunIdParam, create_router
+from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 from warrener_services.gateway.run_commands import check_run_state, format_actor
 from warrener_services.gateway.submission_admission import accept_submission
 
@@ -133,12 +133,14 @@ class ListRunsRequest(RequestModel):
 
 
 @router.post("/runs", status_code=202, summary="Submit runs of a workflow")
-async def submit(request: SubmitRequest, caller: CallerDep, gateway: GatewayDep) -> SubmitResponse:
+async def submit(request: SubmitRequest, gateway: GatewayDep) -> SubmitResponse:
     """Submit one or more runs of a workflow. The response is sent once the runs are committed.
 
     The same owner and key always identify the same run, so it is safe to retry the request.
     """
-    return await accept_submission(gateway, caller.project, request.model_dump_json(exclude_unset=True).encode())
+    return await accept_submission(
+        gateway, current_access.get().project, request.model_dump_json(exclude_unset=True).encode()
+    )
 
 
 @router.get("/runs", summary="List runs, newest first")
