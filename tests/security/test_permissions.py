@@ -1,0 +1,457 @@
+"""Send every route, page, download and event stream a request from every kind of caller.
+
+The expected statuses in `MATRIX` are written by hand, and must never be derived from the gateway's table. Each request
+selects the project `lab`, and names real objects of that project. The columns are:
+
+    none        has no credentials
+    wrong       has a token or a cookie that does not exist
+    no-role     is a user without any project
+    outsider    is a maintainer of another project
+    limited     is an administrator and a maintainer of `lab`, whose token is limited to another project
+    viewer      is a viewer
+    mixed       is a viewer, and also a maintainer of a third project
+    submitter   is a submitter who does not own the run
+    owner       is the submitter who owns the run
+    maintainer  is a maintainer
+    admin       is an administrator, and a member of no project
+
+In a request, `~` stands for the API prefix, and `$name` for an object of `TwoProjects`.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import AsyncIterator
+from contextlib import ExitStack
+from typing import Any, NamedTuple
+
+import pytest
+import pytest_asyncio
+
+from tests.support.two_projects import (
+    ADMIN_MARKER,
+    GATE,
+    MARKER,
+    OTHER_MARKER,
+    OTHER_PROJECT,
+    POLICY,
+    PROJECT,
+    SOURCE,
+    TARGETS,
+    TwoProjects,
+    build_scheduled,
+    start_two_projects,
+)
+from tests.support.users import bearer, create_user
+from warrener.core.users import PROJECT_HEADER, Role
+from warrener_services.gateway.app import list_route_permissions
+from warrener_services.gateway.permissions import PUBLIC, ROUTE_PERMISSIONS, Permission, RoleScope
+
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
+
+CALLERS = (
+    "none", "wrong", "no-role", "outsider", "limited", "viewer", "mixed", "submitter", "owner", "maintainer", "admin",
+)  # fmt: skip
+STRANGERS = CALLERS[:5]
+
+
+class Case(NamedTuple):
+    """A request, the role and scope that its route must require, and the status for each caller."""
+
+    request: str
+    body: Any
+    permission: str
+    statuses: dict[str, int]
+
+    def __str__(self) -> str:
+        return self.request
+
+
+def expect(permission: str, statuses: str, *requests: str | tuple[str, Any]) -> list[Case]:
+    by_caller = dict(zip(CALLERS, map(int, statuses.split()), strict=True))
+    pairs = ((request, {}) if isinstance(request, str) else request for request in requests)
+    return [Case(request, body, permission, by_caller) for request, body in pairs]
+
+
+RUN_VIEWS = ("graph", "timeline", "tasks", "outputs", "files", "resources", "children", "details")
+SIGNED = "until_s=9999999999&signature=" + "0" * 32
+
+MATRIX = [
+    *expect("viewer object", "401 401 404 404 404 200 200 200 200 200 200",
+        "GET ~/runs/$run", "GET ~/runs/$run/params", "GET ~/runs/$run/outputs", "GET ~/runs/$run/dependencies",
+        "GET ~/runs/$waiting_run/explanation", "GET ~/runs/$run/graph", "GET ~/runs/$run/timeline",
+        "GET ~/runs/$run/resources", "GET ~/runs/$run/rescue", "GET ~/runs/$run/provenance",
+        "GET ~/runs/$run/files/out.txt", "GET ~/runs/$run/file-pages?path=out.txt",
+        "GET ~/runs/$waiting_run/tasks?wait_reason=true", "GET ~/runs/$run/tasks/work",
+        "GET ~/runs/$run/tasks/work/dependencies", "GET ~/runs/$run/tasks/work/output",
+        "GET ~/runs/$run/tasks/work/explanation", "GET ~/runs/$run/tasks/work/logs",
+        "GET ~/runs/$verbose_run/tasks/work/logs/full", "GET ~/runs/$run/tasks/work/logs/combined",
+        "GET ~/runs/$run/tasks/work/logs/text", "GET ~/archived-runs/$archived_run", "GET ~/backfills/$backfill",
+        "GET ~/alerts/$alert", "GET /runs/$failed_run", "GET /runs/$waiting_run", "GET /runs/$archived_run",
+        *(f"GET /runs/$run?view={view}" for view in RUN_VIEWS), "GET /runs/$run/tasks/work", "GET /alerts/$alert"),
+    # These routes leave out the runs that they do not find.
+    *expect("viewer object", "401 401 200 200 200 200 200 200 200 200 200",
+        ("POST ~/runs/completions", {"runs": ["$failed_run"]}), ("POST ~/runs/results", {"runs": ["$failed_run"]})),
+    *expect("submitter object", "401 401 404 404 404 403 403 403 202 202 202",
+        "POST ~/runs/$new_run/cancel", "POST ~/runs/$new_cancelled_run/rerun", "POST ~/runs/$new_run/pause",
+        "POST ~/runs/$new_paused_run/resume", "POST ~/runs/$new_driven_run/drive",
+        ("POST ~/runs/$new_run/skip", {"task": "gate"}), ("POST ~/runs/$new_run/approve", {"task": "gate"}),
+        ("POST ~/runs/$new_run/throttle", {"max_parallel": 1}), ("POST ~/runs/$new_run/change", {"priority": 2}),
+        ("POST ~/runs/$new_run/add", {"workflow": {"tasks": {"more": {"approve": True, "argv": ["true"]}}}})),
+    *expect("maintainer object", "401 401 404 404 404 403 403 403 403 200 200",
+        "POST ~/backfills/$backfill/pause", "POST ~/backfills/$backfill/resume",
+        "POST ~/backfills/$new_backfill/cancel", ("POST ~/alerts/$new_alert/ack", {"by": "me"})),
+
+    *expect("submitter body", "401 401 403 404 404 403 403 202 202 202 202", ("POST ~/runs", {"workflow": GATE})),
+    *expect("submitter body", "401 401 403 404 404 403 403 200 200 200 200",
+        ("POST ~/plans", {"workflow": GATE}), ("POST ~/dry-runs", {"workflow": GATE})),
+    # These routes report a problem for each run. See `test_bulk_commands_check_each_run`.
+    *expect("submitter body", "401 401 403 202 202 403 202 202 202 202 202",
+        ("POST ~/runs/cancel", {"runs": ["$waiting_run"], "dry_run": True}),
+        ("POST ~/runs/rerun", {"runs": ["$failed_run"], "dry_run": True})),
+
+    *expect("viewer list", "401 401 404 404 404 200 200 200 200 200 200",
+        "GET ~/runs?wait_reason=true&progress=true", "GET ~/runs?tag=common", "GET ~/runs?workflow=nightly",
+        "GET ~/runs?state=failed", "GET ~/runs?owner=outsider", "GET ~/runs?since=2000-01-01T00:00:00Z",
+        "GET ~/tasks?state=running&state=ready&state=failed", "GET ~/stats", "GET ~/stats?workflow=nightly",
+        "GET ~/overview", "GET /", "GET /runs"),
+    *expect("submitter list", "401 401 404 404 404 403 403 200 200 200 200", "GET /runs/cancel", "GET /runs/rerun"),
+    *expect("maintainer list", "401 401 404 404 404 403 403 403 403 200 200",
+        "GET ~/audit-events?limit=1000", "GET /audit"),
+
+    *expect("viewer project", "401 401 404 404 404 200 200 200 200 200 200",
+        "GET ~/workflows?wait_reason=true", "GET ~/workflows/nightly", "GET ~/schedules", "GET ~/schedules/nightly",
+        "GET ~/schedules/nightly/occurrences", "GET ~/datasets", "GET ~/dataset?path=nightly", "GET ~/cache",
+        "GET ~/cache/entries", "GET ~/consumers/source", "GET ~/consumers/source/nightly/deliveries",
+        "GET ~/subscriptions", "GET ~/subscriptions/nightly/events", "STREAM ~/subscriptions/nightly/stream",
+        "GET ~/projects/lab/members",
+        "GET /workflows", "GET /workflows/nightly", "GET /workflows/nightly?view=versions", "GET /datasets",
+        "GET /datasets/nightly", "GET /members"),
+    *expect("submitter project", "401 401 404 404 404 403 403 200 200 200 200",
+        ("PUT ~/code-packages/$digest", {"chunks": ["0" * 64]}),
+        ("POST ~/code-packages/$digest/chunks", {"content": "Y29kZQ=="}),
+        ("POST ~/announcements", {"announcements": [{"dataset": "$new_name"}]}),
+        ("POST ~/checks", {"dataset": "nightly", "checks": {"size": "passed"}}), "GET /workflows/nightly/start"),
+    *expect("submitter project", "401 401 404 404 404 403 403 202 202 202 202",
+        "POST ~/workflows/nightly/runs", "POST ~/schedules/nightly/trigger", ("POST ~/signals", {"name": "paid"}),
+        "POST ~/sources/nightly/events", ("POST ~/sources/nightly/batches", {"events": [{"body": "{}"}]})),
+    *expect("maintainer project", "401 401 404 404 404 403 403 403 403 200 200",
+        ("POST ~/schedules", {"workflow": build_scheduled("$new_name")}), "POST ~/schedules/nightly/pause",
+        "POST ~/schedules/nightly/resume", "POST ~/schedules/$new_schedule/remove",
+        "POST ~/schedule-labels/rare/pause", "POST ~/schedule-labels/rare/resume",
+        ("POST ~/retractions", {"dataset": "$new_dataset"}), ("POST ~/cache/invalidations", {"workflow": "gate"}),
+        ("POST ~/sources", {"file": {"sources": {"$new_name": SOURCE}}}), "POST ~/sources/$new_source/remove",
+        "POST ~/consumers/source/nightly/pause", "POST ~/consumers/source/nightly/resume",
+        "POST ~/consumers/source/nightly/replay", "POST ~/consumers/source/nightly/discard",
+        ("POST ~/subscriptions/$new_name", {"topics": ["data"]}), "POST ~/subscriptions/$new_subscription/remove",
+        ("PUT ~/projects/lab/members/user/$new_member", {"role": "submitter"}),
+        "DELETE ~/projects/lab/members/user/$new_member", "GET /workflows/nightly/backfill"),
+    *expect("maintainer project", "401 401 404 404 404 403 403 403 403 202 202",
+        ("POST ~/schedules/$new_schedule/backfills", {"from": "2020-01-01", "to": "2021-01-01"})),
+
+    *expect("viewer shared", "401 401 403 200 200 200 200 200 200 200 200",
+        "GET ~/alerts", "GET ~/workers?tasks=true", "GET ~/workers/$worker", "GET ~/members", "GET ~/queues",
+        "GET ~/host-failures?rates=true", "GET ~/limits", "GET ~/limits/shared", "GET ~/targets", "GET ~/suspensions",
+        "GET /alerts", "GET /workers", "GET /workers?view=failures", "GET /workers/$worker", "GET /workers/dedicated",
+        "GET /queues", "GET /queues/job", "GET /limits/shared"),
+
+    *expect("admin installation", "401 401 403 403 403 403 403 403 403 403 200",
+        "GET /metrics", "GET ~/scaling-groups", "GET ~/scheduling-policy", "GET ~/circuits", "GET ~/config",
+        ("PUT ~/config/backlog", {"value": "100000"}), "DELETE ~/config/backlog",
+        ("PUT ~/targets", {"file": TARGETS, "after": "$new_targets_version"}),
+        ("PUT ~/scheduling-policy", {"file": POLICY, "after": "$new_policy_version"}),
+        ("PUT ~/limits/$new_name", {"maximum": 1}), "DELETE ~/limits/$new_limit",
+        ("PUT ~/limits/shared/holds/$new_name", {"seconds": 60}), "DELETE ~/limits/shared/holds/$new_hold",
+        "PUT ~/suspensions/workflow/$new_name", "DELETE ~/suspensions/workflow/$new_pause",
+        "POST ~/circuits/target:cluster/open", "POST ~/circuits/target:cluster/close",
+        "GET ~/dead-letters", "GET ~/dead-letters/reasons", "GET ~/dead-letters/$dead_letter",
+        "POST ~/dead-letters/$new_dead_letter/replay", "DELETE ~/dead-letters/$new_dead_letter",
+        "GET ~/users", ("PATCH ~/users/$new_member", {"is_disabled": True}),
+        "GET ~/pools", ("POST ~/pools/$new_pool/update", {"requires_containers": True}),
+        ("POST ~/pools", {"name": "$new_name", "projects": ["idle"]}),
+        "POST ~/pools/$new_pool/rotate", "POST ~/pools/$new_pool/revoke",
+        "GET /dead-letters", "GET /dead-letters/$dead_letter"),
+    *expect("admin installation", "401 401 403 403 403 403 403 403 403 403 201",
+        ("POST ~/users", {"name": "$new_name"}), ("POST ~/projects", {"name": "$new_name"})),
+    *expect("admin installation", "401 401 403 403 403 403 403 403 403 403 202", "POST ~/alerts/test"),
+
+    # A stream of a page that the caller may not see starts too, but sends only the page's status.
+    *expect("any installation", "401 401 200 200 200 200 200 200 200 200 200",
+        "GET ~/openapi.json", "GET ~/schema", "GET ~/me", "GET ~/tokens", "GET ~/projects", "GET ~/email-addresses",
+        "GET /tokens", "GET /static/$static/live.js", "GET /live?page=/runs", "STREAM /live?page=/runs/$failed_run",
+        "GET /projects", "STREAM /live?page=/workers", "STREAM /live?page=/dead-letters"),
+    *expect("any installation", "401 401 201 201 201 201 201 201 201 201 201", "POST ~/login-codes"),
+    *expect("any installation", "401 401 201 201 403 201 201 201 201 201 201", ("POST ~/tokens", {"name": "laptop"})),
+    *expect("any installation", "401 401 404 404 404 404 404 404 200 404 200", "DELETE ~/tokens/$new_token"),
+    *expect("any installation", "401 401 403 403 403 403 403 403 202 403 202",
+        ("POST ~/email-addresses", {"owner": "$new_email_owner", "address": "owner@example.org"})),
+    *expect("any installation", "401 401 403 403 403 403 403 403 200 403 200",
+        "DELETE ~/email-addresses/$new_email_owner"),
+    *expect("any installation", "401 401 404 404 404 404 404 404 404 404 404",
+        ("POST ~/email-addresses/confirm", {"code": "wrong"})),
+    *expect("any installation", "401 401 204 204 204 204 204 204 204 204 204", "POST /logout"),
+
+    # No role replaces the signature, the token or the code that a public route verifies itself.
+    *expect("any public", "200 200 200 200 200 200 200 200 200 200 200", "GET /health", "GET ~/login"),
+    *expect("any public", "404 404 404 404 404 404 404 404 404 404 404",
+        f"GET ~/code-packages/$digest/chunks/0?{SIGNED}", f"GET ~/code-packages/$digest/run-values?run=$run&{SIGNED}",
+        "POST ~/callbacks/wrong"),
+    *expect("any public", "401 401 401 401 401 401 401 401 401 401 401", "POST ~/hooks/nightly?project=lab"),
+    *expect("any public", "200 401 200 200 200 200 200 200 200 200 200", "GET /login"),
+    *expect("any public", "403 401 403 403 403 403 403 403 403 403 403", ("POST /login", {"code": "wrong"})),
+    # This installation has no single sign-on.
+    *expect("any public", "403 401 403 403 403 403 403 403 403 403 403", "GET /login/oidc", "GET /login/oidc/callback"),
+    *expect("any public", "409 409 409 409 409 409 409 409 409 409 409",
+        ("POST ~/login", {"code": "0" * 32, "verifier": "v" * 43})),
+]  # fmt: skip
+READS = [case for case in MATRIX if case.request.startswith(("GET", "STREAM")) and case.permission != "any public"]
+
+
+class PreparedRequest(NamedTuple):
+    method: str
+    path: str
+    body: Any
+
+
+@pytest_asyncio.fixture(
+    scope="module",
+    loop_scope="module",
+    params=["sqlite", pytest.param("postgresql", marks=[pytest.mark.postgresql, pytest.mark.slow])],
+)
+async def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[TwoProjects]:
+    with ExitStack() as stack:
+        patch, url = stack.enter_context(pytest.MonkeyPatch.context()), ""
+        for module in ("admin_files", "circuits", "subscriptions", "suspensions"):
+            patch.setattr(f"warrener_services.gateway.routes.{module}.PROPAGATION_DELAY_S", 0)
+        if request.param == "postgresql":
+            server = request.getfixturevalue("postgresql")
+            stack.callback(server.drop_database, url := server.create_database())
+        async with start_two_projects(tmp_path_factory.mktemp("projects"), store=url) as started:
+            yield started
+
+
+async def prepare(site: TwoProjects, case: Case) -> PreparedRequest:
+    """Replace the placeholders of a request, which creates the objects that it will change."""
+    text = json.dumps([*case.request.replace("~", "/api/v1").split(), case.body])
+    for name in re.findall(r"\$(\w+)", text):
+        value = await getattr(site, name)() if name.startswith("new_") else site.names[name]
+        text = text.replace(f'"${name}"', json.dumps(value)).replace(f"${name}", str(value))
+    return PreparedRequest(*json.loads(text))
+
+
+async def send(
+    site: TwoProjects, request: PreparedRequest, headers: dict[str, str], project: str = PROJECT
+) -> tuple[int, str]:
+    """Return the status of the response, and its headers and its body. A stream is read up to its first event."""
+    method, path, body = request
+    headers = headers | ({PROJECT_HEADER: project} if project else {})
+    if method != "STREAM":
+        response = await site.http.request(method, path, headers=headers, json=None if method == "GET" else body)
+        return response.status_code, f"{response.text}\n{response.headers}"
+    async with site.http.stream("GET", path, headers=headers | {"Accept": "text/event-stream"}) as response:
+        text = ""
+        async for line in response.aiter_lines():
+            text += line
+            if line.startswith("data:"):
+                break
+        return response.status_code, text
+
+
+def find_leaks(site: TwoProjects, caller: str, request: PreparedRequest, text: str) -> list[str]:
+    """Return the passages of a response with a marker or a run ID that the caller neither may see nor has sent."""
+    hidden = [ADMIN_MARKER]
+    hidden += [MARKER, *site.run_ids[PROJECT]] if caller in STRANGERS else []
+    hidden += [] if caller in ("outsider", "limited") else [OTHER_MARKER, *site.run_ids[OTHER_PROJECT]]
+    positions = (text.find(word) for word in hidden if caller != "admin" and word not in str(request))
+    return [f"{caller}: {text[max(0, at - 150) : at + 50]}" for at in positions if at >= 0]
+
+
+def find_route(case: Case, routes: dict[str, Permission]) -> str:
+    """Return the most specific route that matches a request."""
+    request = case.request.replace("STREAM", "GET").replace("~", "/api/v1").partition("?")[0]
+    matching = (route for route in routes if re.fullmatch(re.sub(r"\{\w+\}", "[^/]+", route), request))
+    return min(matching, key=lambda route: route.count("{"), default=request)
+
+
+async def test_matrix_has_every_route_with_its_permission() -> None:
+    """Any change to the table fails here, including one that the request guard or the query filters would mask."""
+    routes = list_route_permissions()
+    assert ROUTE_PERMISSIONS.items() <= routes.items()
+    actual = {(route, f"{role or 'any'} {scope.name.lower()}") for route, (role, scope) in routes.items()}
+    assert {(find_route(case, routes), case.permission) for case in MATRIX} == actual
+
+
+@pytest.mark.parametrize("case", READS, ids=str)
+async def test_no_response_shows_another_project(site: TwoProjects, case: Case) -> None:
+    """Without a selected project, lists cover all projects of the caller, and names resolve in the caller's own."""
+    request = await prepare(site, case)
+    for caller in ("no-role", "outsider", "limited", "viewer", "maintainer"):
+        status, text = await send(site, request, site.tokens[caller], project="")
+        assert status in (200, 403, 404), text
+        assert not find_leaks(site, caller, request, text)
+
+
+@pytest.mark.parametrize(
+    ("path", "markers"),
+    [
+        *(
+            (path, [MARKER, OTHER_MARKER])
+            for path in ("runs?tag=common", "tasks", "stats", "overview", "host-failures")
+        ),
+        *(
+            (path, [MARKER, OTHER_MARKER])
+            for path in ("workflows?limit=1000", "limits", "limits/shared", "suspensions")
+        ),
+        *((path, [MARKER, OTHER_MARKER, ADMIN_MARKER]) for path in ("alerts", "workers?tasks=true")),
+        *((path, [OTHER_MARKER]) for path in ("targets", "queues", "runs/$waiting_run/explanation")),
+    ],
+)
+async def test_markers_are_there_to_leak(site: TwoProjects, path: str, markers: list[str]) -> None:
+    request = await prepare(site, Case(f"GET ~/{path}", None, "", {}))
+    _, text = await send(site, request, site.tokens["admin"], project="")
+    assert [marker for marker in markers if marker in text] == markers
+    if MARKER in markers:
+        assert MARKER in (await send(site, request, site.tokens["viewer"], project=""))[1]
+
+
+@pytest.mark.parametrize(
+    "case", [case for case in READS if "~" not in case.request or "/files/" in case.request], ids=str
+)
+async def test_status_for_each_session(site: TwoProjects, case: Case) -> None:
+    await check_case(site, case, site.sessions)
+
+
+@pytest.mark.parametrize("case", MATRIX, ids=str)
+async def test_status_for_each_token(site: TwoProjects, case: Case) -> None:
+    await check_case(site, case, site.tokens)
+
+
+async def check_case(site: TwoProjects, case: Case, credentials: dict[str, dict[str, str]]) -> None:
+    request = None
+    for caller, expected in case.statuses.items():
+        request = request or await prepare(site, case)
+        status, text = await send(site, request, credentials[caller])
+        assert status == expected, f"{caller}: {text[:500]}"
+        assert not find_leaks(site, caller, request, text)
+        if status == 403 and not case.permission.startswith("any"):
+            assert "needs the role" in text
+        if status < 400:  # A rejected request must leave its object as it was, for the next caller.
+            request = None
+
+
+async def test_lowering_any_role_changes_a_status(site: TwoProjects) -> None:
+    """This shows that the table decides, and that the statuses of the matrix are precise enough to notice."""
+    lower = {Role.SUBMITTER: Role.VIEWER, Role.MAINTAINER: Role.SUBMITTER}
+    cases, unnoticed = {find_route(case, ROUTE_PERMISSIONS): case for case in MATRIX}, []
+    for route, (role, scope) in ROUTE_PERMISSIONS.items():
+        case = cases[route]
+        if role is Role.ADMIN:
+            wider, caller = Permission(Role.MAINTAINER, RoleScope.SHARED), "maintainer"
+        elif role in lower:
+            wider, caller = Permission(lower[role], scope), lower[role].value
+        elif role is Role.VIEWER and case.statuses["no-role"] != 200:
+            wider, caller = PUBLIC, "no-role"
+        else:
+            continue
+        request = await prepare(site, case)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setitem(ROUTE_PERMISSIONS, route, wider)
+            if scope is RoleScope.PROJECT:
+                request = request._replace(path=f"{request.path}{'&' if '?' in request.path else '?'}project={PROJECT}")
+            if (await send(site, request, site.tokens[caller]))[0] in (403, 404, case.statuses[caller]):
+                unnoticed.append(route)
+    assert not unnoticed
+
+
+@pytest.mark.parametrize("template", ["GET /runs/{}", "POST /runs/{}/cancel", "GET /runs/{}/files/out.txt"])
+@pytest.mark.parametrize("length", [8, 16])
+async def test_foreign_run_looks_like_a_missing_run(site: TwoProjects, template: str, length: int) -> None:
+    names = site.names["run"][:length], "z" * length
+    foreign, missing = [(await site.send("outsider", template.format(name))).text.replace(name, "") for name in names]
+    assert foreign == missing
+
+
+async def test_foreign_project_looks_like_a_missing_project(site: TwoProjects) -> None:
+    foreign, missing = [
+        (await site.send("viewer", f"GET /datasets?project={name}")).text.replace(name, "")
+        for name in (OTHER_PROJECT, "missing")
+    ]
+    assert foreign == missing
+
+
+async def test_prefixes_and_suggestions_ignore_other_projects(site: TwoProjects) -> None:
+    paths = [f"/runs/{run[0]}" for run in site.run_ids[OTHER_PROJECT]]
+    for path in (*paths, "/workflows/xyzz-failing", "/schedules/xyzz-nightly", "/limits/table:xyzz"):
+        response = await site.send("viewer", f"GET {path}")
+        assert not find_leaks(site, "viewer", PreparedRequest("GET", path, None), response.text)
+
+
+async def test_last_is_the_callers_own_run(site: TwoProjects) -> None:
+    own = await site.submit(GATE, "deferred", "maintainer")
+    await site.new_run()
+    assert (await site.call("maintainer", "POST /runs/last/cancel"))["id"] == own
+    assert (await site.send("outsider", "GET /runs/last")).status_code == 404
+
+
+@pytest.mark.parametrize("path", ["/runs", "/plans", "/dry-runs"])
+@pytest.mark.parametrize("fields", [{"project": PROJECT}, {"runs": [{"key": "a"}, {"key": "b", "project": PROJECT}]}])
+async def test_submission_cannot_name_another_project(site: TwoProjects, path: str, fields: dict[str, Any]) -> None:
+    body = {"workflow": GATE, **fields}
+    assert (await site.send("outsider", f"POST {path}", body, OTHER_PROJECT)).status_code == 404
+    assert (await site.send("mixed", f"POST {path}", body, "idle")).status_code == 403
+    assert (await site.send("mixed", f"POST {path}?project={PROJECT}", {"workflow": GATE}, "idle")).status_code == 403
+
+
+async def test_source_run_must_be_in_the_selected_project(site: TwoProjects) -> None:
+    body = {"source_run": site.run_ids[OTHER_PROJECT][0]}
+    assert (await site.send("maintainer", "POST /workflows/nightly/runs", body)).status_code == 404
+
+
+@pytest.mark.parametrize("action", ["cancel", "rerun"])
+async def test_bulk_commands_check_each_run(site: TwoProjects, action: str) -> None:
+    run = await (site.new_run() if action == "cancel" else site.new_cancelled_run())
+    for caller, problem in {
+        "outsider": "there is no run",
+        "mixed": "needs the role",
+        "submitter": "role maintainer",
+    }.items():
+        assert problem in (await site.call(caller, f"POST /runs/{action}", {"runs": [run]}))[0]["problem"]
+    assert not (await site.call("owner", f"POST /runs/{action}", {"runs": [run]}))[0]["problem"]
+
+
+@pytest.mark.parametrize("query", ["", "&tag=common", "&workflow=nightly", "&since=2000-01-01T00:00:00Z"])
+async def test_pages_of_runs_are_complete_and_have_no_foreign_cursor(
+    site: TwoProjects, monkeypatch: pytest.MonkeyPatch, query: str
+) -> None:
+    everything = (await site.call("admin", f"GET /runs?limit=1000{query}", project=""))["runs"]
+    expected = [run["id"] for run in everything if run["id"] in site.run_ids[OTHER_PROJECT]]
+    site.tokens["two"] = bearer(await create_user(site.store, "two", {OTHER_PROJECT: "viewer", "empty": "viewer"}))
+    monkeypatch.setattr("warrener.db.queries.runs.MAX_SEARCHED_RUNS", 2)
+    found, before = [], ""
+    while True:
+        page = await site.call("two", f"GET /runs?limit=3{query}{before}", project="")
+        found += [run["id"] for run in page["runs"]]
+        if page["next"] is None:
+            break
+        assert any(run in page["next"] for run in site.run_ids[OTHER_PROJECT])
+        before = f"&before={page['next']}"
+    assert found == expected
+
+
+async def test_counts_cover_only_the_callers_projects(site: TwoProjects) -> None:
+    overview = await site.call("outsider", "GET /overview", project="")
+    assert (overview["unfinished"], overview["dead_letters"]) == ({"running": 2}, 0)
+    assert sum(hour["succeeded"] + hour["failed"] + hour["cancelled"] for hour in overview["hourly"]) == 2
+    assert (await site.call("outsider", "GET /stats?workflow=nightly", project=""))["runs"] == 1
+
+
+async def test_maintainer_cannot_run_commands_under_the_owners_cluster_account(site: TwoProjects) -> None:
+    site.tokens["ada"] = bearer(await create_user(site.store, "ada", {PROJECT: "submitter"}))
+    run, body = (
+        await site.submit(GATE, "deferred", "ada"),
+        {"workflow": {"tasks": {"more": {"approve": True, "argv": ["true"]}}}},
+    )
+    assert (await site.send("maintainer", f"POST /runs/{run}/add", body)).status_code == 403
+    await site.call("maintainer", f"POST /runs/{run}/change", {"priority": 2})
+    await site.call("ada", f"POST /runs/{run}/add", body)
