@@ -16,6 +16,7 @@ GENERATORS = {
     "metrics": "the Prometheus metrics and alert rules, from their definitions",
     "performance": "the comparisons with other systems, from benchmarks/results",
     "performance_chart": "the chart of the comparison with other orchestrators, from benchmarks/results",
+    "permissions": "the role of each route and page, from the gateway's table",
     "settings": "the settings reference, from the settings classes",
     "states": "the state diagrams and join tables, from the transition tables",
 }
