@@ -22,8 +22,9 @@ from warrener.core.errors import OverloadedError
 from warrener.db.base import Store
 from warrener.db.tables import login_codes, sessions
 from warrener_services.gateway.app import create_app
+from warrener_services.gateway.callers import BUILT_IN_ADMIN
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import BUILT_IN_ADMIN, TokenAuthenticator
+from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.browsers import BrowserAccess, UiAddress
 from warrener_services.gateway.middleware.request_limits import (
     MAX_STREAMS,

@@ -33,9 +33,10 @@ from warrener.core.users import MemberKind, hash_token, is_user_name
 from warrener.db.base import Store, Transaction
 from warrener_services.gateway import submission_admission
 from warrener_services.gateway.app import create_app
+from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware import request_limits, users
-from warrener_services.gateway.middleware.auth import ApiCaller, TokenAuthenticator
+from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.browsers import BrowserAccess, UiAddress
 from warrener_services.gateway.middleware.request_guard import AsgiApp, Receive, RequestGuardMiddleware, Scope, Send
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger

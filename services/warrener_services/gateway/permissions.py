@@ -21,7 +21,7 @@ from typing import NamedTuple
 from warrener.core.errors import ForbiddenError, NotFoundError
 from warrener.core.users import Role
 from warrener.core.validation_messages import format_name
-from warrener_services.gateway.middleware.auth import BUILT_IN_ADMIN, ApiCaller
+from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
 
 
 class RoleScope(Enum):

@@ -23,9 +23,9 @@ from warrener.workflows.planning.run_admission import get_concurrency_rejection
 from warrener.workflows.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
 from warrener.workflows.worker_matching import WorkerMatchingBudget, build_planned_candidate, explain_no_match
 from warrener_services.gateway.audit import add_audit_project
+from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.directory_checks import find_unreachable_directory
-from warrener_services.gateway.middleware.auth import BUILT_IN_ADMIN, ApiCaller
 from warrener_services.gateway.notify_checks import check_recipients
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.workers import build_placement_nodes

@@ -21,9 +21,9 @@ from warrener.config.settings import Settings
 from warrener.core.errors import NotFoundError
 from warrener.runtime.metrics import scrape_metrics
 from warrener_services.gateway import live_pages
+from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.metrics import REQUESTS
-from warrener_services.gateway.middleware.auth import BUILT_IN_ADMIN, ApiCaller
 from warrener_services.gateway.routes.dependencies import get_caller
 from warrener_services.gateway.web.app import get_web_app
 from warrener_services.gateway.web.static_files import get_static_version

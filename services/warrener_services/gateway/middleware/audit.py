@@ -18,7 +18,8 @@ from warrener.core.json_utils import dump_json_unicode
 from warrener.core.redaction import REDACTED, redact_for_sharing
 from warrener.db.rows.audit import AuditEventRow
 from warrener_services.gateway.audit import AuditedRequest, AuditWriter, audited_request
-from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY, ApiCaller
+from warrener_services.gateway.callers import ApiCaller
+from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY
 from warrener_services.gateway.middleware.browsers import LOGIN_PATH, get_route_path
 from warrener_services.gateway.middleware.request_guard import (
     MAX_BODY_BYTES,

@@ -1,4 +1,4 @@
-"""Authenticate requests with bearer tokens, and describe callers and their roles.
+"""Authenticate requests with bearer tokens.
 
 The gateway may have a token of its own, or two while clients migrate to a new one. For users' tokens, see `users`.
 """
@@ -7,12 +7,11 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
-from warrener.core.errors import ForbiddenError, InvalidSettingsError, InvalidWorkflowError
-from warrener.core.ids import DEFAULT_PROJECT, is_valid_name
-from warrener.core.users import BUILT_IN_USER, OWNER_SEPARATOR, Role, is_api_token
+from warrener.core.errors import InvalidSettingsError
+from warrener.core.users import is_api_token
 
 MIN_TOKEN_LENGTH = 32
 TOKEN_HINT = "generate one with: openssl rand -hex 32"  # noqa: S105
@@ -67,89 +66,3 @@ class TokenAuthenticator:
 def get_header(scope: Mapping[str, Any], name: bytes) -> str:
     """Return the value of a request's header, given its name in lowercase. Repeated headers are joined with commas."""
     return b",".join(value for key, value in scope["headers"] if key == name).decode("latin-1")
-
-
-@dataclass(frozen=True, slots=True)
-class ApiCaller:
-    """The identity and the permissions of an authenticated client. It can be the key of a cache.
-
-    Attributes:
-        user: The name of the user.
-        is_admin: Whether the caller may do everything, in every project.
-        is_service_account: Whether the caller may submit runs on behalf of its own users.
-        can_impersonate: Whether the owners that a service account names are the users of this installation.
-        roles: The role in each project of which the caller is a member. An administrator needs none.
-        limited_to: The only project in which the caller's token works.
-        selected_project: The project that the client has asked for. The caller may have no role in it.
-        token_id: The ID of the API token that the client has presented, or with which its session was started.
-    """
-
-    user: str
-    is_admin: bool = False
-    is_service_account: bool = False
-    can_impersonate: bool = False
-    roles: Mapping[str, Role] = field(default_factory=dict, hash=False)
-    limited_to: str | None = None
-    selected_project: str | None = None
-    token_id: str | None = None
-
-    @property
-    def is_built_in(self) -> bool:
-        """Whether the caller is the built-in administrator, who has no row in the database."""
-        return self.user == BUILT_IN_USER
-
-    @property
-    def project(self) -> str:
-        """The project of a request that names none. The caller may have no role in it."""
-        only_project = next(iter(self.roles)) if len(self.roles) == 1 else None
-        return self.selected_project or self.limited_to or only_project or DEFAULT_PROJECT
-
-    def get_role(self, project: str) -> Role | None:
-        """Return the caller's role in a project, or `None` if the caller must not see the project."""
-        return Role.ADMIN if self.is_admin else self.roles.get(project)
-
-    def has_role(self, project: str, role: Role) -> bool:
-        """Return whether the caller has at least this role in a project."""
-        held = self.get_role(project)
-        return held is not None and held.includes(role)
-
-    def includes(self, other: ApiCaller) -> bool:
-        """Return whether the caller has all permissions of another caller of the same user."""
-        return (
-            self.is_admin >= other.is_admin
-            and self.can_impersonate >= other.can_impersonate
-            and all(self.has_role(project, role) for project, role in other.roles.items())
-        )
-
-    def owns(self, owner: str) -> bool:
-        """Return whether the runs of an owner count as the caller's own."""
-        if self.is_service_account and (self.can_impersonate or owner.startswith(self.user + OWNER_SEPARATOR)):
-            return True
-        return owner == self.user
-
-    def resolve_owner(self, requested: str | None) -> str:
-        """Return the owner of something that the caller creates, given the owner that its request names, if any.
-
-        A service account's own users get its name as a prefix, so that none of them can have the quota, the cluster
-        account or the runs of a user of the installation.
-
-        Raises:
-            ForbiddenError: If the caller may not act for that owner.
-            InvalidWorkflowError: If the name is too long with the prefix.
-        """
-        if requested is None or self.is_admin or self.owns(requested):
-            return requested or self.user
-        if not self.is_service_account:
-            raise ForbiddenError(
-                f"owner: you are {self.user}, and acting for {requested} needs the role admin or a service account; "
-                "omit the owner"
-            )
-        if not is_valid_name(owner := self.user + OWNER_SEPARATOR + requested):
-            raise InvalidWorkflowError(
-                [f"owner: {owner} is not a valid name of up to 64 characters; use a shorter one"]
-            )
-        return owner
-
-
-BUILT_IN_ADMIN = ApiCaller(BUILT_IN_USER, is_admin=True)
-"""A client of the Unix socket, the holder of the gateway's own token, or a browser that one of them has logged in."""

@@ -27,12 +27,11 @@ from warrener.core.errors import OverloadedError, UnavailableError
 from warrener.core.ids import is_project_name
 from warrener.core.users import PROJECT_HEADER, is_api_token
 from warrener.workflows.spec.triggers import MAX_EVENT_BYTES
+from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
 from warrener_services.gateway.middleware.auth import (
-    BUILT_IN_ADMIN,
     CALLER_SCOPE_KEY,
     CONNECTION_SCOPE_KEY,
     TOKEN_SCOPE_KEY,
-    ApiCaller,
     TokenAuthenticator,
     get_header,
 )

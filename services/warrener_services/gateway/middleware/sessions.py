@@ -30,8 +30,8 @@ from warrener.core.errors import UnavailableError
 from warrener.db.base import Transaction
 from warrener.db.rows.sessions import LoginCodeRow, SessionRow
 from warrener_services.gateway.audit import set_audit_user
+from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import ApiCaller
 from warrener_services.gateway.middleware.request_limits import ConcurrentRequestLimiter
 from warrener_services.gateway.middleware.users import MAX_UNKNOWN_LOOKUPS, is_fresh, load_caller
 

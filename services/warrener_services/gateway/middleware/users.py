@@ -18,8 +18,8 @@ from cachetools import LRUCache
 from warrener.core.errors import UnavailableError
 from warrener.core.users import BUILT_IN_USER, Role, hash_token
 from warrener.db.base import Transaction
+from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import BUILT_IN_ADMIN, ApiCaller
 from warrener_services.gateway.middleware.request_limits import ConcurrentRequestLimiter
 
 CACHE_LIFETIME = timedelta(seconds=2)

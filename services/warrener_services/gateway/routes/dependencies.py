@@ -18,8 +18,9 @@ from warrener.core.validation_messages import format_name
 from warrener.db.base import Transaction
 from warrener.messages.base import ProjectText
 from warrener_services.gateway.audit import add_audit_project
+from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY, ApiCaller
+from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY
 from warrener_services.gateway.permissions import (
     PUBLIC,
     ROUTE_PERMISSIONS,

@@ -21,7 +21,7 @@ from warrener.core.json_utils import dump_json
 from warrener.db.base import Transaction
 from warrener.db.rows.alerts import CONFIRMATION_GROUP_PREFIX, EmailAddressRow, NotificationRow
 from warrener.messages.base import NameText
-from warrener_services.gateway.middleware.auth import ApiCaller
+from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, create_router
 
 router = create_router(prefix="/email-addresses", tags=["alerts"])

@@ -28,7 +28,7 @@ from warrener.core.users import MAX_TOKENS_PER_USER, MemberKind, Role
 from warrener.db.base import Transaction
 from warrener.db.rows.users import ApiTokenRow, ProjectMemberRow, ProjectRow, UserRow
 from warrener.messages.base import ProjectText
-from warrener_services.gateway.middleware.auth import ApiCaller
+from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.middleware.users import load_caller
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, create_router
 

@@ -39,8 +39,8 @@ from warrener.workflows.targets_config import (
     apply_targets,
     validate_sub_workflow_jobs,
 )
+from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.directory_checks import DirectoryNeed, list_directory_needs
-from warrener_services.gateway.middleware.auth import ApiCaller
 from warrener_services.gateway.request_errors import MalformedRequestError, parse_body
 from warrener_services.gateway.rescue_files import (
     RescuePlan,

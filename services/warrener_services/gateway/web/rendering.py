@@ -37,7 +37,8 @@ from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.redaction import redact_urls
 from warrener.core.sizes import format_binary_size, format_size
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
-from warrener_services.gateway.middleware.auth import BUILT_IN_ADMIN, CALLER_SCOPE_KEY, ApiCaller
+from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
+from warrener_services.gateway.middleware.auth import CALLER_SCOPE_KEY
 from warrener_services.gateway.middleware.browsers import CSRF_TOKEN_SCOPE_KEY
 from warrener_services.gateway.permissions import current_access, is_allowed
 from warrener_services.gateway.queries.runs import is_date_text

@@ -20,7 +20,7 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.spec import workflow as workflow_spec
 from warrener.workflows.templates.filters import TemplateCostBudget
-from warrener_services.gateway.middleware.auth import BUILT_IN_ADMIN
+from warrener_services.gateway.callers import BUILT_IN_ADMIN
 from warrener_services.gateway.submissions.validation import TargetsAndSchedulingPolicy, parse_submission
 
 MANY_FEATURES = """
