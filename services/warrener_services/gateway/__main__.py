@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from warrener.runtime.gc_tuning import begin_service_imports
-from warrener_services.gateway.app import list_route_permissions
 
 if __name__ == "__main__":
     begin_service_imports()
@@ -28,6 +27,7 @@ from warrener.runtime.config_sync import apply_dynamic_config
 from warrener.runtime.service import run_service
 from warrener.runtime.ui_address import format_socket_url, open_ui_socket
 from warrener.storage.factory import open_stored_runs
+from warrener_services.gateway.app import list_route_permissions
 from warrener_services.gateway.cluster_status import GossipMemberRegistry
 from warrener_services.gateway.context import CacheProbeHandler, FullLogReader, GatewayContext, LocalServer
 from warrener_services.gateway.metrics import GatewayMetrics
