@@ -31,6 +31,8 @@ _PREFETCH = 100
 _MIN_POLL_S, _MAX_POLL_S = 0.005, 1.0
 _RESEND_S = 2.0
 _REFRESH_S = 300.0
+_OVERDUE_LEASE_FRACTION = 0.4
+"""The silence after which one heartbeat has gone unanswered, but the next one can still renew the leases."""
 _REQUEST_TTL = timedelta(seconds=10)
 
 log = structlog.get_logger("warrener.worker")
@@ -119,7 +121,7 @@ class WorkerInbox:
             refresh_s = now_s() + _REFRESH_S
             await asyncio.sleep(_MAX_POLL_S)
             while not await wait_for_event(self._is_due, max(_MAX_POLL_S, self._lease_s / 6)) and now_s() < refresh_s:
-                if self._holds_leases() and now_s() - self._last_message_s > self._lease_s / 2:
+                if self._holds_leases() and now_s() - self._last_message_s > self._lease_s * _OVERDUE_LEASE_FRACTION:
                     break
 
     async def _request_until_confirmed(self) -> None:

@@ -19,6 +19,7 @@ import structlog
 from warrener.broker.topology import get_dispatch_queue, get_report_queue
 from warrener.core import task_queues
 from warrener.core.ids import TaskRef
+from warrener.core.pools import split_name
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
 
@@ -74,7 +75,8 @@ class LostQueueTracker:
     def take(self, in_flight: Iterable[TaskRow], now: datetime, limit: int) -> list[tuple[TaskRef, int]]:
         """Remove and return up to `limit` attempts whose dispatch or report was in a lost queue."""
         if self._queues:
-            found = [(row.ref, row.attempt) for row in in_flight if self._was_lost(row, now)]
+            pools = {split_name(queue)[0] for queue in self._queues}
+            found = [(row.ref, row.attempt) for row in in_flight if row.pool in pools and self._was_lost(row, now)]
             if found:
                 log.warning(
                     "queues were lost, requeuing their unclaimed tasks",
