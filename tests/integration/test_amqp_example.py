@@ -76,19 +76,20 @@ def test_plain_amqp_worker_executes_calls(fleet: LocalInstallation) -> None:
     assert (bad.state, bad.message) == ("failed", "KeyError: 'words.none'")
 
 
-async def test_plain_amqp_worker_handles_grant_that_arrives_before_confirm() -> None:
+async def test_plain_amqp_worker_handles_grant_that_arrives_before_confirm(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("WARRENER_BROKER", "amqp://localhost/")
     program, _, _ = (EXAMPLES / "worker_by_amqp.py").read_text().partition("\npublic = ")
     names: dict[str, Any] = {}
     exec(program, names)
     attempt = {"run": new_run_id(datetime.now(UTC), 3, Random(1)), "n": 0, "attempt": 1}
     granted = json.dumps({"instance_id": names["ME"]["instance_id"], "grants": [attempt | {"token": "t"}]})
-    channel = AsyncMock()
-    worker = names["Worker"](channel, None)
+    exchange = AsyncMock()
+    worker = names["Worker"](exchange, None)
 
     async def answer(*_: object) -> None:
-        await worker.handle_reply(AsyncMock(body=granted))
+        worker.handle_reply(AsyncMock(body=granted))
 
-    channel.get_exchange.return_value.publish.side_effect = answer
+    exchange.publish.side_effect = answer
     assert await worker.claim(attempt)
 
 

@@ -37,7 +37,7 @@ async def test_worker_hashes_allowed_files_however_long_it_takes(
     target = LocalTarget(site.attempts_dir)
     stager = JobFileStager(target, site, access=LocalAccess(readable=(allowed,)))
     executor = JobExecutor(target, tmp_path, site=site, worker=WorkerName("w1"), stager=stager)
-    gateway = GatewayContext(None, MemoryBroker(scheduler.broker.node), None, Random(2), "gateway-1")  # type: ignore[arg-type]
+    gateway = GatewayContext(None, MemoryBroker(scheduler.broker.node), SystemClock(), Random(2), "gateway-1")  # type: ignore[arg-type]
     async with asyncio.timeout(100), WorkerHarness(scheduler, executor, site, clock=SystemClock()):
         worker: Any = SimpleNamespace(name="w1", instance_id=(await scheduler.next_heartbeat()).instance_id)
         responses = []

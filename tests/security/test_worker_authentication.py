@@ -1,0 +1,191 @@
+"""A message from one worker pool has no effect on another, and costs the schedulers a bounded amount."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from datetime import timedelta
+from itertools import product
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from tests.integration.test_site_cleanup import store_with_runs
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
+from tests.support.worker_harness import (
+    EPOCH,
+    SITE,
+    ScriptedExecutor,
+    WorkerHarness,
+    dispatch_and_grant,
+    run_forever,
+    start_fake_scheduler,
+    virtual_time,
+)
+from warrener.broker import topology
+from warrener.broker.base import BrokerDelivery
+from warrener.broker.memory import MemoryBroker
+from warrener.core.clock import SystemClock
+from warrener.core.errors import ConflictError
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import TaskState
+from warrener.db.rows.pools import PoolDirectory, PoolRow
+from warrener.messages.base import MessageBody, decode, encode
+from warrener.messages.control import RunCompletionRequest, RunCompletionResponse
+from warrener.messages.heartbeats import QueueRequest
+from warrener.messages.reports import AttemptClaim, LogBatch, LogChunk
+from warrener_services.gateway.routes.dead_letters import build_replay_message
+from warrener_services.scheduler.handlers.message_decoding import MAX_POOL_DEAD_LETTERS, build_dead_letter
+from warrener_services.scheduler.handlers.worker_authentication import is_sent_by_pool
+from warrener_services.scheduler.loop.input_buffer import FairMessageBuffer, IncomingMessageBuffer
+from warrener_services.scheduler.loop.worker_requests import MAX_SHARED_QUEUES, WorkerRequestHandler
+from warrener_services.scheduler.state.workers.pending_claims import MAX_PENDING_CLAIMS, PendingClaimBuffer
+
+LAB = PoolRow("lab", ("physics",), user_number=3, oldest_user_number=2)
+DELIVERY = BrokerDelivery("reports.0@lab", "warrener.up.lab", "0", "reports/1", b"{", "m", False, 0, None, None, {}, 0)
+
+
+@pytest.fixture
+def harness() -> SchedulerHarness:
+    harness = SchedulerHarness()
+    harness.transact(lambda tx: tx.pools.save(LAB))
+    harness.advance(seconds=2)
+    return harness
+
+
+def wrap(body: MessageBody) -> BrokerDelivery:
+    return replace(DELIVERY, kind=body.KIND, body=encode(body))
+
+
+def test_only_current_users_speak_for_a_pool() -> None:
+    pools = PoolDirectory([LAB, PoolRow("old", revoked_at=EPOCH)])
+    users = [None, "", "scheduler", "gateway", "pool.default.1", "pool.old.1", *(f"pool.lab.{n}" for n in range(5))]
+
+    def list_accepted(exchange: str) -> set[tuple[str, str | None]]:
+        return {
+            (pool, user)
+            for pool, user in product(pools.rows, users)
+            if is_sent_by_pool(replace(DELIVERY, exchange=exchange, user_id=user), pool, pools, "scheduler")
+        }
+
+    own = {("default", "scheduler"), ("default", "pool.default.1"), ("lab", "pool.lab.2"), ("lab", "pool.lab.3")}
+    assert list_accepted("warrener.up.lab") == own
+    assert list_accepted("warrener.reports") == own | {*product(["default", "lab"], ["scheduler", "gateway"])}
+
+
+@pytest.mark.parametrize("name", ["victim", "default.victim", "lab.victim"])
+def test_stolen_dispatch_is_useless_in_another_pool(harness: SchedulerHarness, name: str) -> None:
+    victim, thief = FakeWorker("victim"), FakeWorker(name)
+    harness.add_workers(victim)
+    run, dispatch = harness.submit({"a": call()}), harness.last_dispatch()
+    chunk = LogChunk(**dispatch.ref._asdict(), token=dispatch.token, stream="stdout", offset=0, text="forged")
+    harness.deliver(harness.make_delivery(thief.heartbeat(slots=0, seq=99), queue="heartbeats.rig@lab"))
+    for body in (
+        LogBatch(worker=name, instance_id="b1", chunks=[chunk]),
+        thief.report(dispatch),
+        thief.claim(dispatch),
+    ):
+        harness.deliver(wrap(body))
+        assert harness.get_task(run).state is TaskState.DISPATCHED
+    assert harness.engine.state.fleet.get("victim").slots == victim.slots
+    harness.deliver(victim.report(dispatch))
+    assert harness.get_task(run).state is TaskState.SUCCEEDED
+
+
+def test_claim_sent_before_the_dispatch_cannot_take_it(harness: SchedulerHarness) -> None:
+    run, thief = harness.submit({"a": job()}), FakeWorker("lab.thief", TaskKind.JOB)
+    harness.deliver(thief.claim(AttemptClaim(run=run, n=0, attempt=1)))  # It waits for the thief's heartbeat.
+    harness.add_workers(FakeWorker("victim", TaskKind.JOB))
+    harness.add_workers(thief)
+    assert (harness.get_task(run).state, thief.grants, thief.refusals) == (TaskState.DISPATCHED, [], [])
+
+
+def test_flood_of_claims_does_not_evict_those_of_another_pool() -> None:
+    buffer, claim = PendingClaimBuffer(), AttemptClaim(run="0" * 16, n=0, attempt=1)
+    for name in ("victim", *(f"lab.w{n}" for n in range(MAX_PENDING_CLAIMS + 1))):
+        buffer.add(FakeWorker(name).claim(claim), EPOCH)
+    assert [message.worker for message in buffer.take_expired(EPOCH)] == ["lab.w0"]
+
+
+def test_each_pool_has_its_own_quota_of_dead_letters(harness: SchedulerHarness) -> None:
+    queues = ["reports.0@lab", "rejected@lab"] * MAX_POOL_DEAD_LETTERS + ["reports.0"]
+    harness.deliver(*(replace(DELIVERY, queue=queue, message_id=str(n)) for n, queue in enumerate(queues)))
+    assert len(harness.transact(lambda tx: tx.diagnostics.list_dead_letters(9_999))) == MAX_POOL_DEAD_LETTERS + 1
+
+
+def test_replayed_dead_letter_stays_in_its_pool() -> None:
+    letter = build_dead_letter(replace(DELIVERY, routing_key="0@other"), "", EPOCH)
+    assert build_replay_message(letter, "m").routing_key == "0@lab"
+    for kind in ("members/1", "wake/1", "submit/1", "heartbeat/1"):
+        with pytest.raises(ConflictError):
+            build_replay_message(build_dead_letter(replace(DELIVERY, kind=kind), "", EPOCH), "m")
+
+
+@pytest.mark.parametrize(("limit", "size_bytes"), list(product([1, 2, 200], [1, 300_000])))
+def test_message_does_not_wait_behind_backlog_of_another_pool(limit: int, size_bytes: int) -> None:
+    services, flooded, quiet = (IncomingMessageBuffer(Mock(), asyncio.Event()) for _ in range(3))
+    fair = FairMessageBuffer(services)
+    fair.buffers |= {"flooded": flooded, "lab": quiet}
+    flooded.add([replace(DELIVERY, priority=255, body=bytes(size_bytes))] * 1_000)
+    assert sum(len(delivery.body) for delivery in fair.take_batch(limit)) <= 300_000
+    quiet.add([DELIVERY])
+    assert DELIVERY in fair.take_batch(limit)
+
+
+def test_pool_gets_limited_number_of_queues_and_only_its_own(harness: SchedulerHarness) -> None:
+    broker = MemoryBroker()
+
+    async def main() -> None:
+        handler = WorkerRequestHandler(broker, Mock(), SystemClock(), replace(harness.config, max_workers=0), Mock())
+        senders = [("lab", "victim"), *(("lab", f"lab.w{n}") for n in range(20)), ("default", "honest")]
+        for number, (pool, worker) in enumerate(senders):
+            apps = [f"a{number}-{n}" for n in range(64)]
+            request = QueueRequest(worker=worker, instance_id="b1", task_kind=TaskKind.CALL, apps=apps)
+            await handler.handle([wrap(request)], pool, PoolDirectory([LAB]))
+
+    asyncio.run(main())
+    names = broker.node._queues
+    assert 0 < sum(name.endswith("@lab") for name in names) <= MAX_SHARED_QUEUES
+    assert ("inbox.honest.b1" in names, "inbox.victim.b1" in names) == (True, False)
+
+
+async def test_runs_of_other_projects_appear_unfinished(harness: SchedulerHarness, tmp_path: Path) -> None:
+    store, runs = await store_with_runs(f"sqlite:///{tmp_path / 'store.db'}", {"succeeded": timedelta(days=1)})
+    broker = MemoryBroker()
+    handler = WorkerRequestHandler(broker, store, SystemClock(), harness.config, Mock())
+    for pool, worker, is_finished in (("lab", "lab.w1", False), ("default", "w1", True)):
+        inbox = await broker.subscribe([topology.get_inbox_queue(worker, "b1")], prefetch=1)
+        request = RunCompletionRequest(worker=worker, runs=runs, token="t")
+        await handler.handle([wrap(request)], pool, PoolDirectory([LAB]))
+        (reply,) = await inbox.receive(1)
+        (status,) = decode(reply.kind, reply.body, RunCompletionResponse).completions
+        assert (status.finished_ago_s is not None) == is_finished
+    await store.close()
+
+
+@virtual_time
+async def test_dispatch_is_bound_to_its_pool_and_needs_claim_after_expiry() -> None:
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor(TaskKind.CALL)
+    dispatch = scheduler.make_dispatch(kind=TaskKind.CALL, app="app")
+    async with asyncio.timeout(60), WorkerHarness(scheduler, executor, SITE):
+        for envelope in ({"to": "call.app@lab"}, {"to": "call.other"}, {"to": ""}, {"expires_at": EPOCH}):
+            await scheduler.send_dispatches(dispatch, task_queue="call.app", claim=False, **envelope)
+        await scheduler.refuse(await scheduler.next_claims())
+    assert (executor.started, len(scheduler.get_queue("rejected"))) == ([], 3)
+
+
+@virtual_time
+async def test_deleted_inbox_bindings_are_restored_before_lease_expires() -> None:
+    scheduler, executor = await start_fake_scheduler(), ScriptedExecutor()
+    executor.actions[0] = run_forever
+    async with WorkerHarness(scheduler, executor, SITE):
+        await dispatch_and_grant(scheduler)
+        node = scheduler.broker.node
+        node._bindings[topology.INBOX_EXCHANGE].clear()
+        node._routes.clear()
+        for _ in range(6):
+            heartbeat = await scheduler.next_heartbeat()
+            if node.route(topology.INBOX_EXCHANGE, "worker.w1"):
+                await scheduler.extend(heartbeat)
+        assert (len(executor.started), executor.stopped) == (1, [])
