@@ -163,12 +163,12 @@ async def test_stolen_token_and_flood_do_not_affect_other_pool(testbed: Schedule
                 (shard, sender.report(stolen, AttemptOutcome.FAILED)),
             ):
                 await attacker.publish(Message(upstream, key, body.KIND, encode(body), body.KIND))
-        letters = await wait_until(
+        rows = await wait_until(
             lambda: testbed.store.read(lambda tx: tx.diagnostics.list_dead_letters(9)),
             lambda rows: len(rows) >= 2,
             timeout_s=WITHIN_S,
         )
-        assert all(f"in the name of the worker {name!r}" in letter.reason for letter in letters)
+        assert all(f"in the name of the worker {name!r}" in row.reason for row in rows)
 
         async def flood() -> None:
             keys = ("heartbeat", "requests", "rejected", *map(str, range(SHARDS)))

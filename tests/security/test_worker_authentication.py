@@ -115,8 +115,8 @@ def test_each_pool_has_its_own_quota_of_dead_letters(harness: SchedulerHarness) 
 
 
 def test_replayed_dead_letter_stays_in_its_pool() -> None:
-    letter = build_dead_letter(replace(DELIVERY, routing_key="0@other"), "", EPOCH)
-    assert build_replay_message(letter, "m").routing_key == "0@lab"
+    row = build_dead_letter(replace(DELIVERY, routing_key="0@other"), "", EPOCH)
+    assert build_replay_message(row, "m").routing_key == "0@lab"
     for kind in ("members/1", "wake/1", "submit/1", "heartbeat/1"):
         with pytest.raises(ConflictError):
             build_replay_message(build_dead_letter(replace(DELIVERY, kind=kind), "", EPOCH), "m")

@@ -77,7 +77,7 @@ _HEARTBEAT_FRAME = b"\x08\0\0\0\0\0\0\xce"
 _HEARTBEAT_INTERVAL_S = 1.0
 _MAX_SHORT_STRING_BYTES = 255
 _READ_CHUNK_BYTES = 256 * 1024
-_MAX_KEPT_BODY_BYTES = 2 * MAX_BODY_BYTES
+_TRUNCATED_BODY_BYTES = 2 * MAX_BODY_BYTES
 """The size at which a body is truncated. The broker may accept far larger ones, which every reader rejects anyway."""
 
 _DELIVER, _RETURN, _ACK, _NACK = (bytes((0, 60, 0, method)) for method in (60, 50, 80, 120))
@@ -152,7 +152,7 @@ class ChannelFrameHandler:
             self._header, self._missing_bytes = payload, _SIZE_AND_FLAGS.unpack_from(payload)[0]
             self._body_bytes = self._missing_bytes
         else:
-            if self._body_bytes - self._missing_bytes < _MAX_KEPT_BODY_BYTES:
+            if self._body_bytes - self._missing_bytes < _TRUNCATED_BODY_BYTES:
                 self._parts.append(payload)
             self._missing_bytes -= len(payload)
         if self._missing_bytes <= 0:
