@@ -12,6 +12,7 @@ EXCEPTIONS = {
     "warrener.db.migrations.env": "Alembic loads it.",
     "warrener.db.backup": "Only the `db` package knows the database products.",
     "warrener.db.inspection": "Only the `db` package knows the database products.",
+    "warrener.broker.permissions": "Its patterns must change together with the topology.",
     "warrener.broker.rabbitmq.diagnostics": "Only the `rabbitmq` package uses the AMQP library.",
     "warrener.scheduling.fleet.shard_assignment": "It is a pure scheduling rule.",
 }
