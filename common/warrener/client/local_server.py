@@ -53,7 +53,7 @@ _MAX_STARTS, _START_WINDOW_S = 5, 60.0
 _MAX_LOG_BYTES = 10 * 1024 * 1024
 _LOG_TAIL_BYTES = 1500
 _WATCHER_LOG = "ui.log"
-_ACCESS_SETTINGS = ("public_url", "token", "trust_network")
+_ACCESS_SETTINGS = ("oidc_client_id", "oidc_issuer", "public_url", "token", "trust_network")
 """The settings with which the author of a project's file could get into the web UI, and from there run commands."""
 _ACTION_TIMEOUT_S = 10.0
 """How long a watcher keeps a new full server alive for the browser to repeat its request."""

@@ -218,5 +218,5 @@ class VaultServer(OidcServer):
         """Sign further ID tokens with a new key."""
         self._call("POST", "/v1/identity/oidc/key/default/rotate")
 
-    def _log_in(self, login: str) -> dict[str, Any]:
+    def _log_in(self, login: str) -> Any:
         return self._call("POST", f"/v1/auth/userpass/login/{login}", {"password": PASSWORD})["auth"]

@@ -30,6 +30,7 @@ from warrener.core.errors import (
     InvalidWorkflowError,
     NotFoundError,
     OverloadedError,
+    UnauthenticatedError,
     WarrenerError,
 )
 
@@ -41,7 +42,7 @@ WORKFLOW = {"workflow": "w", "tasks": {"t": {"job": {"argv": ["true"]}}}}
     ("status", "error"),
     [
         (404, NotFoundError), (409, ConflictError), (422, InvalidWorkflowError), (400, InvalidWorkflowError),
-        (401, InvalidRequestError),
+        (401, UnauthenticatedError),
         (413, InvalidRequestError), (503, GatewayUnavailableError), (500, GatewayUnavailableError),
     ],
 )  # fmt: skip
