@@ -27,7 +27,6 @@ from pydantic import BaseModel, ValidationError
 from warrener.config.settings import GatewaySettings
 from warrener.config.transport_security import TransportSecurity, create_https_context, get_transport_security
 from warrener.core.errors import describe_error
-from warrener_services.gateway.middleware.request_limits import ConcurrentRequestLimiter
 from warrener_services.gateway.oidc.models import (
     CALLBACK_PATH,
     Identity,
@@ -60,8 +59,8 @@ class _ProviderMetadata(BaseModel):
 class OidcProvider:
     """Authenticates people at the provider that the settings name.
 
-    Every coroutine raises `ProviderUnavailableError` if it cannot use the provider, `LoginRejectedError` if the
-    provider refuses a request, and `OverloadedError` if too many logins are already waiting for it.
+    Every coroutine raises `ProviderUnavailableError` if it cannot use the provider, and `LoginRejectedError` if the
+    provider refuses a request.
     """
 
     def __init__(self, settings: GatewaySettings) -> None:
@@ -70,7 +69,7 @@ class OidcProvider:
         self._tls = create_https_context()
         self._metadata: TTLCache[str, _ProviderMetadata] = TTLCache(1, _METADATA_LIFETIME_S)
         # Anybody can start a login. A slow provider must not let them occupy all of the gateway's request slots.
-        self._requests = ConcurrentRequestLimiter(requests=_MAX_REQUESTS)
+        self._requests = asyncio.Semaphore(_MAX_REQUESTS)
 
     async def build_authorization_url(self, login: PendingLogin) -> str:
         """Return the address of the provider's login page."""
@@ -173,10 +172,15 @@ class OidcProvider:
 
     async def _request(self, method: str, url: str, **options: Any) -> dict[str, Any]:
         """Send a request to the provider, and return the JSON object in its response."""
+        if self._requests.locked():
+            raise ProviderUnavailableError("Too many logins are waiting for the identity provider. Try again later.")
         try:
-            with self._requests.admit(submission=False, size_bytes=0):
-                async with asyncio.timeout(_TIMEOUT_S), httpx.AsyncClient(verify=self._tls, timeout=_TIMEOUT_S) as http:
-                    response = await http.request(method, url, **options)
+            async with (
+                self._requests,
+                asyncio.timeout(_TIMEOUT_S),
+                httpx.AsyncClient(verify=self._tls, timeout=_TIMEOUT_S) as http,
+            ):
+                response = await http.request(method, url, **options)
         except (httpx.HTTPError, httpx.InvalidURL, TimeoutError) as error:
             raise ProviderUnavailableError(
                 f"The gateway cannot reach the identity provider at {url} ({describe_error(error)}). Try again later."
