@@ -20,6 +20,8 @@ from warrener_services.cli.__main__ import app
 WITHOUT_JSON = {
     "runs provenance": "both of its formats are JSON",
     "report": "it writes HTML",
+    "pools add": "it always prints JSON for RabbitMQ",
+    "pools rotate": "it prints JSON for RabbitMQ",
     "up": "it runs services",
     "login": "it is interactive",
     "logout": "it has no result",
