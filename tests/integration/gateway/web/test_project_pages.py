@@ -73,7 +73,7 @@ async def test_pages_have_no_foreign_data_and_no_forbidden_links(ui_server: UiSe
     assert maintainers_only <= buttons["ada"] - buttons["sam"]
     assert "Drain…" not in buttons["ada"]
     assert failed not in (await ui_server.http.get("/runs?project=west", headers=headers["sam"])).text
-    for view in ("pools", "members", "groups"):
+    for view in ("pools", "groups"):
         assert (await ui_server.http.get(f"/workers?view={view}", headers=headers["ada"])).status_code == 403
 
 

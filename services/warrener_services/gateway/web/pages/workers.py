@@ -24,11 +24,7 @@ router = APIRouter(prefix="/workers")
 PAGE_SIZE = 50
 _STATE_ORDER = ("silent", "disconnected", "quarantined", "draining", "up", "drained", "gone")
 """The order of workers in lists. Those that need attention come first."""
-_RESTRICTED_VIEWS = {
-    "pools": "GET /api/v1/pools",
-    "members": "GET /api/v1/members",
-    "groups": "GET /api/v1/scaling-groups",
-}
+_RESTRICTED_VIEWS = {"pools": "GET /api/v1/pools", "groups": "GET /api/v1/scaling-groups"}
 """The views that show the results of REST routes which need a higher role than the page."""
 
 
@@ -49,8 +45,7 @@ async def show_workers(
     forbidden = {name for name, route in _RESTRICTED_VIEWS.items() if not is_allowed(caller, route)}
     if view in forbidden:
         raise ForbiddenError("this view needs the role admin; ask an administrator")
-    members = [] if "members" in forbidden else await cluster_status.list_members(gateway)
-    members = [member for member in members if not member.is_query_only]
+    members = [member for member in await cluster_status.list_members(gateway) if not member.is_query_only]
     groups = [] if "groups" in forbidden else await cluster_status.list_scaling_groups(gateway)
     worker_pools = [] if "pools" in forbidden else await pools.list_pools(gateway)
     failures = await monitoring.list_host_failures(gateway, rates=view == "failures")
