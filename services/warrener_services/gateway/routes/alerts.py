@@ -11,13 +11,14 @@ from pydantic import Field
 from warrener.api.alerts import AckAlertRequest, AlertDetailView, AlertView, NotificationView
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel
 from warrener.api.tasks import ReferenceView
-from warrener.core.errors import ConflictError, NotFoundError
+from warrener.core.errors import ConflictError
 from warrener.core.field_types import SanitizeForStorage
 from warrener.core.ids import is_run_id, new_token
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.alerts import AlertFilter, AlertRow, NotificationRow
 from warrener.scheduling.alerts import Alert, AlertKind, Severity
+from warrener_services.gateway.queries.alerts import get_alert_row
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
@@ -105,14 +106,6 @@ async def ack_alert(alert_id: AlertIdParam, request: AckAlertRequest, gateway: G
         return build_alert_view(get_alert_row(tx, alert_id))
 
     return await gateway.write(write)
-
-
-def get_alert_row(tx: Transaction, alert_id: int) -> AlertRow:
-    """Return an alert. Raise `NotFoundError` if it does not exist."""
-    rows = tx.alerts.load([alert_id])
-    if not rows or rows[0].alert.resolved:
-        raise NotFoundError(f"there is no alert {alert_id}; `warrener admin alerts list` lists them")
-    return rows[0]
 
 
 def build_alert_view(row: AlertRow) -> AlertView:

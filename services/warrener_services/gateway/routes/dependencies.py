@@ -135,7 +135,7 @@ def _find_object(tx: Transaction, path_params: dict[str, Any]) -> tuple[str, str
         from warrener_services.gateway.backfills import get_backfill_row
 
         return get_backfill_row(tx, format_name(path_params["backfill"])).deployed.project, None
-    from warrener_services.gateway.routes.alerts import get_alert_row
+    from warrener_services.gateway.queries.alerts import get_alert_row
 
     if not re.fullmatch(r"[0-9]{1,18}", alert_id := path_params["alert_id"]):
         raise InvalidRequestError("alert_id: expected the number of an alert")
