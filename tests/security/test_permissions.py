@@ -24,6 +24,7 @@ import json
 import re
 from collections.abc import AsyncIterator
 from contextlib import ExitStack
+from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 import pytest
@@ -437,6 +438,17 @@ async def test_pages_of_runs_are_complete_and_have_no_foreign_cursor(
         assert any(run in page["next"] for run in site.run_ids[OTHER_PROJECT])
         before = f"&before={page['next']}"
     assert found == expected
+
+
+async def test_only_administrators_see_the_error_that_quarantined_a_host(site: TwoProjects) -> None:
+    async def get_note(caller: str) -> str:
+        now = datetime.now(UTC)
+        (worker,) = await site.store.read(lambda tx: tx.workers.list_recent(now, ["dedicated"]))
+        await site.store.transact(lambda tx: tx.workers.save([worker._replace(last_heartbeat_at=now)]))
+        return str((await site.call(caller, "GET /workers/dedicated"))["note"])
+
+    assert (await get_note("admin")).endswith(ADMIN_MARKER)
+    assert (await get_note("maintainer")).endswith("administrators can see the error")
 
 
 async def test_counts_cover_only_the_callers_projects(site: TwoProjects) -> None:

@@ -270,7 +270,7 @@ async def _add_shared_objects(site: TwoProjects) -> None:
 
     def write(tx: Transaction) -> None:
         later = now + timedelta(hours=1)
-        spare: Any = worker._replace(host="spare", last_heartbeat_at=later)
+        spare: Any = worker._replace(host="spare")
         tx.workers.save(
             [
                 spare._replace(name="dedicated", dedicated=[f"project={OTHER_PROJECT}"]),

@@ -92,7 +92,7 @@ def build_placement_nodes(workers: Sequence[WorkerRow], task_queue: TaskQueue) -
                     location=SiteLocation(worker.site),
                     attributes=get_worker_attributes(worker),
                     delay_ms=get_host_cost_ms(worker.load),
-                    dedicated=frozenset(map(_hide_foreign_selector, worker.dedicated)),
+                    dedicated=frozenset(worker.dedicated),
                     cached=worker.cached,
                     speed=worker.speed,
                 )
