@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 from tests.support.worker_harness import virtual_time
 from warrener.broker.base import Message
+from warrener.core.clock import SystemClock
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.long_polling import RunChangeWaiterRegistry
 
@@ -23,7 +24,7 @@ async def publish_wakeups() -> AsyncIterator[tuple[GatewayContext, list[list[int
     async def publish(message: Message) -> None:
         sent.append(json.loads(message.body)["shards"])
 
-    gateway = GatewayContext(None, SimpleNamespace(publish=publish), None, Random(1), "gateway")
+    gateway = GatewayContext(None, SimpleNamespace(publish=publish), SystemClock(), Random(1), "gateway")
     async with asyncio.TaskGroup() as tasks:
         task = tasks.create_task(gateway.publish_wakeups())
         yield gateway, sent
