@@ -60,7 +60,13 @@ async def store_with_runs(url: str, states: dict[str, timedelta | None]) -> tupl
 
 
 def make_cleaner(site: SiteLayout, inbox: WorkerInbox) -> PeriodicSiteCleaner:
-    return PeriodicSiteCleaner(site, WorkerName("w1"), inbox=inbox, rng=Random(1), get_retention=lambda: RETENTION)
+    return PeriodicSiteCleaner(
+        site,
+        WorkerName("w1"),
+        send_request=inbox.request_run_completions,
+        rng=Random(1),
+        get_retention=lambda: RETENTION,
+    )
 
 
 @asynccontextmanager

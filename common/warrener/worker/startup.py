@@ -169,7 +169,7 @@ def _start_background_tasks(
         site_cleaner = PeriodicSiteCleaner(
             identity.site,
             identity.name,
-            inbox=service.inbox,
+            send_request=service.inbox.request_run_completions,
             rng=dependencies.rng,
             get_retention=lambda: get_effective_settings(settings).run_dir_retention,
         )

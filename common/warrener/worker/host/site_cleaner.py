@@ -10,7 +10,7 @@ import asyncio
 import concurrent.futures
 import os
 import threading
-from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
@@ -26,8 +26,7 @@ from warrener.fs.safe_io import close_on_fork, get_filesystem_time_s, try_lock
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.maintenance.site_cleanup import CleanupStoppedError, LocalSiteCleaner
-from warrener.messages.control import RunCompletionRequest, RunCompletionStatus
-from warrener.worker.protocol.inbox import WorkerInbox
+from warrener.messages.control import RunCompletionRequest, RunCompletionResponse, RunCompletionStatus
 
 T = TypeVar("T")
 _MAX_INTERVAL_S = 3600.0
@@ -45,6 +44,7 @@ log = structlog.get_logger("warrener.worker")
 class PeriodicSiteCleaner:
     """Cleans a worker's site at regular intervals. Only one worker at a site does so at a time.
 
+    `send_request` asks the schedulers about runs, and returns their verified response.
     `get_retention` returns the current value of `WARRENER_RUN_DIR_RETENTION`.
     """
 
@@ -53,11 +53,11 @@ class PeriodicSiteCleaner:
         site: SiteLayout,
         worker: WorkerName,
         *,
-        inbox: WorkerInbox,
+        send_request: Callable[[RunCompletionRequest], Awaitable[RunCompletionResponse]],
         rng: Random,
         get_retention: Callable[[], timedelta | None],
     ) -> None:
-        self._site, self._worker, self._inbox = site, worker, inbox
+        self._site, self._worker, self._send_request = site, worker, send_request
         self._rng, self._get_retention = rng, get_retention
 
     @property
@@ -145,7 +145,7 @@ class PeriodicSiteCleaner:
         request = RunCompletionRequest(worker=self._worker, runs=list(runs), token=new_token(self._rng))
         try:
             async with asyncio.timeout(_REPLY_TIMEOUT_S):
-                response = await self._inbox.request_run_completions(request)
+                response = await self._send_request(request)
         except TimeoutError:
             raise UnavailableError(
                 "no scheduler responded with the list of finished runs, so no directories were removed"
