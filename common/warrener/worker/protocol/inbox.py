@@ -102,7 +102,8 @@ class WorkerInbox:
             BrokerUnavailableError: If the broker does not accept the request.
         """
         await self.is_open.wait()
-        response = self._responses[request.token] = asyncio.get_running_loop().create_future()
+        response: asyncio.Future[RunCompletionResponse] = asyncio.get_running_loop().create_future()
+        self._responses[request.token] = response
         try:
             await self._publish("requests", request.KIND, encode(request))
             return await response
