@@ -58,7 +58,7 @@ from warrener_services.gateway.middleware.users import (
     ApiTokenAuthenticator,
     PermissionsLostError,
     confirm_permissions,
-    watch_permissions,
+    run_while_permitted,
 )
 
 Scope = MutableMapping[str, Any]
@@ -262,22 +262,17 @@ class RequestGuardMiddleware:
         if user is None and scope[SESSION_SCOPE_KEY] is None:
             await self._app(scope, receive, send)
             return
-        look_up, response = partial(self._look_up_caller, scope), _TrackedResponse(send)
+        look_up, response = partial(self._look_up_caller, scope), _TrackedResponse(scope, send)
         try:
             if _get_declared_size(scope):  # A client can take minutes to send a body.
                 await confirm_permissions(caller, look_up)
-            if scope["method"] == "GET" or get_route_path(scope) in _LONG_POLL_PATHS:
-                async with watch_permissions(caller, look_up):
-                    await self._app(scope, receive, response)
-            else:  # A change that has begun is completed.
-                await self._app(scope, receive, response)
         except PermissionsLostError as error:
-            if response.has_started:
-                await response.abort()
-            elif error.is_revoked:
-                raise _build_login_error(scope) from None
-            else:
-                raise _RequestRejectedError(503, "", _PERMISSIONS_LOST, *_RETRY_HEADERS) from None
+            await response.abort(error)
+            return
+        if scope["method"] == "GET" or get_route_path(scope) in _LONG_POLL_PATHS:
+            await run_while_permitted(self._app(scope, receive, response), caller, look_up, response.abort)
+        else:  # A change that has begun is completed.
+            await self._app(scope, receive, send)
 
     async def _look_up_caller(self, scope: Scope) -> ApiCaller | None:
         if scope[SESSION_SCOPE_KEY] is not None and self._browsers.sessions is not None:
@@ -318,23 +313,33 @@ class RequestGuardMiddleware:
 
 
 class _TrackedResponse:
-    """An ASGI `send` function whose response can be ended after its route has been cancelled."""
+    """An ASGI `send` function whose response can be ended while its route is still running."""
 
-    def __init__(self, send: Send) -> None:
-        self._send = send
-        self.has_started = self._is_open_stream = False
+    def __init__(self, scope: Scope, send: Send) -> None:
+        self._scope, self._send = scope, send
+        self._has_started = self._is_open_stream = self._is_aborted = False
 
     async def __call__(self, event: AsgiMessage) -> None:
+        if self._is_aborted:
+            return
         if event["type"] == "http.response.start":
-            self.has_started = True
+            self._has_started = True
             self._is_open_stream = get_header(event, b"content-type").startswith(_EVENT_STREAM)
         elif not event.get("more_body"):
             self._is_open_stream = False
         await self._send(event)
 
-    async def abort(self) -> None:
-        """End an event stream. A download must not look complete, so the server is left to close its connection."""
-        if self._is_open_stream:
+    async def abort(self, error: PermissionsLostError) -> None:
+        """End the response. A download must not look complete, so the server is left to close its connection."""
+        self._is_aborted = True
+        if not self._has_started:
+            rejection = (
+                _build_login_error(self._scope)
+                if error.is_revoked
+                else _RequestRejectedError(503, "", _PERMISSIONS_LOST, *_RETRY_HEADERS)
+            )
+            await _send_error(self._send, rejection.status, str(rejection), *rejection.headers)
+        elif self._is_open_stream:
             await self._send({"type": "http.response.body"})
 
 

@@ -1,16 +1,18 @@
 """Find the user behind an API token, and end the responses of callers who have lost their permissions.
 
 A gateway relies on a token or a session that it has read for `CACHE_LIFETIME`, so requests cost no database round trip.
-While a response is open, its credential is looked up again every `CHECK_INTERVAL_S`. A revocation therefore reaches
-every gateway within the sum of the two, without any message that could be lost.
+While a response is open, its credential is looked up again every `CHECK_INTERVAL_S`. The response ends if a lookup
+takes longer than `WATCH_TIMEOUT_S`. A revocation therefore reaches every gateway within the sum of the three, without
+any message that could be lost.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, nullcontext
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from datetime import datetime, timedelta
+from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 from cachetools import LRUCache
@@ -23,12 +25,14 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.request_limits import ConcurrentRequestLimiter
 
 CACHE_LIFETIME = timedelta(seconds=2)
-CHECK_INTERVAL_S = 1.0
+CHECK_INTERVAL_S = 0.5
+WATCH_TIMEOUT_S = 2.2
 MAX_UNKNOWN_LOOKUPS = 64
 """The maximum number of unknown credentials that wait for the database. A flood must not lock out those in use."""
 _CHECK_TIMEOUT_S = 10.0
 _MAX_CACHED_TOKENS = 10_000
 
+T = TypeVar("T")
 CallerLookup = Callable[[], Awaitable[ApiCaller | None]]
 """Returns the caller that a request's credential authenticates now, or `None` if it is no longer valid."""
 
@@ -120,28 +124,34 @@ async def confirm_permissions(caller: ApiCaller, look_up: CallerLookup) -> None:
         raise PermissionsLostError(is_revoked=current is None)
 
 
-@asynccontextmanager
-async def watch_permissions(caller: ApiCaller, look_up: CallerLookup) -> AsyncIterator[None]:
-    """Cancel the `async with` block, and raise `PermissionsLostError`, as soon as `confirm_permissions` fails."""
-    deadline = asyncio.timeout(None)
+async def run_while_permitted(
+    work: Awaitable[T],
+    caller: ApiCaller,
+    look_up: CallerLookup,
+    handle_loss: Callable[[PermissionsLostError], Awaitable[T]],
+) -> T:
+    """Return the result of `work`. As soon as `confirm_permissions` fails, cancel it and return that of `handle_loss`.
 
-    async def watch() -> Exception:
-        try:
-            while True:
-                await asyncio.sleep(CHECK_INTERVAL_S)
-                await confirm_permissions(caller, look_up)
-        except Exception as error:  # noqa: BLE001 - the parent raises it
-            deadline.reschedule(0)
-            return error
-
-    watcher = asyncio.create_task(watch())  # A task group would wrap the block's own exceptions.
+    Cancelling a query can take long if its connection hangs, so `handle_loss` does not wait for that.
+    """
+    working = asyncio.ensure_future(work)
+    tasks: list[asyncio.Future[Any]] = [working]
+    # The built-in administrator has no roles to lose, and a busy laptop must not interrupt its downloads.
+    timeout_s = None if caller.is_built_in else WATCH_TIMEOUT_S
     try:
-        async with deadline:
-            yield
-    except TimeoutError:
-        if deadline.expired():
-            raise watcher.result() from None
-        raise
+        while not (await asyncio.wait([working], timeout=CHECK_INTERVAL_S))[0]:
+            checking = asyncio.create_task(confirm_permissions(caller, look_up))
+            tasks = [working, checking]
+            await asyncio.wait(tasks, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+            if working.done():
+                break
+            error = checking.exception() if checking.done() else PermissionsLostError(is_revoked=False)
+            if isinstance(error, PermissionsLostError):
+                working.cancel()
+                return await handle_loss(error)
+            checking.result()
+        return working.result()
     finally:
-        watcher.cancel()
-        await asyncio.wait([watcher])
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
