@@ -47,19 +47,21 @@ class AuditedRequest:
     Attributes:
         user: The user who has logged in with the request.
         runs: The projects that the request concerns, each with the IDs of the runs that it concerns there.
+        forbidden_runs: Likewise, the runs that a bulk command has left out because the caller may not change them.
     """
 
     user: str = ""
     runs: dict[str, list[str]] = field(default_factory=dict)
+    forbidden_runs: dict[str, list[str]] = field(default_factory=dict)
 
 
 audited_request: ContextVar[AuditedRequest | None] = ContextVar("audited_request", default=None)
 
 
-def add_audit_project(project: str, runs: Iterable[str] = ()) -> None:
+def add_audit_project(project: str, runs: Iterable[str] = (), *, is_forbidden: bool = False) -> None:
     """Show the current request in a project's audit log, with the IDs of the project's runs that it concerns."""
     if (request := audited_request.get()) is not None:
-        request.runs.setdefault(project, []).extend(runs)
+        (request.forbidden_runs if is_forbidden else request.runs).setdefault(project, []).extend(runs)
 
 
 def set_audit_user(user: str) -> None:

@@ -41,7 +41,9 @@ async def test_every_changing_route_is_recorded_without_secrets(tmp_path: Path) 
 
 async def test_hostile_text_is_stored_short_and_printable(client: AsyncClient, raw: httpx.AsyncClient) -> None:
     headers = {"Content-Type": "application/json"}
-    await raw.post("/api/v1/%00%1b[2J%0a" + "x" * 5000, content=rb'{"name": "\ud800\u0000\n"}', headers=headers)
+    await raw.post(
+        "/api/v1/subscriptions/%00%1b[2J%0a" + "x" * 5000, content=rb'{"name": "\ud800\u0000\n"}', headers=headers
+    )
     await raw.post("/api/v1/runs", content=b"[" * 100_000, headers=headers)
     events = await client.list_audit_events()
     assert len(events) == 2
@@ -92,10 +94,17 @@ async def test_maintainers_see_exactly_the_events_of_their_projects(
     assert await read_log("ada") == [
         ("local", 202, [north]), ("vic", 403, None), ("vic", 403, [north]), ("ada", 202, [north]), ("ada", 200, None),
     ]  # fmt: skip
-    assert await read_log("bob") == [("local", 202, [south]), ("ada", 202, [south]), ("local", 202, [south])]
+    assert await read_log("bob") == [("local", 202, [south]), ("ada", 403, [south]), ("local", 202, [south])]
     assert (await send("ada", "GET", "/audit-events?project=south")).status_code == 403
     assert [event.status for event in await client.list_audit_events(user="bob")] == [404, 404]
     (granted,) = await client.list_audit_events(search="user/vic")
     assert granted.detail == {"role": ["submitter"]}
     assert granted.token_id == (await send("ada", "GET", "/me")).json()["token_id"]
     assert created not in repr(await client.list_audit_events())
+
+
+async def test_body_that_the_route_ignores_is_not_recorded(client: AsyncClient, raw: httpx.AsyncClient) -> None:
+    run = await client.submit(WORKFLOW)
+    await raw.post(f"/api/v1/runs/{run.id}/cancel", json={"dry_run": True, "user": "bob"})
+    await raw.post("/api/v1/sources/samples/events", json={"name": CANARY})
+    assert [event.detail for event in await client.list_audit_events(limit=2)] == [{}, {}]

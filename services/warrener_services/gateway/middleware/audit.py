@@ -28,6 +28,7 @@ from warrener_services.gateway.middleware.request_guard import (
     Receive,
     Scope,
     Send,
+    is_submission,
 )
 
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -93,20 +94,29 @@ class AuditMiddleware:
 
         def build_events() -> Iterator[AuditEventRow]:
             path = get_route_path(scope)
-            fields = {} if caller is None or path.startswith(_PAYLOAD_PATHS) else _read_fields(body)
+            fields = {} if caller is None or not _has_request_fields(scope) else _read_fields(body)
             path = _clean_text(_CALLBACK_TOKEN.sub(f"/callbacks/{REDACTED}", path))
             method = _clean_text(scope["method"])
             # Outsiders must not be able to write into a project's log.
-            projects = {name: runs for name, runs in request.runs.items() if caller is None or caller.get_role(name)}
+            parts = [(name, runs, status) for name, runs in request.runs.items() if not caller or caller.get_role(name)]
+            parts += [(name, runs, HTTPStatus.FORBIDDEN.value) for name, runs in request.forbidden_runs.items()]
             # Each project gets its own event, so that its maintainers do not see the runs of the others.
-            for project, runs in (projects or {"": []}).items():
+            for project, runs, outcome in parts or [("", [], status)]:
                 unnamed = [run for run in dict.fromkeys(runs) if run not in path]
                 detail = dump_json_unicode(fields | {"runs": unnamed} if unnamed else fields)
                 yield AuditEventRow(
-                    self._writer.now(), user, token_id, address, _clean_text(project), method, path, status, detail
+                    self._writer.now(), user, token_id, address, _clean_text(project), method, path, outcome, detail
                 )
 
         self._writer.record(user, address, status, build_events)
+
+
+def _has_request_fields(scope: Scope) -> bool:
+    """Return whether a body describes its request. One that the route ignores could claim to be a dry run."""
+    if is_submission(scope):  # It bypasses the router.
+        return True
+    has_model = getattr(scope.get("route"), "body_field", None) is not None
+    return has_model and not get_route_path(scope).startswith(_PAYLOAD_PATHS)
 
 
 def _read_fields(body: bytearray) -> dict[str, list[str]]:

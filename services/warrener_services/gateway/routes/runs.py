@@ -45,6 +45,7 @@ from warrener_services.gateway.audit import add_audit_project
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import add_wait_reasons, build_run_explanation
 from warrener_services.gateway.explain.tasks import MAX_EXPLAINED
+from warrener_services.gateway.middleware.users import PermissionsLostError, load_caller, run_while_permitted
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import (
     add_progress,
@@ -325,14 +326,16 @@ async def cancel(
 
     The run becomes `cancelling`, and then `cancelled` once its workers have stopped its tasks.
     """
-    now = gateway.clock.now()
+    now, caller = gateway.clock.now(), current_access.get().caller
 
     def write(tx: Transaction) -> RunRow:
         row = find_run(tx, run)
         if problem := _check_cancel(tx, row):
             raise ConflictError(problem)
         detail = get_operator_cancel_detail(row, keep_cleanup=keep_cleanup)
-        command = NewRunCommand(row.id, "cancel", now, reason or None, detail)
+        command = NewRunCommand(
+            row.id, "cancel", now, reason or None, detail, None if caller.is_built_in else caller.user
+        )
         tx.write(ChangeSet(commands=RunCommandChanges(new=[command])))
         return row
 
@@ -340,7 +343,15 @@ async def cancel(
     gateway.wake({row.shard})
     if not wait_s:
         return build_run_view(row)
-    return await _poll_run(gateway, row.id, lambda _, run: build_run_view(run), lambda view: view.is_finished, wait_s)
+    poll = _poll_run(gateway, row.id, lambda _, run: build_run_view(run), lambda view: view.is_finished, wait_s)
+    if caller.is_built_in:
+        return await poll
+
+    async def stop_waiting(_: PermissionsLostError) -> RunView:
+        return build_run_view(row)  # With an error, the audit log would show the stored command as rejected.
+
+    look_up = partial(gateway.read, lambda tx: load_caller(tx, caller.user, caller.token_id, gateway.clock.now()))
+    return await run_while_permitted(poll, caller, look_up, stop_waiting)
 
 
 @router.post("/runs/cancel", status_code=202, summary="Cancel several runs")
@@ -378,11 +389,13 @@ async def _submit_bulk_command(
     actor = format_actor(request.name)
     create_explainer = await gateway.get_explainer_factory() if request.dry_run else None
     projects: dict[str, str] = {}
+    forbidden: set[str] = set()
 
     def find_problem(tx: Transaction, run: RunRow) -> str:
         try:
             current_access.get().check(run.project, run.owner)
         except ForbiddenError as error:
+            forbidden.add(run.id)
             return f"run {run.id}: {error}"
         return check(tx, run)
 
@@ -406,8 +419,9 @@ async def _submit_bulk_command(
     if request.dry_run:
         return await gateway.read(work)
     results = await gateway.write(work)
-    for run, project in projects.items():
-        add_audit_project(project, [run])
+    for result in results:
+        if project := projects.get(result.run):
+            add_audit_project(project, [result.run], is_forbidden=result.run in forbidden)
     if shards := {get_run_shard(result.run) for result in results if not result.problem}:
         gateway.wake(shards)
     return results
