@@ -100,8 +100,8 @@ class StartRunRequest(AttributedRequest):
 
     source_run: Annotated[str, Field(max_length=16)] | None = Field(
         default=None,
-        description="An earlier run whose definition, owner and project to use. "
-        "The default is the deployed definition, or else that of the latest run.",
+        description="An earlier run whose definition and project to use. "
+        "The default is the deployed definition, or else that of the latest run, preferring the caller's own.",
     )
     params: dict[str, Json] = Field(default={}, description="Values of the workflow's parameters.")
     param_texts: dict[str, Annotated[str, Field(max_length=100_000)]] = Field(

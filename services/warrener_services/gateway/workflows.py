@@ -189,8 +189,12 @@ def _find_source(tx: Transaction, project: str, name: str, source_run: str | Non
         return _WorkflowSource(schedule, run, recent)
     if schedule is not None and schedule.deployed.digest is not None:
         return _WorkflowSource(schedule, None, recent)
-    latest = [run.id for run in recent if run.parent is None and run.project == project][:1]
-    return _WorkflowSource(schedule, next(iter(tx.runs.load(latest).values()), None), recent)
+    candidates = [run.id for run in recent if run.parent is None and run.project == project]
+    caller = current_access.get().caller
+    rows = tx.runs.load(candidates[:1] if caller.is_built_in else candidates)
+    # Any submitter can reuse a workflow's name, and must not thereby replace the code that the caller repeats.
+    newest_first = (rows[run] for run in candidates if run in rows)
+    return _WorkflowSource(schedule, min(newest_first, key=lambda run: run.owner != caller.user, default=None), recent)
 
 
 def _get_definition(tx: Transaction, digest: str) -> str:

@@ -170,8 +170,8 @@ class ScheduleApi(CodePackageApi):
             workflow: The name of the workflow.
             params: The values of the workflow's parameters. They are not copied from the source run.
             project: The workflow's project, if it is not the default project.
-            source_run: An earlier run whose definition, owner and project to use. The default is the deployed
-                definition, as for `trigger`, or else that of the latest run.
+            source_run: An earlier run whose definition and project to use. The default is the deployed
+                definition, as for `trigger`, or else that of the latest run, preferring the caller's own.
             key: An idempotency key. The same key always returns the same run.
 
         Raises:
