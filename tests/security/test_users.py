@@ -25,12 +25,16 @@ import warrener.api
 from tests.support.browser_sessions import read_csrf_token
 from tests.support.databases import POSTGRESQL, SHARDS, open_database
 from tests.support.gateway import TOKEN, WORKFLOW, make_settings, run_gateway
+from tests.support.servers.proxy import FaultyProxy
 from tests.support.users import bearer, create_user
+from tests.support.waiting import wait_until
 from warrener.api.base import RequestModel, attribute_requests_to
 from warrener.client.async_client import AsyncClient
-from warrener.core.errors import ForbiddenError, InvalidRequestError, NotFoundError
+from warrener.core.errors import ConflictError, ForbiddenError, InvalidRequestError, NotFoundError
 from warrener.core.users import MemberKind, hash_token, is_user_name
 from warrener.db.base import Store, Transaction
+from warrener.db.store import open_store
+from warrener.fs.threads import await_uninterruptibly
 from warrener_services.gateway import submission_admission
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.callers import ApiCaller
@@ -43,7 +47,7 @@ from warrener_services.gateway.middleware.request_limits import RejectedRequestL
 from warrener_services.gateway.middleware.sessions import SessionManager
 
 ON_BOTH_DATABASES = pytest.mark.parametrize("gateway", ["sqlite", POSTGRESQL], indirect=True)
-REVOCATION_DELAY = timedelta(seconds=5 - users.CHECK_INTERVAL_S)
+REVOCATION_DELAY = timedelta(seconds=5 - users.CHECK_INTERVAL_S - users.WATCH_TIMEOUT_S)
 
 
 class Gateway:
@@ -86,8 +90,8 @@ class Gateway:
 async def gateway(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Gateway]:
     is_postgresql = getattr(request, "param", "") == "postgresql"
     url = request.getfixturevalue("postgresql_url") if is_postgresql else f"sqlite:///{tmp_path / 'store.db'}"
-    with open_database(url) as open_store:
-        async with open_store() as store:
+    with open_database(url) as open_test_store:
+        async with open_test_store() as store:
             await store.migrate(shards=SHARDS)
             async with (created := Gateway(store)).http:
                 yield created
@@ -170,6 +174,7 @@ async def test_cached_permissions_cannot_undo_their_own_removal(gateway: Gateway
     await gateway.call(token, "PATCH /users/ada", 403, is_admin=True)
     await gateway.call(token, "POST /users", 403, name="eve", is_admin=True)
     await gateway.call(token, "PUT /projects/default/members/user/ada", 403, role="maintainer")
+    await gateway.call(token, "DELETE /projects/default/members/user/bob", 403)
     await gateway.call(token, "POST /tokens", 403, name="another")
 
 
@@ -199,6 +204,46 @@ async def test_revocation_ends_idle_responses(
         await gateway.guard(route)(scope, mock.AsyncMock(), sent)
     assert sent.await_args_list[0].args[0]["status"] == (200 if content_type else {"token": 401, "role": 503}[revoked])
     assert sent.await_count == (1 if content_type == b"text/plain" else 2)  # A download must not look complete.
+
+
+@ON_BOTH_DATABASES
+async def test_revocation_reaches_another_gateway(gateway: Gateway) -> None:
+    token = await create_user(gateway.store, "ada", {"red": "viewer"})
+    async with (other := Gateway(gateway.store)).http:
+        await other.log_in(token)
+        token_id = (await other.call(token, "GET /me"))["token_id"]
+        for route, status in (("DELETE /projects/red/members/user/ada", 404), (f"DELETE /tokens/{token_id}", 401)):
+            await gateway.call(TOKEN, route)
+            other.now += REVOCATION_DELAY
+            for credential in (token, None):
+                await other.call(credential, "GET /projects/red/members", status)
+
+
+@pytest.mark.parametrize("gateway", [POSTGRESQL], indirect=True)
+async def test_response_ends_while_the_database_hangs(gateway: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(users, "_CHECK_TIMEOUT_S", None)
+    token, sent = await create_user(gateway.store, "ada"), asyncio.Queue[Any]()
+    store: Any = gateway.store
+    url, is_healed = await store.find_primary(), asyncio.Event()
+
+    async def route(*_: Any) -> None:
+        proxy.cut()
+        other.now += REVOCATION_DELAY
+        try:
+            await other.context.read(lambda tx: tx.users.get("ada"))
+        finally:  # The response must not wait for the cancellation.
+            await await_uninterruptibly(asyncio.create_task(is_healed.wait()))
+
+    async with FaultyProxy(url.port) as proxy, AsyncExitStack() as stack:
+        other = Gateway(open_store(url.set(port=proxy.port).render_as_string(hide_password=False)))
+        stack.push_async_callback(other.store.close)
+        async with other.http, asyncio.TaskGroup() as tasks:
+            tasks.create_task(other.guard(route)(build_scope(token), mock.AsyncMock(), sent.put))
+            try:
+                assert (await asyncio.wait_for(sent.get(), 60))["status"] == 503
+            finally:
+                proxy.heal()
+                is_healed.set()
 
 
 async def test_token_is_checked_again_after_a_slow_body(gateway: Gateway) -> None:
@@ -333,3 +378,35 @@ async def test_nobody_runs_their_own_input_under_the_name_of_another(connect: Co
     ):
         with pytest.raises(ForbiddenError, match="personal account"):
             await attempt(original.id)
+
+
+async def test_new_run_repeats_the_callers_own_definition(connect: Connect) -> None:
+    ada, bob = await connect("ada"), await connect("bob")
+    own = await ada.submit(WORKFLOW)
+    await bob.submit({**WORKFLOW, "tasks": {"steal": {"job": {"argv": ["id"]}}}})
+    assert (await ada.get_workflow("plots")).source_run == own.id
+
+
+async def test_nobody_acts_for_a_disabled_user(connect: Connect) -> None:
+    ada, root = await connect("ada"), await connect("root", is_admin=True)
+    portal = await connect("portal", is_service_account=True, can_impersonate=True)
+    await ada.deploy(WORKFLOW)
+    await root.update_user("ada", is_disabled=True)
+    with pytest.raises(ForbiddenError, match="ada is disabled"):
+        await portal.submit(WORKFLOW, owner="ada")
+    with pytest.raises(ConflictError, match="ada is disabled"):
+        await portal.deploy(WORKFLOW)
+    assert (await portal.deploy(WORKFLOW, owner="portal")).owner == "portal"
+
+
+async def test_cancellation_names_its_user_and_stops_waiting_at_a_revocation(gateway: Gateway) -> None:
+    token = await create_user(gateway.store, "ada", {"red": "submitter"})
+    async with asyncio.TaskGroup() as tasks:
+        writing = tasks.create_task(gateway.context.submission_writer.run())
+        run = (await gateway.call(token, "POST /runs", 202, workflow=WORKFLOW))["runs"][0]["id"]
+        writing.cancel()
+        waiting = tasks.create_task(gateway.call(token, f"POST /runs/{run}/cancel?wait_s=60", 202))
+        (command,) = await wait_until(lambda: gateway.store.read(lambda tx: tx.commands.list_by_run(run)), bool)
+        assert command.actor == "ada"
+        await gateway.store.transact(REVOCATIONS["role"])
+        await asyncio.wait_for(waiting, 40)

@@ -226,6 +226,13 @@ class TargetsConfig(SpecModel):
         """Return the target with this name, or None if there is none. The target `local` always exists."""
         return self.targets.get(name, TargetSpec() if name == LOCAL_TARGET or not self else None)
 
+    def find_personal_target(self, owner: str, user: str) -> str | None:
+        """Return the name of a target on which an owner has an account that another user does not share, if any."""
+        for name, target in self.targets.items():
+            if target.accounts.get(owner) not in (None, target.accounts.get(user)):
+                return name
+        return None
+
 
 EMPTY_TARGETS_CONFIG = TargetsConfig()
 

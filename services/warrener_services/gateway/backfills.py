@@ -27,6 +27,7 @@ from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import (
     build_backfill_view,
+    check_deployment_owner,
     get_deployment,
     get_scheduled_deployment,
     load_deployed_definition,
@@ -57,6 +58,7 @@ async def create_backfill(gateway: GatewayContext, name: str, request: BackfillR
             ]
         )
     deployed, now = (await gateway.read(lambda tx: get_scheduled_deployment(tx, name))).deployed, gateway.clock.now()
+    await check_deployment_owner(gateway, deployed)
     schedule = await asyncio.to_thread(load_schedule, deployed.rule or "")
     span = _parse_range(schedule, request, now)
     # A failed run may have a logical time from an earlier version of the schedule.

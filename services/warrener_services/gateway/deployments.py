@@ -53,7 +53,7 @@ from warrener.scheduling.timetables.cron import SearchDirection
 from warrener.scheduling.timetables.schedule import EPSILON
 from warrener.workflows.loader import load_workflow, parse_yaml
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import build_definition_row
+from warrener.workflows.planning.run_admission import build_definition_row, get_owner_rejection
 from warrener.workflows.sources import find_uses_without_directory
 from warrener.workflows.spec.notify import get_notify_spec, hide_webhook_paths
 from warrener.workflows.spec.schedule import (
@@ -125,6 +125,12 @@ def load_deployed_definition(tx: Transaction, deployed: WorkflowDeploymentRow) -
 def request_schedule_refresh(tx: Transaction, row: ScheduleRow) -> None:
     """Make the scheduler that is responsible for a schedule reload it after this transaction commits."""
     tx.write(ChangeSet(schedules=ScheduleChanges(refreshes=[(row.shard, row.name)])))
+
+
+async def check_deployment_owner(gateway: GatewayContext, deployed: WorkflowDeploymentRow) -> None:
+    """Raise `ConflictError` if the schedulers would reject a deployment's runs because of its owner."""
+    if rejection := await gateway.read(lambda tx: get_owner_rejection(tx, deployed.owner, deployed.project)):
+        raise ConflictError(rejection)
 
 
 async def validate_scheduled_run(
@@ -308,6 +314,7 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
     name, now = build_schedule_name(project, definition.name), gateway.clock.now()
     old = (await gateway.read(lambda tx: tx.schedules.load([name]))).get(name)
     version = _build_next_version(None if old is None else old.deployed, name, definition, request, now)
+    await check_deployment_owner(gateway, version)
     if old is not None and _get_content(old.deployed) == _get_content(version):
         return DeployResponse(**dict(build_schedule_view(old, now, 3)))
     conflict = ConflictError(

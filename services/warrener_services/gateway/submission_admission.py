@@ -131,12 +131,11 @@ async def check_cluster_account(gateway: GatewayContext, owner: str) -> None:
     caller = current_access.get().caller
     if caller.is_admin or caller.owns(owner):
         return
-    for name, target in (await gateway.get_admin_files()).targets.targets.items():
-        if target.accounts.get(owner) not in (None, target.accounts.get(caller.user)):
-            raise ForbiddenError(
-                f"{owner} has a personal account on the target {name}, so changing what this run executes needs the "
-                "role admin; submit a run of your own instead"
-            )
+    if name := (await gateway.get_admin_files()).targets.find_personal_target(owner, caller.user):
+        raise ForbiddenError(
+            f"{owner} has a personal account on the target {name}, so changing what this run executes needs the "
+            "role admin; submit a run of your own instead"
+        )
 
 
 def check_code_package(tx: Transaction, projects: Sequence[str], definition: WorkflowDefinitionRow) -> list[str]:
@@ -223,6 +222,10 @@ async def validate_submission(
     for named_project in sorted({row.project for row in submission.rows}):
         add_audit_project(named_project)
         current_access.get().check(named_project)
+    if caller.can_impersonate:
+        user = await gateway.read(lambda tx: tx.users.get(submission.rows[0].owner))
+        if user is not None and user.is_disabled:
+            raise ForbiddenError(f"owner: the user {user.name} is disabled; ask an administrator to enable it")
     return submission
 
 

@@ -109,10 +109,13 @@ class ProjectQueries(BaseQueries):
         query = select(project_members).where(member.project == project).order_by(member.kind, member.name)
         return self._fetch_all(ProjectMemberRow, query)
 
-    def get_roles(self, user: UserRow, now: datetime) -> dict[str, Role]:
-        """Return a user's highest role in each project of which the user or one of the user's groups is a member."""
+    def get_roles(self, user: UserRow, now: datetime | None) -> dict[str, Role]:
+        """Return a user's highest role in each project of which the user or one of the user's groups is a member.
+
+        If `now` is `None`, the groups of the last login count even if they have expired.
+        """
         member = project_members.c
-        groups = user.groups if user.groups_expire_at is None or now < user.groups_expire_at else []
+        groups = user.groups if now is None or user.groups_expire_at is None or now < user.groups_expire_at else []
         is_user = (member.kind == MemberKind.USER) & (member.name == user.name)
         is_group = (member.kind == MemberKind.GROUP) & self._is_in(member.name, groups)
         roles: dict[str, Role] = {}

@@ -19,6 +19,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import DEFAULT_PROJECT, RunIdempotencyKey, choose_shard, new_run_id
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
+from warrener.core.users import OWNER_SEPARATOR, Role
 from warrener.core.validation_messages import format_name
 from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener.messages.submissions import RunSubmission
@@ -221,6 +222,23 @@ class RunQuotaTracker:
             return f"{summary}; submit {'this run' if runs == 1 else f'these {runs:,} runs'} after some have finished"
         self._counts[owner] += runs
         return None
+
+
+def get_owner_rejection(tx: Transaction, owner: str, project: str) -> str | None:
+    """Return an error message if the owner of a deployment may not have new runs in a project, or else None.
+
+    An owner who is not a user was chosen by an administrator, and is accepted. Expired OIDC groups still count, because
+    a schedule must not depend on a daily login.
+    """
+    if (user := tx.users.get(owner.partition(OWNER_SEPARATOR)[0])) is None:
+        return None
+    if user.is_disabled:
+        problem = "is disabled"
+    elif user.is_admin or tx.projects.get_roles(user, None).get(project, Role.VIEWER).includes(Role.SUBMITTER):
+        return None
+    else:
+        problem = f"may not submit runs to the project {project}"
+    return f"the owner {user.name} {problem}; choose another owner with `warrener deploy FILE --owner NAME`"
 
 
 def get_concurrency_rejection(tx: Transaction, run: RunRow, pending_count: int) -> str | None:

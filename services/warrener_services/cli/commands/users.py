@@ -270,7 +270,7 @@ def update_user(
             oidc_issuer=oidc_issuer,
             oidc_subject=oidc_subject,
         )
-    state = "disabled. Their runs and deployments continue" if view.is_disabled else "active"
+    state = "disabled. Their runs continue, but their deployments start no new ones" if view.is_disabled else "active"
     print_result(view, f"{name} ({_describe_user(view)}) is {state}.", as_json=as_json)
 
 

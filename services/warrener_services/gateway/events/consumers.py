@@ -124,10 +124,9 @@ def apply_sources(
     journal: EventJournal, project: str, rules: Mapping[str, Json], request: ApplyEventSourcesRequest
 ) -> ApplyEventSourcesResponse:
     """Create or update event sources. Raise `ConflictError` if that would exceed the maximum number of sources."""
-    old = {
-        get_display_name(item.name): json.loads(item.rule)
-        for item in journal.rows.consumers.find(MAX_SOURCES, type="source", project=project)
-    }
+    rows = journal.rows.consumers.find(MAX_SOURCES, type="source", project=project)
+    by_name = {get_display_name(row.name): row for row in rows}
+    old = {name: json.loads(row.rule) for name, row in by_name.items()}
     if len({*old, *rules}) > MAX_SOURCES:
         raise ConflictError(f"a project can have at most {MAX_SOURCES} sources; remove some first")
     lines, warnings = list[str](), []
@@ -135,6 +134,8 @@ def apply_sources(
         lines += diff_configs({name: old[name]}, {name: rule}) if name in old else [f"+ {name}"]
         if rule != old.get(name) and not request.dry_run:
             link_source(journal, project, name, rule, request.by)
+        elif not request.dry_run:  # This user now answers for the parameters that the source gives to its runs.
+            journal.rows.consumers.put(by_name[name]._replace(owner=request.by))
         warnings += [
             f"{name}: {message}; until this is fixed, its events become dead letters"
             for message in _check_source_workflow(journal.tx, project, rule)

@@ -200,11 +200,12 @@ async def set_project_member(
 
 @router.delete("/projects/{project}/members/{kind}/{name:path}", summary="Remove a member")
 async def remove_project_member(
-    project: ProjectText, kind: MemberKind, name: _MemberNameParam, gateway: GatewayDep
+    project: ProjectText, kind: MemberKind, name: _MemberNameParam, caller: CallerDep, gateway: GatewayDep
 ) -> ProjectMemberView:
-    """Remove a user or a group from a project. Their runs and deployments continue."""
+    """Remove a user or a group from a project. Their runs continue, but their deployments start no new ones."""
 
     def write(tx: Transaction) -> ProjectMemberView:
+        _confirm_caller(tx, caller, gateway)
         for row in _list_members(tx, project):
             if (row.kind, row.name) == (kind, name):
                 tx.projects.delete_member(project, kind, name)
@@ -215,7 +216,7 @@ async def remove_project_member(
 
 
 def _confirm_caller(tx: Transaction, caller: ApiCaller, gateway: GatewayDep) -> None:
-    """Check a caller who grants access without the cache, during whose lifetime they could undo their own removal."""
+    """Check a caller who changes access without the cache, in whose lifetime they could undo their own removal."""
     current = load_caller(tx, caller.user, caller.token_id, gateway.clock.now())
     if current is None or not current.includes(caller):
         raise ForbiddenError("your token or one of your roles has just been revoked; see `warrener whoami`")

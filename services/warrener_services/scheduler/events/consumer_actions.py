@@ -22,6 +22,7 @@ from warrener.core.ids import RunId, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
 from warrener.core.timezones import get_timezone, parse_datetime
+from warrener.core.users import OWNER_SEPARATOR
 from warrener.core.validation_messages import ValidationProblem, find_non_json, format_problems
 from warrener.db.rows.events import DatasetReadRow, EventConsumerRow, EventDeliveryOutcome, EventJournalEntryRow
 from warrener.db.rows.runs import RunRow
@@ -34,9 +35,10 @@ from warrener.external.registry import call_with_timeout, get_adapter, wrap_plug
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.dataset_partitions import matches_partition, rank_version_state
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import RunQuotaTracker, SubmissionPlanner
+from warrener.workflows.planning.run_admission import RunQuotaTracker, SubmissionPlanner, get_owner_rejection
 from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
 from warrener.workflows.spec.secrets import validate_secret_params
+from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
 from warrener.workflows.templates.compiler import compile_expression, compile_template, evaluate_condition, render_value
 from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget
 from warrener_services.scheduler.events.data_templates import render_announcement, render_line, wrap_template_errors
@@ -158,6 +160,7 @@ class RunCreationContext:
     default_target: str | None = None
     quota_tracker: RunQuotaTracker = field(default_factory=RunQuotaTracker)
     active_policy: ActiveSchedulingPolicy = field(default_factory=ActiveSchedulingPolicy)
+    active_targets: ActiveTargetsConfig = NO_ACTIVE_TARGETS
 
 
 class EventConsumerActions:
@@ -298,6 +301,8 @@ class EventConsumerActions:
                 FailureCause.REJECTED,
                 f"map.run: the workflow {self._action['run']} is not deployed; deploy it, and replay the event",
             )
+        if rejection := self._owner_rejection:
+            raise TaskFailedError(FailureCause.REJECTED, f"{rejection}, and replay the event")
         owner, definition = self._deployed
         # A source is configured separately from the workflow, so the parameter types are not known until now.
         if problems := [*validate_secret_params(self._action["params"], definition.params, ("map", "params"))]:
@@ -323,6 +328,26 @@ class EventConsumerActions:
             DatasetReadRow(run.id, entry.version, journal.offset) for entry in entries if entry.version is not None
         ]
         return run.id
+
+    @cached_property
+    def _owner_rejection(self) -> str | None:
+        """Why this consumer may not start runs for the deployment's owner, or None if it may."""
+        assert self._deployed is not None
+        tx, owner, run_factory = self._journal.tx, self._deployed[0], self._run_factory
+        if rejection := get_owner_rejection(tx, owner, self._consumer.project):
+            return rejection
+        # Whoever has applied a source chooses the parameters, which can become a part of the owner's commands.
+        has_foreign_params = self._action["params"] and self._consumer.owner != owner.partition(OWNER_SEPARATOR)[0]
+        author = tx.users.get(self._consumer.owner) if self._consumer.type == "source" and has_foreign_params else None
+        if author is None or author.is_admin or author.can_impersonate:
+            return None
+        run_factory.active_targets = load_active_targets(tx, run_factory.active_targets)
+        if (target := run_factory.active_targets.config.find_personal_target(owner, author.name)) is None:
+            return None
+        return (
+            f"map.params: {owner} has a personal account on the target {target}, so {author.name} may not choose the "
+            f"parameters; ask {owner} or an administrator to apply the source"
+        )
 
     @cached_property
     def _subscription_count(self) -> int:

@@ -26,7 +26,7 @@ from warrener.db.rows.schedules import (
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.timetables.schedule import OccurrenceSkipReason, Schedule
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import SubmissionPlanner
+from warrener.workflows.planning.run_admission import SubmissionPlanner, get_owner_rejection
 from warrener.workflows.spec.schedule import render_schedule_params
 from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.scheduler.handlers.submissions import accept_generated_run
@@ -55,6 +55,7 @@ class ScheduleOccurrenceBatch:
         }
         self._definitions: dict[str, tuple[str, str | None]] = {}
         self._next_entries: dict[tuple[str | None, datetime], tuple[datetime | None, OccurrenceSkipReason | None]] = {}
+        self._owner_rejections: dict[tuple[str, str], str | None] = {}
         self._last_started: str | None = None
         self.slots = RunSlotsByOrigin(tick, [row.name for row in rows])
 
@@ -113,6 +114,10 @@ class ScheduleOccurrenceBatch:
     ) -> ScheduleOccurrenceRow:
         """Create the run of an occurrence. If that fails, the occurrence is skipped with the reason `rejected`."""
         (text, plan), self._last_started = self._get_definition(deployed), deployed.schedule
+        if (key := (deployed.owner, deployed.project)) not in self._owner_rejections:
+            self._owner_rejections[key] = get_owner_rejection(self.tick.tx, *key)
+        if rejection := self._owner_rejections[key]:
+            return self.skip(occurrence, OccurrenceSkipReason.REJECTED, rejection)
         try:
             definition = WorkflowDefinition.load_stored(text, lambda: plan)
             run = self._build_run(occurrence, deployed, schedule, definition, backfill)
