@@ -190,11 +190,11 @@ class TickOutbox:
         signer = self._config.keys.signer if signed else None
         self.best_effort.append(build_inbox_message(key, body, new_token(self._config.rng), signer=signer))
 
-    def request_heartbeats(self, workers: Sequence[WorkerName]) -> None:
+    def request_heartbeats(self, workers: Sequence[str]) -> None:
         """Ask workers for a heartbeat with their attributes. Each pool learns only the names of its own workers."""
         by_pool = defaultdict[str, list[WorkerName]](list)
         for worker in workers:
-            by_pool[get_worker_pool(worker)].append(worker)
+            by_pool[get_worker_pool(worker)].append(WorkerName(worker))
         for pool, names in by_pool.items():
             self.send_to_inboxes(f"pool.{pool}", HeartbeatRequest(describe=names[:MAX_REPLY_ITEMS]))
 
