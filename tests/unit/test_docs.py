@@ -30,7 +30,14 @@ from warrener_services.cli.settings_reference import ALL_SETTINGS, get_descripti
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
-_OTHERS = ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "scripts/README.md", "tests/security/README.md")
+_OTHERS = (
+    "README.md",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "SECURITY.md",
+    "scripts/README.md",
+    "tests/security/README.md",
+)
 PAGES = [*(ROOT / name for name in _OTHERS), *sorted(DOCS.rglob("*.md"))]
 EXAMPLE_PAGES = [path for path in list_example_files() if path.suffix == ".md"]
 EXAMPLE_YAML = [path for path in list_example_files() if path.suffix == ".yaml"]

@@ -70,7 +70,7 @@ class WorkerTableWriter:
             return
         try:
             await self._store.transact(partial(self._write, rows=due, now=now))
-        except StoreRejectedError as error:  # Heartbeats are not authenticated, and must not stop the scheduler.
+        except StoreRejectedError as error:  # Heartbeats are untrusted input, and must not stop the scheduler.
             log.error("database rejected worker rows", reason=str(error))
         self._written = {row.name: self._written.get(row.name, row) for row in rows} | {row.name: row for row in due}
 
