@@ -34,7 +34,6 @@ x-service: &service
   tmpfs: ["/tmp:mode=1777,size=64m"]
 
 x-settings: &settings
-  WARRENER_BROKER_FILE: /run/secrets/broker
   WARRENER_KEYS: /run/secrets
   WARRENER_TRUST_NETWORK: "true" # The container networks never leave this machine, so they have no TLS.
   WARRENER_HEALTH: http://0.0.0.0:9464 # It also serves /metrics. The port is not published.
@@ -51,7 +50,7 @@ x-scheduler: &scheduler
   <<: *service
   command: [serve, scheduler]
   networks: {services: *scraped, storage: {}}
-  secrets: [broker, store, submit.key, claims.key, dispatch.key, dispatch.pub]
+  secrets: [broker-scheduler, store, submit.key, claims.key, dispatch.key, dispatch.pub]
   depends_on: &servers
     mail: {condition: service_started}
     broker: {condition: service_healthy}
@@ -60,7 +59,7 @@ x-scheduler: &scheduler
 x-worker: &worker
   <<: *service
   networks: {services: *scraped}
-  secrets: [broker, dispatch.pub, gossip.key]
+  secrets: [broker-worker, dispatch.pub, gossip.key]
   depends_on:
     mail: {condition: service_started}
     broker: {condition: service_healthy}
@@ -71,6 +70,7 @@ x-worker: &worker
 
 x-site: &site
   <<: [*settings, *agent]
+  WARRENER_BROKER_FILE: /run/secrets/broker-worker
   WARRENER_SITE: compose
   WARRENER_SITE_ROOT: /site
   WARRENER_GATEWAY: http://gateway:8080 # Workers download code packages from here.
@@ -96,6 +96,7 @@ services:
     logging: *logging
     networks: [services]
     secrets:
+      - broker-definitions.json
       - source: broker.conf
         target: /etc/rabbitmq/conf.d/90-warrener.conf
     volumes: ["broker:/var/lib/rabbitmq"]
@@ -162,6 +163,7 @@ services:
     hostname: scheduler-1
     environment: &scheduler-settings
       <<: *settings
+      WARRENER_BROKER_FILE: /run/secrets/broker-scheduler
       WARRENER_STORE_FILE: /run/secrets/store
     volumes: ["scheduler-1:/var/lib/warrener"]
 
@@ -177,10 +179,11 @@ services:
     command: [serve, gateway]
     networks: {services: *scraped, storage: {}}
     ports: ["127.0.0.1:${STACK_PORT:-8080}:8080"]
-    secrets: [broker, store, token]
+    secrets: [broker-gateway, store, token]
     environment:
       <<: *settings
       WARRENER_STORE_FILE: /run/secrets/store
+      WARRENER_BROKER_FILE: /run/secrets/broker-gateway
       WARRENER_LISTEN: http://0.0.0.0:8080
       WARRENER_TOKEN_FILE: /run/secrets/token
       WARRENER_PUBLIC_URL: &public-url http://127.0.0.1:${STACK_PORT:-8080}
@@ -192,9 +195,10 @@ services:
     hostname: gossip
     command: [serve, gossip]
     networks: {services: {aliases: [gossip.services, warrener-metrics]}, storage: {}}
-    secrets: [broker, store, gossip.key, mail.crt, dispatch.key, dispatch.pub]
+    secrets: [broker-gossip, store, gossip.key, mail.crt, dispatch.key, dispatch.pub]
     environment:
       <<: [*settings, *agent]
+      WARRENER_BROKER_FILE: /run/secrets/broker-gossip
       WARRENER_AGENT_ADVERTISE: gossip.services # The other agents can reach only this network.
       WARRENER_MAIL_SERVERS: smtp://mail:1025
       WARRENER_MAIL_CA: /run/secrets/mail.crt
@@ -258,9 +262,10 @@ services:
     restart: "no"
     entrypoint: [tini, "--", python, -m, tests.chaos.mock_orchestrator]
     networks: [services]
-    secrets: [broker, submit.key]
+    secrets: [broker-orchestrator, submit.key]
     environment:
       <<: *settings
+      WARRENER_BROKER_FILE: /run/secrets/broker-orchestrator
       PYTHONPATH: /checkout
     volumes: ["./tests:/checkout/tests:ro", "site:/site", "data:/data"]
     healthcheck: {disable: true}
@@ -290,7 +295,12 @@ volumes:
 
 # Created by `scripts/stack keys`. Only its owner can read the directory.
 secrets:
-  broker: {file: ./.warrener/stack/broker}
+  broker-scheduler: {file: ./.warrener/stack/broker-scheduler}
+  broker-gateway: {file: ./.warrener/stack/broker-gateway}
+  broker-gossip: {file: ./.warrener/stack/broker-gossip}
+  broker-worker: {file: ./.warrener/stack/broker-worker}
+  broker-orchestrator: {file: ./.warrener/stack/broker-orchestrator}
+  broker-definitions.json: {file: ./.warrener/stack/broker-definitions.json}
   broker.conf: {file: ./.warrener/stack/broker.conf}
   store: {file: ./.warrener/stack/store}
   database-password: {file: ./.warrener/stack/database-password}

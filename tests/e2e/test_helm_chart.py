@@ -21,9 +21,11 @@ from tests.support.servers.kubernetes import Namespace
 from tests.support.servers.kubernetes_node import NODE_ADDRESS
 from tests.support.servers.pod_images import import_warrener_image
 from tests.support.servers.process import HOST, ServerError
+from tests.support.servers.rabbitmq import RabbitMQNode
 from tests.support.servers.s3 import Bucket
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
+from warrener_services.cli.broker_users import DEFINITIONS_FILE, parse_broker_address, write_broker_users
 
 # Pods reach only the private servers on 127.0.0.1, and not those that the user may have given.
 pytestmark = [pytest.mark.usefixtures("postgresql", "rabbitmq"), pytest.mark.timeout(900)]
@@ -52,6 +54,7 @@ tasks:
 @pytest.fixture
 def release(
     postgresql_url: str,
+    rabbitmq: RabbitMQNode,
     amqp_url: str,
     kubernetes_namespace: Namespace,
     tmp_path: Path,
@@ -65,10 +68,13 @@ def release(
     small = {"resources": {"requests": {"cpu": "50m", "memory": "128Mi"}}}  # All tests share one node.
     with ExitStack() as stack:
         release = Release(namespace, stack)
+        users = tmp_path / "broker"
+        services = write_broker_users(parse_broker_address(release.forward_url(amqp_url)), users)
+        rabbitmq.import_definitions((users / DEFINITIONS_FILE).read_text())
         release.values = {
             "image": {"repository": repository, "tag": tag},
             "database": release.create_secret("database", {"url": release.forward_url(postgresql_url)}),
-            "broker": release.create_secret("broker", {"url": release.forward_url(amqp_url)}),
+            "broker": release.create_secret("broker", {name: (users / name).read_text() for name in services}),
             "workflowSecrets": release.create_secret("workflows", {"word": "twelve chars"}),
             "volume": {"existingClaim": namespace.create_claim(tmp_path / "data")},
             "common": {**small, "settings": {"shards": 4, "trust_network": True}},

@@ -30,7 +30,10 @@ _OPTIONS = {
     "image": {"pullSecrets": ["registry"]},
     "storage": {"url": "s3://bucket/prefix", "existingSecret": "s3"},
     "mail": {"existingSecret": "mail"},
-    "workflowSecrets": {"existingSecret": "workflows"},
+    "workflowSecrets": {
+        "existingSecret": "workflows",
+        "items": [{"key": "job", "path": "projects/webhooks/token"}, {"key": "hook", "path": "projects/a/webhooks/b"}],
+    },
     "common": {
         "settings": {"backlog": 2_000_000, "labels": ["ssd", "rack=a"], "inherit_env": True, "site_root": "/scratch"},
         "env": [{"name": "TZ", "value": "UTC"}],
@@ -104,6 +107,7 @@ def test_every_pod_has_valid_settings(pods: dict[str, Any]) -> None:
         with patch.dict(os.environ, env):
             settings = Settings.read()
         assert (settings.backlog, settings.public_url) == (2_000_000, "https://example.org/warrener")
+        assert settings.trust_network == (component not in ("scheduler", "gossip", "migration"))
         assert settings.inherit_env == (component != "worker-longest-name-1")
 
 
@@ -113,6 +117,22 @@ def test_workers_get_neither_the_database_nor_signing_keys(pods: dict[str, Any])
         files = {item["path"] for source in sources for item in source["secret"]["items"]}
         assert files == {"broker", "dispatch.pub", "gossip.key"}
     assert [name for name, pod in pods.items() if pod["automountServiceAccountToken"]] == ["kubernetes"]
+
+
+def test_each_service_gets_only_its_own_broker_user_and_secrets(pods: dict[str, Any]) -> None:
+    def list_entries(pod: dict[str, Any]) -> set[str]:
+        sources = [item for volume in pod["volumes"] for item in volume.get("projected", {}).get("sources", [volume])]
+        secrets = [source["secret"] for source in sources if "secret" in source]
+        chosen = [secret for secret in secrets if secret.get("name") == "broker" or "secretName" in secret]
+        return {item["key"] for secret in chosen for item in secret["items"]}
+
+    assert {component: list_entries(pod) for component, pod in pods.items()} == {
+        "scheduler": {"scheduler"},
+        "gateway": {"gateway", "hook"},
+        "gossip": {"gossip", "hook"},
+        "migration": set(),
+        **{component: {"worker", "job"} for component in ("worker-default", "worker-longest-name-1", "kubernetes")},
+    }
 
 
 def test_worker_has_no_permissions_in_the_releases_namespace(objects: dict[str, Any]) -> None:

@@ -6,9 +6,11 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: [] # Names of Secrets.
 
-# Required: the Secrets with the URLs postgresql://user:password@host/database and amqp://user:password@host/vhost.
+# Required: the Secret with the URL postgresql://user:password@host/database?sslmode=verify-full&sslrootcert=FILE.
 database: {existingSecret: "", key: url}
-broker: {existingSecret: "", key: url}
+# Required: the Secret with the files of `warrener admin broker-users`. Each Pod gets only its own entry: `scheduler`,
+# `gateway`, `gossip` or `worker`. Both servers need TLS, unless you set trust_network in `common.settings`.
+broker: {existingSecret: ""}
 
 keys:
   # A Secret with the files of `warrener admin keys`, and the gateway's `token`. By default, the chart generates one and

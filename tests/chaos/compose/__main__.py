@@ -174,7 +174,7 @@ def _format_banner(built_s: float, started_s: float, *, ports: bool) -> str:
     if ports:
         lines[1:1] = [
             "",
-            f"RabbitMQ: AMQP on 127.0.0.1:5672, management on http://127.0.0.1:15672; see {SECRETS}/broker",
+            f"RabbitMQ: AMQP on 127.0.0.1:5672, management on http://127.0.0.1:15672; see {SECRETS}/broker-admin",
             f"PostgreSQL: 127.0.0.1:5432; see {SECRETS}/store",
         ]
     return "\n".join(lines)

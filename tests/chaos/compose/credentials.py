@@ -6,6 +6,7 @@ whose IDs differ between images. On the host, the directory's mode (0700) keeps 
 
 from __future__ import annotations
 
+import json
 import os
 import secrets
 from datetime import UTC, datetime, timedelta
@@ -16,27 +17,28 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
+from warrener.broker.permissions import BrokerPermissions, BrokerUser
 from warrener.messages.signing import create_keys
+from warrener_services.cli.broker_users import build_installation_definitions, generate_broker_users
 
 _VALID = timedelta(days=3650)
 KEYS = {"submit.key", "claims.key", "dispatch.key", "dispatch.pub", "gossip.key"}
 BROKER_CONF = """\
-default_vhost = warrener
-default_user = warrener
-default_pass = {password}
+load_definitions = /run/secrets/broker-definitions.json
 disk_free_limit.absolute = 1GB
 vm_memory_high_watermark.absolute = 600MB
-default_policies.operator.dead_letters.vhost_pattern = ^warrener$
-default_policies.operator.dead_letters.queue_pattern = ^dead-letters$
-default_policies.operator.dead_letters.max_length = 10000
-default_policies.operator.dead_letters.max_length_bytes = 67108864
 """
 """The RabbitMQ configuration.
 
 The memory watermark is below the container's limit, so that RabbitMQ blocks publishers before the kernel kills it. The
-policy is created with the virtual host at the first start. It bounds the dead-letter queue `dead-letters`, which
-workers write to and only schedulers consume.
+definitions, with the virtual host and its users, are imported at every start.
 """
+_ORCHESTRATOR_QUEUES = r"submissions|(replies|events)\..*"
+_ORCHESTRATOR_PERMISSIONS = BrokerPermissions(
+    configure=f"^({_ORCHESTRATOR_QUEUES})$",
+    write=rf"^({_ORCHESTRATOR_QUEUES}|warrener\.reports)$",
+    read=r"^((replies|events)\..*|warrener\.(events|reports))$",
+)
 
 
 def make_secrets(directory: Path) -> list[str]:
@@ -45,15 +47,9 @@ def make_secrets(directory: Path) -> list[str]:
     directory.chmod(0o700)
     before = {path.name for path in directory.iterdir()}
     _make_keys(directory)
-    of_broker, of_database = _make_password(), _make_password()
+    of_database = _make_password()
     # Files that share a password are written together. If one of them was deleted, the whole group is recreated.
-    _write_all(
-        directory,
-        {
-            "broker": f"amqp://warrener:{of_broker}@broker:5672/warrener",
-            "broker.conf": BROKER_CONF.format(password=of_broker),
-        },
-    )
+    _write_all(directory, _make_broker_files())
     _write_all(
         directory,
         {
@@ -66,6 +62,17 @@ def make_secrets(directory: Path) -> list[str]:
     for path in directory.iterdir():
         path.chmod(0o444)
     return sorted({path.name for path in directory.iterdir()} - before)
+
+
+def _make_broker_files() -> dict[str, str]:
+    """Return RabbitMQ's configuration and the URL of each of its users, by file name."""
+    users = generate_broker_users()
+    users["orchestrator"] = BrokerUser("orchestrator", _make_password(), _ORCHESTRATOR_PERMISSIONS)
+    users["admin"] = BrokerUser("admin", _make_password(), BrokerPermissions(".*", ".*", ".*"))
+    definitions = build_installation_definitions("warrener", list(users.values()))
+    definitions["users"][-1]["tags"] = ["administrator"]  # For the management interface. No container gets this user.
+    urls = {f"broker-{key}": f"amqp://{user.name}:{user.password}@broker:5672/warrener" for key, user in users.items()}
+    return urls | {"broker.conf": BROKER_CONF, "broker-definitions.json": json.dumps(definitions, indent=2)}
 
 
 def _make_keys(directory: Path) -> None:

@@ -172,6 +172,12 @@ class RabbitMQNode:
         )
         return url.replace(f"//{USER}:", f"//{name}:")
 
+    def import_definitions(self, text: str) -> None:
+        """Import definitions in JSON, and wait until they are in effect. `rabbitmqctl import_definitions` does not."""
+        (self.directory / "definitions.json").write_text(text)
+        read = f'{{ok, Text}} = file:read_file("{self._home}/definitions.json")'
+        self.ctl("eval", f"{read}, ok = rabbit_definitions:import_raw(Text).")
+
     def _get_process(self) -> ManagedProcess:
         if self._node is None:
             raise ServerError("this RabbitMQ node has not been started")

@@ -85,6 +85,7 @@ spec:
 {{- $all := .root.Values -}}
 {{- $name := include "warrener.name" .root -}}
 {{- /* A container sees the load of the whole node, which says nothing about the share that Kubernetes reserves for it. */ -}}
+{{- /* trust_network is for the gateway's Service. Schedulers still refuse a broker or a database without TLS. */ -}}
 {{- $settings := dict
   "worker" "$(POD_NAME)"
   "gateway" (printf "http://%s-gateway:%d" $name (int $all.service.port))

@@ -14,6 +14,7 @@ The template of every Pod. A Pod gets only the credentials that its arguments na
 {{- $name := include "warrener.name" .root -}}
 {{- $values := mergeOverwrite (deepCopy $all.common) (deepCopy .values) -}}
 {{- $isService := eq (first .args) "serve" -}}
+{{- $service := index .args 1 -}}
 {{- $secretsDir := "/run/secrets/warrener" -}}
 {{- $settings := dict
   "state" "/var/lib/warrener/state"
@@ -30,7 +31,8 @@ The template of every Pod. A Pod gets only the credentials that its arguments na
   {{- $secret := get $all $use -}}
   {{- if and (has $use $.uses) (or $secret.existingSecret (ne $use "mail")) -}}
     {{- $secretName := required (printf "Set %s.existingSecret to the name of a Secret that contains the %s's URL." $use $use) $secret.existingSecret -}}
-    {{- $sources = append $sources (dict "secret" (dict "name" $secretName "items" (list (dict "key" $secret.key "path" $use)))) -}}
+    {{- $key := eq $use "broker" | ternary $service $secret.key -}}
+    {{- $sources = append $sources (dict "secret" (dict "name" $secretName "items" (list (dict "key" $key "path" $use)))) -}}
     {{- $_ := set $settings $setting (printf "%s/%s" $secretsDir $use) -}}
   {{- end -}}
 {{- end -}}

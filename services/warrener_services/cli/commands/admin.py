@@ -1,4 +1,4 @@
-"""`warrener admin`, with the commands `doctor`, `migrate` and `keys`. Its other commands have their own modules."""
+"""`warrener admin`, with `doctor`, `migrate`, `keys` and `broker-users`. Its other commands have their own modules."""
 
 from __future__ import annotations
 
@@ -108,3 +108,39 @@ _KEY_FILES = (
     ("dispatch.pub", "verifies dispatches; for every worker host"),
     ("gossip.key", "encrypts gossip; for every host that runs `warrener serve agent` or sets WARRENER_AGENT"),
 )
+
+
+_BROKER_USERS_EPILOG = """
+[bold]Example[/bold]
+  warrener admin broker-users broker --broker amqps://mq.example.org/warrener
+  rabbitmqctl import_definitions broker/definitions.json
+
+This command does not connect to the broker. Existing passwords in DIR are kept. To change one, delete its file first.
+"""
+
+
+@admin.command("broker-users", epilog=_BROKER_USERS_EPILOG)
+def broker_users(
+    directory: Annotated[Path, typer.Argument(metavar="DIR", help="The directory for the files.", file_okay=False)],
+    *,
+    broker: Annotated[
+        str | None, typer.Option(metavar="URL", help="The broker's address. The default is WARRENER_BROKER.")
+    ] = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Generate a RabbitMQ user for each service."""
+    from warrener_services.cli.broker_users import DEFINITIONS_FILE, parse_broker_address, write_broker_users
+
+    address = parse_broker_address(broker)
+    try:
+        names = write_broker_users(address, directory)
+    except (OSError, ValueError) as error:
+        raise InvalidRequestError(f"cannot write the broker users to {directory}: {error}") from error
+    if as_json:
+        print_json({"directory": str(directory), "definitions": DEFINITIONS_FILE, "urls": names})
+        return
+    print_line("1. Create the virtual host and its users, on the broker's host:")
+    print_line(f"     rabbitmqctl import_definitions {directory / DEFINITIONS_FILE}")
+    print_line("2. Give each service its own file, which contains its password:")
+    for name in names:
+        print_line(f"     WARRENER_BROKER_FILE={directory / name}")

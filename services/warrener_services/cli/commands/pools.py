@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import secrets
 import shlex
-from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Literal
-from urllib.parse import SplitResult, unquote, urlsplit
+from urllib.parse import SplitResult, unquote
 
 import typer
 
 from warrener.core.errors import InvalidRequestError
 from warrener.core.pools import DEFAULT_POOL
+from warrener_services.cli.broker_users import parse_broker_address
 from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
     format_age,
@@ -89,7 +89,7 @@ def add(
     served = _parse_projects(projects, all_projects=all_projects)
     if served is None:
         raise InvalidRequestError("name the projects that the pool serves with --project, or use --all-projects")
-    address = _parse_broker_address(broker)
+    address = parse_broker_address(broker)
     with open_client() as client:
         pool = client.add_pool(name, served, requires_containers=require_containers)
     print_stderr(f"Added the pool {name}, which serves {_describe_projects(pool)}.")
@@ -137,7 +137,7 @@ def rotate(
 
     Example: warrener pools rotate lab > lab.json
     """
-    address = None if finish else _parse_broker_address(broker)
+    address = None if finish else parse_broker_address(broker)
     with open_client() as client:
         pool = client.rotate_pool(name, finish=finish)
     if address is None:
@@ -168,19 +168,6 @@ def _parse_projects(
     if len(given := [option for option, value in options.items() if value]) > 1:
         raise InvalidRequestError(f"{given[0]} cannot be combined with {given[1]}")
     return "all" if all_projects else [] if no_projects else projects or None
-
-
-def _parse_broker_address(url: str | None) -> SplitResult:
-    """Return the given or the configured broker URL without its credentials."""
-    from warrener.config.settings import Settings
-    from warrener_services.cli.local_settings import read_settings
-
-    url = url or read_settings(Settings, opens_state=False).broker
-    with suppress(ValueError):
-        address = urlsplit(url)
-        if address.scheme in ("amqp", "amqps") and (hosts := address.netloc.rpartition("@")[2]):
-            return address._replace(netloc=hosts)
-    raise InvalidRequestError("worker pools need RabbitMQ; give its address with --broker amqps://HOST/VHOST")
 
 
 def _print_new_user(pool: WorkerPoolView, address: SplitResult, verb: str) -> None:
