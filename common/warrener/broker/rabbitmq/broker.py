@@ -228,12 +228,13 @@ class RabbitMQBroker(AsyncCloseable):
         return queue_list
 
     async def _prepare_exchanges(self, connection: AmqpConnection) -> AmqpConnection:
-        pool = parse_pool_user(self.user)
-        await (declare_exchanges(connection) if pool is None else check_upstream_exchange(connection, pool))
+        if parse_pool_user(self.user) is None:
+            await declare_exchanges(connection)
         return connection
 
     async def _prepare_publishing(self, connection: AmqpConnection) -> ConfirmPublisher:
-        await self._prepare_exchanges(connection)
+        pool = parse_pool_user(self.user)
+        await (declare_exchanges(connection) if pool is None else check_upstream_exchange(connection, pool))
         channel = await open_channel(connection, confirms=True)
         self._alarm.watch(connection)
         # The broker closes the channel if an exchange has been deleted. Reconnecting declares the exchange again.
