@@ -70,7 +70,7 @@ def release(
         release = Release(namespace, stack)
         users = tmp_path / "broker"
         services = write_broker_users(parse_broker_address(release.forward_url(amqp_url)), users)
-        rabbitmq.import_definitions((users / DEFINITIONS_FILE).read_text())
+        stack.enter_context(rabbitmq.import_users((users / DEFINITIONS_FILE).read_text()))
         release.values = {
             "image": {"repository": repository, "tag": tag},
             "database": release.create_secret("database", {"url": release.forward_url(postgresql_url)}),

@@ -16,9 +16,11 @@ import asyncpg
 import pytest
 
 from tests.support.servers.postgresql import PostgreSQLServer
-from tests.support.servers.rabbitmq import RabbitMQNode
+from tests.support.servers.rabbitmq import PASSWORD, USER, RabbitMQNode
 from tests.support.servers.serf import SerfAgent
+from tests.support.terminal import Terminal
 from warrener.broker.base import Message
+from warrener.broker.permissions import BrokerPermissions, BrokerUser, build_definitions, get_pool_permissions
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.broker.topology import DEAD_LETTER_QUEUE
 from warrener.config.settings import Settings
@@ -98,33 +100,40 @@ def test_wrong_addresses_and_passwords_are_reported_without_leaking_secrets(
     assert "sesame" not in json.dumps(found)
 
 
-@pytest.mark.parametrize(
-    ("user", "may"),
-    [
-        ("scheduler", "ok"), ("gateway", "ok"), ("gossip", "ok"), ("autoscaler", "ok"), ("worker J", "ok"),
-        ("client", "warning"),
-    ],
-)  # fmt: skip
-async def test_documented_broker_permissions_cause_no_fault(
-    user: str, may: str, rabbitmq: RabbitMQNode, amqp_url: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_broker_permissions_are_checked(rabbitmq: RabbitMQNode, amqp_url: str, tmp_path: Path) -> None:
+    async def check(url: str) -> str:
+        found = await broker_and_database.check_broker(Settings(broker=url))
+        (finding,) = [finding for finding in found if finding.subject == "broker"]
+        return f"{finding.status}: {finding.message}"
+
+    command = ("admin", "broker-users", "users", "--broker", amqp_url, "--json")
+    terminal = Terminal.create(tmp_path)
+    urls = [(tmp_path / "users" / name).read_text() for name in json.loads(terminal.check_output(*command))["urls"]]
+    terminal.check_output(*command)  # The passwords of the first call must stay valid.
+    others = {
+        "doctor-client": (read_documented_permissions("client"), "warning: .* lacks the permission"),
+        "pool.default.101": ([".*", ".*", ".*"], "fault: .* may create queues"),
+        "pool.default.102": (["^$", "^$", "^$"], "fault: .* ACCESS_REFUSED"),
+        "pool.absent.1": (get_pool_permissions("absent"), "fault: .* no scheduler has created"),
+    }
+    users = [BrokerUser(name, PASSWORD, BrokerPermissions(*patterns)) for name, (patterns, _) in others.items()]
+    definitions = json.loads((tmp_path / "users/definitions.json").read_text())
+    for key, items in build_definitions(amqp_url.rpartition("/")[2], users).items():
+        definitions[key] += items
     await _declare(amqp_url)
-    configure, write, read = read_documented_permissions(user, worker="job-hare")
-    url = await asyncio.to_thread(
-        rabbitmq.add_user, amqp_url, f"doctor-{user[:6]}", configure=configure, write=write, read=read
-    )
-    found = await broker_and_database.check_broker(Settings(broker=url, host="hare"))
-    about = [finding for finding in found if finding.subject == "broker"]
-    assert [finding.status for finding in about] == [may], about
-    assert ("test message arrived" in about[0].message) == (may == "ok")
+    with rabbitmq.import_users(json.dumps(definitions)):
+        for url in urls:
+            assert re.search("a test message (arrived|took)", await check(url.strip()))
+        for name, (_, expected) in others.items():
+            assert re.match(expected, await check(amqp_url.replace(f"//{USER}:", f"//{name}:")))
 
 
-def read_documented_permissions(user: str, *, worker: str) -> list[str]:
+def read_documented_permissions(user: str) -> list[str]:
     """Return a user's configure, write and read permission patterns from docs/operating/deploying.md."""
     text = (Path(__file__).parents[2] / "docs/operating/deploying.md").read_text()
     row = next(line for line in text.splitlines() if line.startswith(f"| {user} | `^"))
     cells = re.split(r"(?<!\\)\|", row)[2:5]
-    return [cell.strip(" `").replace("\\|", "|").replace("J", worker) for cell in cells]
+    return [cell.strip(" `").replace("\\|", "|") for cell in cells]
 
 
 def test_every_cluster_node_is_checked(doctor: Doctor, rabbitmq: RabbitMQNode, amqp_url: str) -> None:

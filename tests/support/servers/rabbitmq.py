@@ -7,10 +7,12 @@ bind-mounted on `/srv`.
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -172,11 +174,17 @@ class RabbitMQNode:
         )
         return url.replace(f"//{USER}:", f"//{name}:")
 
-    def import_definitions(self, text: str) -> None:
-        """Import definitions in JSON, and wait until they are in effect. `rabbitmqctl import_definitions` does not."""
-        (self.directory / "definitions.json").write_text(text)
+    @contextmanager
+    def import_users(self, definitions: str) -> Iterator[None]:
+        """Import definitions in JSON. Delete their users on exit, because all virtual hosts share the user names."""
+        (self.directory / "definitions.json").write_text(definitions)
         read = f'{{ok, Text}} = file:read_file("{self._home}/definitions.json")'
-        self.ctl("eval", f"{read}, ok = rabbit_definitions:import_raw(Text).")
+        self.ctl("eval", f"{read}, ok = rabbit_definitions:import_raw(Text).")  # `import_definitions` may not wait.
+        try:
+            yield
+        finally:
+            names = ",".join(f'<<"{user["name"]}">>' for user in json.loads(definitions)["users"])
+            self.ctl("eval", f'[rabbit_auth_backend_internal:delete_user(U, <<"tests">>) || U <- [{names}]].')
 
     def _get_process(self) -> ManagedProcess:
         if self._node is None:

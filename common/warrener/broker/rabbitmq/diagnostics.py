@@ -19,11 +19,13 @@ from yarl import URL
 from warrener.broker.rabbitmq.connection import BrokerNodes, BrokerResourceAlarm, parse_broker_url
 from warrener.broker.rabbitmq.errors import describe_error, translate_errors
 from warrener.broker.rabbitmq.topology import open_channel
-from warrener.broker.topology import CONTROL_EXCHANGE, EXCHANGES
+from warrener.broker.topology import CONTROL_EXCHANGE, EXCHANGES, get_upstream_exchange
 from warrener.core.errors import BrokerUnavailableError
 from warrener.core.ids import new_token
+from warrener.core.pools import parse_pool_user, qualify_name
 
 _TIMEOUT_S = 10.0
+_INSPECTION_TIMEOUT_S = 20.0  # It takes about 45 round trips.
 _HEARTBEAT_S = 5  # The same interval that the services request.
 _ROUND_TRIP_TIMEOUT_S = 5.0
 
@@ -54,17 +56,18 @@ class BrokerDiagnostics:
     queues: Mapping[str, QueueDiagnostics | None]
     alarm: str
     """A description of the resource alarm that blocks publishers, or an empty string if there is none."""
+    pool: str | None = None
+    """The worker pool to which the user belongs, if any."""
+    has_excess_permissions: bool = False
+    """Whether this is a pool's user that can create a queue."""
 
 
-async def diagnose_broker(
-    url: str, queues: Sequence[str], owners: Sequence[str]
-) -> list[BrokerDiagnostics | BrokerUnavailableError]:
+async def diagnose_broker(url: str, queues: Sequence[str]) -> list[BrokerDiagnostics | BrokerUnavailableError]:
     """Check each node of a broker and inspect the given queues.
 
     Args:
         url: The broker URL.
-        queues: The names of the queues to inspect.
-        owners: Service names for which the user may be allowed to create a test queue named `control.<owner>.…`.
+        queues: The names of the queues to inspect. A worker pool's user inspects none.
 
     Returns:
         For each node, its diagnostics or the error that makes it unusable.
@@ -74,20 +77,18 @@ async def diagnose_broker(
     """
     nodes = parse_broker_url(url)
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(_diagnose_node(node, queues, owners)) for node in nodes.urls]
+        tasks = [group.create_task(_diagnose_node(node, queues)) for node in nodes.urls]
     return [task.result() for task in tasks]
 
 
-async def _diagnose_node(
-    url: URL, queues: Sequence[str], owners: Sequence[str]
-) -> BrokerDiagnostics | BrokerUnavailableError:
+async def _diagnose_node(url: URL, queues: Sequence[str]) -> BrokerDiagnostics | BrokerUnavailableError:
     try:
-        return await _connect_and_diagnose(url, queues, owners)
+        return await _connect_and_diagnose(url, queues)
     except BrokerUnavailableError as error:
         return error
 
 
-async def _connect_and_diagnose(url: URL, queues: Sequence[str], owners: Sequence[str]) -> BrokerDiagnostics:
+async def _connect_and_diagnose(url: URL, queues: Sequence[str]) -> BrokerDiagnostics:
     address = BrokerNodes([url]).display_address
     connection = aio_pika.Connection(
         make_url(url.update_query(heartbeat=str(_HEARTBEAT_S), name="warrener admin doctor"))
@@ -99,8 +100,8 @@ async def _connect_and_diagnose(url: URL, queues: Sequence[str], owners: Sequenc
                 await connection.connect()
         alarm.watch(connection)
         with translate_errors(f"inspecting the broker at {address}"):
-            async with asyncio.timeout(_TIMEOUT_S):
-                return await _collect_diagnostics(connection, address, queues, owners, alarm)
+            async with asyncio.timeout(_INSPECTION_TIMEOUT_S):
+                return await _collect_diagnostics(connection, address, queues, parse_pool_user(url.user or ""), alarm)
     finally:
         with suppress(BrokerUnavailableError), translate_errors("closing the broker connection"):
             async with asyncio.timeout(_TIMEOUT_S):
@@ -111,16 +112,17 @@ async def _collect_diagnostics(
     connection: AbstractConnection,
     address: str,
     queues: Sequence[str],
-    owners: Sequence[str],
+    pool: str | None,
     alarm: BrokerResourceAlarm,
 ) -> BrokerDiagnostics:
     assert connection.transport is not None
     aiormq_connection = connection.transport.connection
     server_properties = cast("Mapping[str, object]", getattr(aiormq_connection, "server_properties", None) or {})
     tuned = getattr(aiormq_connection, "connection_tune", None)
-    missing = [name for name in EXCHANGES if not await _has_exchange(connection, name)]
-    queue_diagnostics = {name: await _inspect_queue(connection, name) for name in queues}
-    round_trip_s, refused = (None, "") if missing else await _try_round_trip(connection, owners)
+    exchanges = list(EXCHANGES) if pool is None else [get_upstream_exchange(pool)]
+    missing = [name for name in exchanges if not await _has_exchange(connection, name)]
+    queue_diagnostics = {name: await _inspect_queue(connection, name) for name in queues if pool is None}
+    round_trip_s, refused = (None, "") if missing else await _try_round_trip(connection, pool)
     return BrokerDiagnostics(
         address=address,
         product=_to_text(server_properties.get("product")) or "a broker",
@@ -131,6 +133,8 @@ async def _collect_diagnostics(
         missing_exchanges=missing,
         queues=queue_diagnostics,
         alarm=alarm.describe(),
+        pool=pool,
+        has_excess_permissions=pool is not None and await _can_create_queue(connection, pool),
     )
 
 
@@ -154,19 +158,35 @@ async def _inspect_queue(connection: AbstractConnection, name: str) -> QueueDiag
     return QueueDiagnostics(name, found.message_count or 0, found.consumer_count or 0)
 
 
-async def _try_round_trip(connection: AbstractConnection, owners: Sequence[str]) -> tuple[float | None, str]:
-    """Send a test message through a temporary queue, trying each name in `owners` until the broker permits one.
+async def _can_create_queue(connection: AbstractConnection, pool: str) -> bool:
+    channel = await open_channel(connection)
+    try:
+        await channel.queue_declare(qualify_name(pool, f"inbox.doctor-{new_token(SystemRandom())}"), exclusive=True)
+    except ChannelAccessRefused:
+        return False
+    return True
 
-    Returns:
-        The round-trip time in seconds, and the broker's error if access was refused for every name.
-    """
-    refused = ""
-    for owner in owners:
-        try:
-            return await _measure_round_trip(connection, f"control.{owner}.doctor-{new_token(SystemRandom())}"), ""
-        except ChannelAccessRefused as error:
-            refused = refused or describe_error(error)
-    return None, refused
+
+async def _try_round_trip(connection: AbstractConnection, pool: str | None) -> tuple[float | None, str]:
+    """Send a test message. Return the round-trip time in seconds, and the broker's error if access was refused."""
+    try:
+        if pool is not None:
+            return await _measure_confirmation(connection, get_upstream_exchange(pool)), ""
+        return await _measure_round_trip(connection, f"control.doctor.{new_token(SystemRandom())}"), ""
+    except ChannelAccessRefused as error:
+        return None, describe_error(error)
+
+
+async def _measure_confirmation(connection: AbstractConnection, exchange: str) -> float | None:
+    """Publish a message that no queue receives, and return the seconds until the broker confirms it."""
+    channel = await open_channel(connection, confirms=True)
+    started_s = time.monotonic()
+    try:
+        async with asyncio.timeout(_ROUND_TRIP_TIMEOUT_S):
+            await channel.basic_publish(b"{}", exchange=exchange, routing_key="doctor")
+    except TimeoutError:
+        return None
+    return time.monotonic() - started_s
 
 
 async def _measure_round_trip(connection: AbstractConnection, queue: str) -> float | None:

@@ -17,7 +17,6 @@ from warrener.core.doctor_findings import DoctorFinding, fault, ok, skipped, war
 from warrener.core.errors import BrokerUnavailableError, InvalidSettingsError, StoreRejectedError, StoreUnavailableError
 from warrener.core.task_kinds import TaskKind
 from warrener.db.inspection import StoreDiagnostics, inspect_store
-from warrener.worker.startup import get_worker_name
 
 _BROKER_SUBJECT = "broker"
 _TESTED_VERSIONS = ((3, 10), (4, 3))
@@ -51,19 +50,10 @@ async def check_broker(settings: Settings) -> list[DoctorFinding]:
         where = "gossip has not provided its address" if settings.join else "`warrener up` uses an in-process broker"
         return [skipped(_BROKER_SUBJECT, f"WARRENER_BROKER is not set: {where}")]
     try:
-        nodes = await diagnose_broker(settings.broker_url, _QUEUES, _list_queue_owners(settings))
+        nodes = await diagnose_broker(settings.broker_url, _QUEUES)
     except InvalidSettingsError as error:
         return [fault(_BROKER_SUBJECT, str(error), "correct it; no service can start until then")]
     return list(evaluate_broker_nodes(nodes))
-
-
-def _list_queue_owners(settings: Settings) -> list[str]:
-    """Return the service names to try when creating a test queue, which broker permissions restrict by name.
-
-    A worker may use only its own name and the autoscaler only `autoscaler`. Other services may use any name.
-    """
-    workers = [get_worker_name(settings, kind) for kind in TaskKind if kind is not TaskKind.CALL]
-    return [*dict.fromkeys(workers), "autoscaler"]
 
 
 def evaluate_broker_nodes(nodes: Sequence[BrokerDiagnostics | BrokerUnavailableError]) -> Iterator[DoctorFinding]:
@@ -85,7 +75,20 @@ def evaluate_broker(diagnostics: BrokerDiagnostics) -> Iterator[DoctorFinding]:
     label = f"{diagnostics.product} {diagnostics.version} at {diagnostics.address}"
     if diagnostics.alarm:
         yield fault(_BROKER_SUBJECT, diagnostics.alarm, "free memory or disk on its host, or raise its watermarks")
-    if len(diagnostics.missing_exchanges) == len(EXCHANGES):
+    if diagnostics.has_excess_permissions or (diagnostics.pool and diagnostics.access_error):
+        problem = diagnostics.access_error or "it may create queues, which lets it impersonate a scheduler"
+        yield fault(
+            _BROKER_SUBJECT,
+            f"{label}: the user of the pool {diagnostics.pool} has the wrong permissions: {problem}",
+            f"replace it with the user that `warrener pools rotate {diagnostics.pool}` prints",
+        )
+    elif diagnostics.pool and diagnostics.missing_exchanges:
+        yield fault(
+            _BROKER_SUBJECT,
+            f"{label}: no scheduler has created the exchange of the pool {diagnostics.pool}",
+            "check that a scheduler is running, and that `warrener pools list` shows this pool",
+        )
+    elif len(diagnostics.missing_exchanges) == len(EXCHANGES):
         yield ok(
             _BROKER_SUBJECT,
             f"{label}; no exchanges yet: the first service whose user may configure ^warrener\\. will create them",
@@ -94,13 +97,13 @@ def evaluate_broker(diagnostics: BrokerDiagnostics) -> Iterator[DoctorFinding]:
         yield fault(
             _BROKER_SUBJECT,
             f"{label}: the exchanges {', '.join(diagnostics.missing_exchanges)} are missing",
-            "start a service once as a user who may configure ^warrener\\. (docs/operating/deploying.md)",
+            "start a scheduler, which creates them",
         )
     elif diagnostics.access_error:
         yield warning(
             _BROKER_SUBJECT,
             f"{label}; no test message was sent because this user lacks the permission: {diagnostics.access_error}",
-            "this is fine for a client's user; a service's user needs the permissions in docs/operating/deploying.md",
+            "this is fine for a client's user; a service's user comes from `warrener admin broker-users`",
         )
     elif diagnostics.round_trip_s is None:
         yield fault(
@@ -112,7 +115,7 @@ def evaluate_broker(diagnostics: BrokerDiagnostics) -> Iterator[DoctorFinding]:
         yield warning(
             _BROKER_SUBJECT,
             f"{label}: a test message took {diagnostics.round_trip_s:.1f} s to arrive",
-            "check the broker's load and disk",
+            "check the network, and the broker's load and disk",
         )
     else:
         yield ok(_BROKER_SUBJECT, f"{label}; a test message arrived in {diagnostics.round_trip_s * 1000:.0f} ms")

@@ -38,10 +38,12 @@ async def check_gateway(settings: Settings) -> list[DoctorFinding]:
             skipped(_GATEWAY_SUBJECT, "no workflows are running in this project; commands start a server on demand")
         ]
     try:
-        async with AsyncClient(build_gateway_address(settings)) as client:
+        address, workers = build_gateway_address(settings), None
+        async with AsyncClient(address) as client:
             health = await client.get_health()
-            listed = await client.list_workers() if health.store else []
-            workers = sum(worker.state not in ("disconnected", "silent", "gone") for worker in listed)
+            if health.store and (address.token or address.socket):  # A worker's host has no token.
+                listed = await client.list_workers()
+                workers = sum(worker.state not in ("disconnected", "silent", "gone") for worker in listed)
     except WarrenerError as error:
         if settings.gateway or settings.listen:
             return [
@@ -68,9 +70,9 @@ async def check_gateway(settings: Settings) -> list[DoctorFinding]:
 
 
 def evaluate_gateway(
-    health: GatewayHealthView, workers: int, *, where: str, own_version: str
+    health: GatewayHealthView, workers: int | None, *, where: str, own_version: str
 ) -> Iterator[DoctorFinding]:
-    """Yield the findings for a gateway that responded."""
+    """Yield the findings for a gateway that responded. `workers` is `None` if they could not be counted."""
     if not health.store:
         yield fault(
             _GATEWAY_SUBJECT,
@@ -89,7 +91,9 @@ def evaluate_gateway(
             f"the gateway is version {health.version}, but this CLI is version {own_version}",
             "upgrade the older one",
         )
-    if health.store and health.broker:
+    if health.store and health.broker and workers is None:
+        yield ok(_GATEWAY_SUBJECT, f"responding at {where}; no token is set, which clients need but workers do not")
+    elif health.store and health.broker:
         worker_summary = f"{workers} worker{'' if workers == 1 else 's'} known"
         yield (
             ok(_GATEWAY_SUBJECT, f"responding at {where}; {worker_summary}")
@@ -109,7 +113,7 @@ _UI_REMEDY = "set WARRENER_PUBLIC_URL on the gateway to the address that you ope
 
 async def check_public_url(settings: Settings) -> list[DoctorFinding]:
     """Check that the address in login links and emails leads to the login page, unless it is the gateway's own."""
-    if not settings.public_url and settings.gateway_url.startswith("unix:"):
+    if not settings.public_url and (settings.gateway or settings.listen_url).startswith("unix:"):
         return []
     try:
         async with AsyncClient(build_gateway_address(settings)) as client:

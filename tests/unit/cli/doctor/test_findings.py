@@ -96,11 +96,11 @@ def test_unreachable_broker_node_is_only_warning_if_another_is_up() -> None:
     ]
 
 
-def test_remedy_for_missing_exchanges_names_required_permission() -> None:
+def test_remedy_for_missing_exchanges_is_to_start_a_scheduler() -> None:
     found = get_worst_finding(
         broker_and_database.evaluate_broker(replace(BROKER, missing_exchanges=["warrener.events"]))
     )
-    assert "may configure ^warrener" in found.remedy
+    assert "start a scheduler" in found.remedy
     # In docs/operating/deploying.md, the scheduler's broker user lacks this permission.
     assert "scheduler" not in found.remedy
 
