@@ -11,6 +11,7 @@ including the time that the workers need to reconnect.
 from __future__ import annotations
 
 import asyncio
+import json
 import shutil
 import sys
 from contextlib import AsyncExitStack
@@ -25,13 +26,16 @@ from tests.support.history.log import SHELL_PREAMBLE, HistoryLog, now_s, read_en
 from tests.support.history.report import CampaignReport
 from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.nginx import TlsNginxServer
-from tests.support.servers.process import HOST, ManagedProcess, find_free_port, run_server
+from tests.support.servers.process import HOST, ManagedProcess, ServerError, find_free_port, run_server
 from tests.support.servers.proxy import FaultyProxy
-from tests.support.servers.rabbitmq import RabbitMQNode, build_tls_config
+from tests.support.servers.rabbitmq import PASSWORD, RabbitMQNode, build_tls_config
 from tests.support.servers.virtual_hosts import DRIVER, VirtualHost, VirtualNetwork
+from tests.support.terminal import WARRENER
 from tests.support.waiting import wait_until
+from warrener.broker.permissions import BrokerUser, build_definitions, get_pool_permissions
 from warrener.client.async_client import AsyncClient
 from warrener.core.errors import UnavailableError
+from warrener.core.ids import DEFAULT_PROJECT
 from warrener.fs.code_package import build_package
 
 DESCRIPTION = "a remote site works over TLS with 150 ms of delay each way, and is cut off twice for a minute"
@@ -106,13 +110,13 @@ def _start_site(host: VirtualHost, fleet: LocalInstallation, settings: dict[str,
     """Start the site's workers. They end with their host."""
     host.run("iptables", "-w", "-A", "INPUT", "-i", "eth0", "-p", "tcp", "--syn", "-j", "DROP")
     host.run("iptables", "-w", "-A", "INPUT", "-i", "eth0", "-p", "udp", "-j", "DROP")
-    state = fleet.directory / "remote"
-    (state / "keys").mkdir(parents=True)
+    state = Path(settings["WARRENER_STATE"])
+    state.mkdir(mode=0o700)
+    (state / "keys").mkdir(mode=0o700)
     shutil.copy(fleet.state / "keys/dispatch.pub", state / "keys")
     for number in range(_WORKERS):
         name = f"job-{number}"
         env = settings | {
-            "WARRENER_STATE": str(state),
             "WARRENER_SITE": "remote",
             "WARRENER_WORKER": name,
             "WARRENER_SLOTS": str(_SLOTS_PER_WORKER),
@@ -142,10 +146,13 @@ async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignRep
         https = await stack.enter_async_context(FaultyProxy(nginx.port, address=DRIVER))
         amqps.delay_s = https.delay_s = _DELAY_S
         client = await stack.enter_async_context(AsyncClient(gateway_url, token=_TOKEN))
-        await wait_until(client.get_health, ignore=(UnavailableError,), timeout_s=120)
-        login = "warrener:rabbits"
+        await wait_until(client.list_pools, ignore=(UnavailableError,), timeout_s=120)
+        pool = await client.add_pool("lab", [DEFAULT_PROJECT])
+        user = BrokerUser(pool.users[0], PASSWORD, get_pool_permissions(pool.name))
+        stack.enter_context(fleet.rabbitmq.import_users(json.dumps(build_definitions("/", [user]))))
         site_settings = {
-            "WARRENER_BROKER": f"amqps://{login}@{DRIVER}:{amqps.port}/?cafile={nginx.authority.file}",
+            "WARRENER_STATE": str(directory / "remote"),
+            "WARRENER_BROKER": f"amqps://{user.name}:{PASSWORD}@{DRIVER}:{amqps.port}/?cafile={nginx.authority.file}",
             "WARRENER_GATEWAY": f"https://{DRIVER}:{https.port}{nginx.base_path}",
             "SSL_CERT_FILE": str(nginx.authority.file),
         }
@@ -158,5 +165,10 @@ async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignRep
             stop.set()
         await campaign.audit(fleet, end_within_s=180)
         campaign.record_utilization()
+        doctor = ("env", *map("=".join, site_settings.items()), WARRENER, "admin", "doctor")
+        try:
+            (directory / "doctor.log").write_text(await asyncio.to_thread(host.run, *doctor))
+        except ServerError as error:
+            campaign.record_violation(f"the doctor reports a fault at the site: {error}")
     history.append("ended", faults=campaign.trial_count, seconds=round(now_s() - begun_s, 1))
     return check_history(history.path)
