@@ -35,6 +35,7 @@ _CALL_FETCH_LIMIT = 64
 _PAUSE_TIMEOUT_S = 2.0
 _CLAIMED_SLOT_WAIT_S = 0.05
 _CALL_SLOT_WAIT_S = 0.5
+_MAX_SLOT_WAIT_S = 1.5
 _MULTI_SLOT_WAIT_S = 5.0
 _INITIAL_BACKOFF_S = 5.0
 _MAX_BACKOFF_S = 12.0
@@ -58,6 +59,7 @@ class DispatchConsumer:
         self._unpaused.set()
         self._lock = asyncio.Lock()
         self._subscription: QueueSubscription | None = None
+        self._pause_duration_s = 0.0
         self._unanswered_count = 0
         self._backing_off = False
         self._wakeup = asyncio.Event()
@@ -185,9 +187,13 @@ class DispatchConsumer:
         if self._slots.has_capacity.is_set():
             return
         timeout_s = _CALL_SLOT_WAIT_S if self._identity.kind is TaskKind.CALL else _CLAIMED_SLOT_WAIT_S
+        # On a slow network, a slot often becomes free in less time than it takes to pause and to resume.
+        timeout_s = max(timeout_s, min(2 * self._pause_duration_s, _MAX_SLOT_WAIT_S))
         if not await wait_for_event(self._slots.has_capacity, timeout_s):
             need = self._slots.next_required
+            started_s = self._instance.clock.uptime_s()
             await self._pause("full")
+            self._pause_duration_s = self._instance.clock.uptime_s() - started_s
             await self._wait_for_slots(need)
             await self._resume("full")
 
