@@ -39,7 +39,7 @@ from warrener.core.ids import DEFAULT_PROJECT
 from warrener.fs.code_package import build_package
 
 DESCRIPTION = "a remote site works over TLS with 150 ms of delay each way, and is cut off twice for a minute"
-MINUTES = 7.0
+MINUTES = 8.0
 _DELAY_S, _CUT_S, _CONNECTED_S, _JOB_S = 0.15, 60.0, 60.0, 10
 _WORKERS, _SLOTS_PER_WORKER = 2, 8
 _SLOTS = _WORKERS * _SLOTS_PER_WORKER
