@@ -10,6 +10,7 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -18,7 +19,7 @@ import pytest
 import yaml
 
 from tests.support.account import get_ordinary_account
-from tests.support.job_executor_harness import JobExecutorHarness
+from tests.support.job_executor_harness import JobExecutorHarness, create_image_environment
 from tests.support.servers.containers import (
     ENGINES,
     TOOLS,
@@ -31,8 +32,9 @@ from tests.support.servers.containers import (
 )
 from tests.support.servers.sshd import SshServer
 from tests.support.waiting import wait_until
-from warrener.core.errors import FailureCause
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.targets.base import JobHandle
+from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.input_links import MIN_LINKED_BYTES
 
 pytestmark = [pytest.mark.containers, pytest.mark.timeout(400)]
@@ -285,6 +287,95 @@ def test_modules_load_without_init_lines_and_are_in_the_cache_key(system, make_u
     assert "module avail" in output
 
 
+# ── Pools that require containers ──
+
+
+@pytest.fixture
+def tenant(engine, make_user) -> Iterator[User]:
+    """A user of a server whose pool requires containers, although its engine is configured to share the host."""
+    admin, account = make_user(engine), get_ordinary_account()
+    data, home = admin.home / "data", admin.home
+    admin.run("mkdir", "-p", data / "default", data / "other", ".docker")
+    (data / "other/secret").write_text("CANARY")
+    (home / ".docker/config.json").write_text('{"proxies": {"default": {"ftpProxy": "http://u:CANARY@proxy"}}}')
+    config = Path(admin.env["CONTAINERS_CONF"])
+    config.write_text(config.read_text().replace('netns = "none"', 'netns = "host"\npidns = "host"\nenv_host = true'))
+    admin.env["WARRENER_STATE"] = f"{home}/state"
+    env = admin.env | dict.fromkeys(("SLURM_JWT", "APPTAINERENV_KEY", "ftp_proxy"), "CANARY")
+    env |= {"WARRENER_STAGE_ROOTS": f"{data}/{{project}}", "WARRENER_TRUST_WORKFLOW_DIRECTORIES": "false"}
+    env |= {"WARRENER_INHERIT_ENV": "true", "APPTAINER_BIND": str(data / "other")}
+    command = account.wrap_command(account.python, "-m", "warrener_services.cli", "up")
+    with subprocess.Popen(command, cwd=home, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as up:
+        try:
+            assert any(b"http://" in line for line in up.stdout)
+            admin.warrener("pools", "update", "default", "--require-containers")
+            yield User(data / "default", admin.env)
+        finally:
+            up.terminate()
+            up.communicate()
+
+
+def submit(user: User, *args: str, code: int = 0, **fields: object) -> str:
+    (user.home / "flow.yaml").write_text(json.dumps({"workflow": "flow", **fields}))
+    return user.warrener("submit", "flow.yaml", "--watch", *args, code=code)
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_confined_job_reaches_only_the_files_of_its_project(tenant, busybox, registry):
+    own, secret = tenant.home, tenant.home.parent / "other/secret"
+    (own / "large").write_bytes(bytes(MIN_LINKED_BYTES))
+    (own / "small").write_text("small\n")
+    (own / "link").symlink_to(secret)
+    probe = f"""{{
+        cat {own}/small; wc -c <large; wc -c <made
+        cat {secret} {own}/l$(echo ink) /proc/*/root{secret} || echo hidden
+        touch {own}/new || echo read-only
+        wget -qO- http://127.0.0.1:{registry.address.partition(":")[2]}/v2/ || echo offline
+        cat /proc/*/cmdline | grep -c 'warrener_servic[e]s' || true
+        find {tenant.env["WARRENER_STATE"]} ! -type d ! -path "$PWD/*"
+        env | grep 'CANAR[Y]' || true
+    }} >seen"""
+    tasks = {
+        "make": {"shell": f"head -c {MIN_LINKED_BYTES} /dev/zero >made", "outputs": ["made"], "temporary": True},
+        "probe": {"shell": probe, "inputs": [f"{own}/small", "large", "made"], "outputs": ["seen"], "cache": True},
+        "each": {
+            "for_each": "sm{rest}",
+            "shell": "true",
+            "after": {"shell": "test -e /bin/busybox -a ! -e /usr/bin"},
+        },
+    }
+    submit(tenant, defaults={"container": busybox}, publish=["seen"], tasks=tasks)
+    expected = f"small {MIN_LINKED_BYTES} {MIN_LINKED_BYTES} hidden read-only offline 0"
+    assert (own / "results/seen").read_text().split() == expected.split()
+
+
+@pytest.mark.parametrize("engine", ["docker"])
+def test_worker_does_not_act_on_the_host_for_a_confined_job(tenant, busybox):
+    own, other = tenant.home, tenant.home.parent / "other"
+    output = submit(tenant, tasks={"a": {"shell": "true"}, "b": {"shell": "true", "pip": ["six"]}}, code=2)
+    assert "tasks.a: the worker pools of project default require containers, but it has no image" in output
+    assert "tasks.b: the worker pools of project default require containers, but it uses `pip`" in output
+
+    attacks = {
+        "absolute": {"shell": "true", "inputs": [f"{other}/secret"]},
+        "input": {"shell": "cat dir/secret", "inputs": ["dir/secret"]},
+        "output": {"shell": f"ln -s {other}/secret out", "outputs": ["out"]},
+        "commit": {"shell": "echo >dir/new", "outputs": ["dir/new"]},
+        "inline": {"shell": "true", "files": {"dir/inline": ""}},
+        "result": {"shell": f'ln -sf {other}/secret "$WARRENER_OUTPUT"'},
+        "rendered": {"shell": "true", "inputs": ["{{ tasks.plant.output }}"]},
+        "upload": {"stage": [{"from": "dir/secret", "to": f"file://{own}/stolen"}]},
+        "download": {"stage": [{"from": f"file://{own}/flow.yaml", "to": "dir/staged"}]},
+    }
+    plant = f"""ln -s {other} dir; echo '"../default/flow.yaml"' >"$WARRENER_OUTPUT" """
+    tasks = {"plant": {"shell": plant}} | {name: {"needs": ["plant"], **task} for name, task in attacks.items()}
+    output = submit(tenant, "--rescue-to", "done", defaults={"container": busybox}, tasks=tasks, code=1)
+    assert "CANARY" not in output
+    assert "its worker pool requires containers, but an input starts with ../" in output
+    assert [*other.iterdir()] == [other / "secret"]
+    assert attacks.keys().isdisjoint(json.loads((own / "done").read_text())["tasks"])
+
+
 # ── Single attempts ──
 
 
@@ -439,3 +530,26 @@ async def test_removed_image_has_the_cause_that_fetches_it_again(worker):
     worker.environment = worker.environment | {"details": {"engine": worker.engine, **gone}}
     failed = await worker.expect_failure(worker.make_assignment())
     assert failed.cause is FailureCause.ENV, failed
+
+
+@only_docker
+@pytest.mark.parametrize("is_confined", [False, True])
+async def test_input_that_is_replaced_with_a_link_leaks_only_to_a_trusted_job(worker, busybox, is_confined):
+    worker.write_secret("key", "CANARY")
+    image = subprocess.check_output(["docker", "inspect", "--format={{.Id}}", busybox], text=True).strip()
+    executor = JobExecutor(worker.target, worker.secrets, site=worker.site, worker=worker.name)
+    worker.environment = create_image_environment(worker.site, "default", "docker", image=image)
+    worker.run_dir.mkdir(parents=True)
+    (worker.run_dir / "in").touch()
+    script = f"ln -s '{worker.secrets}/key' out; until [ -e go ]; do sleep 0.1; done"
+    assignment = worker.make_assignment(script, inputs=["in"], outputs=["out"])
+    assignment.dispatch = assignment.dispatch.model_copy(update={"is_confined": is_confined})
+    execution = asyncio.create_task(executor.execute(assignment))
+    job_dir = worker.site.work_dir / assignment.ref.file_name / "files"
+    await wait_until(lambda: execution.done() or (job_dir / "out").is_symlink())
+    (worker.run_dir / "in").unlink()  # Any other job of the run can do this.
+    (worker.run_dir / "in").symlink_to(worker.secrets / "key")
+    (job_dir / "go").touch()
+    with pytest.raises(TaskFailedError, match="link") if is_confined else nullcontext():
+        await execution
+    assert (worker.run_dir / "out").exists() != is_confined

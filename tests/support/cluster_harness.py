@@ -120,9 +120,11 @@ class ClusterHarness:
             self.set_limit(name, maximum)
         self.run_for(1)
 
-    def set_pool(self, name: str, *projects: str, is_revoked: bool = False) -> None:
+    def set_pool(self, name: str, *projects: str, is_revoked: bool = False, is_confined: bool = False) -> None:
         """Store a worker pool that serves these projects, and let the schedulers see it."""
-        row = PoolRow(name, projects, revoked_at=self.first_scheduler.now if is_revoked else None)
+        row = PoolRow(
+            name, projects, requires_containers=is_confined, revoked_at=self.first_scheduler.now if is_revoked else None
+        )
         self.first_scheduler.transact(lambda tx: tx.pools.save(row))
         self.run_for(2)
 

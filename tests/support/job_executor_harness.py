@@ -13,6 +13,8 @@ from tests.support.waiting import wait_until
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import AttemptRef, InstanceId, WorkerName
 from warrener.core.task_kinds import TaskKind
+from warrener.environments.images import get_engine_marker
+from warrener.environments.lifecycle import get_project_marker
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import Target
@@ -86,6 +88,14 @@ class JobExecutorHarness:
     @property
     def run_dir(self) -> Path:
         return self.site.get_run_dir("0123456789abcdef")
+
+
+def create_image_environment(site: SiteLayout, project: str, engine: str, **details: str) -> dict[str, object]:
+    """Create the directory that an env task leaves for an image, and return that task's output."""
+    (directory := site.environments_dir / f"{project}-{engine}").mkdir(parents=True)
+    for name in (get_project_marker(project), get_engine_marker(engine)):
+        (directory / name).touch()
+    return {"manager": "container", "path": str(directory), "digest": "0", "details": {"engine": engine, **details}}
 
 
 def find_commands_with_env(marker: str) -> list[str]:

@@ -37,6 +37,7 @@ _FIELDS_BY_CODE = {
     "f": "crashes",
     "k": "retained_limits",
     "d": "has_deadline",
+    "i": "is_confinable",
 }
 _DIRECTORY_SEPARATOR = "~"
 _ESCAPES = str.maketrans({character: quote(character) for character in "%;@"})

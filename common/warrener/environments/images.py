@@ -21,10 +21,16 @@ from warrener.fs.safe_io import read_regular_file
 
 IMAGE_RECORD = ".image"
 """The file in an environment's directory that has the engine's program and the ID in the usage tag."""
+SIF_NAME = "image.sif"
 _RECORD_PATTERN = re.compile(r"(docker|podman) ([0-9a-f]{12})")  # Jobs can write the file, so it holds no command.
 _USAGE_PATTERN = re.compile(r"[:-]warrener-[0-9a-f]{12}$")
 _MAX_RECORD_BYTES = 100
 _ENGINE_TIMEOUT_S = 60.0
+
+
+def get_engine_marker(engine: str) -> str:
+    """Return the name of the file in an environment's directory which shows that this engine has pulled its image."""
+    return f".engine-{engine}"
 
 
 def format_usage_tag(repository: str, tag: str, usage_id: str) -> str:

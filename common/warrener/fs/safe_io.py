@@ -19,7 +19,7 @@ import os
 import secrets
 import stat
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from io import BufferedReader
 from pathlib import Path
 from typing import IO, BinaryIO
@@ -79,6 +79,19 @@ def open_regular_file(path: Path | str, *, dir_fd: int | None = None) -> Buffere
         os.close(descriptor)
         raise OSError(errno.EINVAL, "it is not a file", str(path))
     return os.fdopen(descriptor, "rb")
+
+
+def open_resolved_file(path: Path) -> BufferedReader:
+    """Open a regular file by an absolute path. Raises `OSError` if any part of the path is a symlink.
+
+    This keeps a check of a resolved path valid even if someone replaces one of its directories.
+    """
+    with ExitStack() as stack:
+        dir_fd = None
+        for part in path.parent.parts:
+            dir_fd = os.open(part, _DIRECTORY_FLAGS | os.O_PATH, dir_fd=dir_fd)
+            stack.callback(os.close, dir_fd)
+        return open_regular_file(path.name, dir_fd=dir_fd)
 
 
 def read_regular_file(path: Path | str, max_bytes: int, *, dir_fd: int | None = None) -> bytes:

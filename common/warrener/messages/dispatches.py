@@ -88,6 +88,8 @@ class Dispatch(AttemptScopedModel):
     slots: int = Field(default=1, ge=1, le=MAX_INT32)
     on_lost: Literal["retry", "hold", "fail"] = "retry"
     token: Token | None = None
+    is_confined: bool = False
+    """Whether the worker's pool requires containers. See `warrener.workflows.confinement`."""
     isolated: bool = False
     """Whether the call must run in a separate process, because workers died or hung while running it."""
     progress: str = Field(default="", max_length=MAX_PROGRESS_LINE_LENGTH)

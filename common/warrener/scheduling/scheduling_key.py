@@ -52,6 +52,7 @@ class SchedulingKey(NamedTuple):
     retained_limits: int = 0
     """The number of its limits that the task retains from an earlier attempt."""
     has_deadline: bool = False
+    is_confinable: bool = False
     corrupt_text: str = ""
     """The stored form of a key that could not be decoded, by which the database still finds the task."""
 

@@ -121,6 +121,8 @@ class TaskPolicy(BaseModel):
     """The site that the workflow specifies for its run directory."""
     allows_cross_site: bool = False
     """Whether the job may run at another site than its run. It must declare its files, and a site or target."""
+    is_confinable: bool = False
+    """Whether a worker pool that requires containers can run the task, and all others that share its run directory."""
     once: bool = False
     """Whether a call must be claimed before it starts. Env, stage and job tasks are always claimed."""
     join: JoinMode = JoinMode.ALL_SUCCEEDED

@@ -109,6 +109,7 @@ class JobContainer(NamedTuple):
         resources: The limits for the engine to enforce. A batch system cannot limit the children of a daemon.
         launcher: A command prefix for the client, which runs `init` lines and loads modules.
         run_dir: A directory that earlier containers could write to. No mount follows a link out of it.
+        is_confined: Whether the job is untrusted. It then gets no network, and nothing that the engine adds by default.
     """
 
     image: str
@@ -118,6 +119,7 @@ class JobContainer(NamedTuple):
     resources: JobResources = DEFAULT_RESOURCES
     launcher: Sequence[str] = ()
     run_dir: str = "/"
+    is_confined: bool = False
 
 
 class JobResourceUsage(NamedTuple):

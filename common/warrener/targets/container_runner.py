@@ -55,6 +55,10 @@ MIN_MEMORY_BYTES = 16 * 1024 * 1024
 """The engines cannot start a container with much less."""
 MAX_MOUNTS = 200
 """With more mounts than this, the directories of input files are mounted instead of each file."""
+MAX_CONFINED_PROCESSES = 2048
+"""Docker has no limit by default. This is Podman's."""
+PROXY_VARIABLES = ("http_proxy", "https_proxy", "ftp_proxy", "all_proxy", "no_proxy")
+APPTAINER_PREFIXES = (b"APPTAINER", b"SINGULARITY")
 DAEMON_DOWN_PATTERN = re.compile(
     r"(?i)cannot connect to|failed to connect to the docker|error during connect|daemon running"
 )
@@ -136,6 +140,7 @@ class Engine:
         self.program: str = self.container["engine"].removesuffix("-rootless")
         self.is_apptainer = self.program in ("apptainer", "singularity")
         self.launcher: list[str] = self.container["launcher"]
+        self.is_confined: bool = self.container["is_confined"]
         self._unpacks = False
         self._keeps_id = self.program == "podman" and os.getuid() != 0
         self._cpus = self.container["cpus"]
@@ -155,6 +160,8 @@ class Engine:
             for path, source, is_writable in mounts
         ]
         image = self.container["image"]
+        if self.is_confined:
+            options += self._iter_confinement_options()
         if self.is_apptainer:
             options += self._iter_apptainer_options()
             return [self.program, "--quiet", "exec", *options, image, "/bin/sh", "-s", name]
@@ -164,6 +171,22 @@ class Engine:
     def build_remove_command(self, name: str) -> list[str]:
         """Return the command that kills and removes a container."""
         return ["true"] if self.is_apptainer else [*self.launcher, self.program, "rm", "--force", "--volumes", name]
+
+    def _iter_confinement_options(self) -> Iterator[str]:
+        """Yield the options that override what the host's configuration may share with every container."""
+        yield "--network=none"  # Services on the loopback and a cloud's metadata service trust whoever can connect.
+        if self.is_apptainer:
+            yield from ("--net", "--no-mount=bind-paths")
+            return
+        yield "--ipc=private"
+        if not self.container["gpus"]:
+            yield "--env=NVIDIA_VISIBLE_DEVICES=void"  # With NVIDIA's runtime as the default, the image would choose.
+        if self.program == "podman":
+            yield from ("--pid=private", "--uts=private", "--env-host=false", "--http-proxy=false")
+        else:
+            yield f"--pids-limit={MAX_CONFINED_PROCESSES}"
+            # The client would copy these from its configuration, with their passwords.
+            yield from (f"--env={form}=" for name in PROXY_VARIABLES for form in (name, name.upper()))
 
     def _iter_apptainer_options(self) -> Iterator[str]:
         yield from ("--containall", "--no-init", "--no-mount=home,tmp,cwd,hostfs", "--pwd=/")
@@ -333,7 +356,15 @@ class ContainerJobRunner(runner.JobRunner):
         self._client_argv: list[str] = []
 
     def _get_client_env(self) -> dict[bytes, bytes]:
-        return {name: value for name, value in self._env.items() if not name.startswith(b"WARRENER_")}
+        env = {name: value for name, value in self._env.items() if not name.startswith(b"WARRENER_")}
+        if not self._engine.is_confined:
+            return env
+        # Apptainer takes mounts from its variables, and passes proxies on even to a clean environment.
+        return {
+            name: value
+            for name, value in env.items()
+            if not name.startswith(APPTAINER_PREFIXES) and os.fsdecode(name).lower() not in PROXY_VARIABLES
+        }
 
     def _create_process(self, out: int, err: int) -> None:
         self._start_error = None
@@ -459,7 +490,10 @@ class ContainerJobRunner(runner.JobRunner):
     def _build_script(self, container: Container, *, has_engine_limit: bool) -> bytes:
         """Return the script that runs the step. It is one compound command, so no part of a truncated script runs."""
         # Docker and Podman show a container only its own GPUs, with new numbers.
-        prefixes = FORWARDED_PREFIXES + (GPU_VARIABLES if self._engine.is_apptainer else ())
+        prefixes: tuple[bytes, ...] = (
+            (b"WARRENER_", b"CUDA_DEVICE_ORDER") if self._engine.is_confined else FORWARDED_PREFIXES
+        )
+        prefixes += GPU_VARIABLES if self._engine.is_apptainer else ()
         temp = TEMP_DIRS[0].encode()
         env = {b"HOME": temp, b"TMPDIR": temp, b"USER": self._env.get(b"USER", b"user")}
         env |= {name: value for name, value in self._env.items() if name.startswith(prefixes)} | self._job_env

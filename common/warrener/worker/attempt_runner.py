@@ -78,7 +78,7 @@ class AttemptRunner:
         `on_finished` is called once the result is set. If the worker is shutting down, it may be called for an
         unfinished attempt.
         """
-        if self._lightweight_executor is None:
+        if self._lightweight_executor is None or attempt.dispatch.is_confined:
             return False
 
         def on_complete(output: Any, error: BaseException | None) -> None:
@@ -103,6 +103,10 @@ class AttemptRunner:
     async def _execute_to_result(self, attempt: ActiveAttempt) -> results.AttemptResult | None:
         current_project.set(attempt.dispatch.project)
         try:
+            if attempt.dispatch.is_confined:
+                from warrener.workflows.confinement import check_dispatch
+
+                check_dispatch(attempt.dispatch)
             if attempt.dispatch.stale_outputs and attempt.dispatch.run_site is None:
                 await run_in_thread(_remove_stale_outputs, attempt.assignment)
             output = await self._executor.execute(attempt.assignment)

@@ -24,6 +24,7 @@ from warrener.storage.base import Storage, retry_while_unavailable
 from warrener.targets.provider import TargetProvider
 from warrener.worker.environment_executor import EnvironmentTaskExecutor, report_wait
 from warrener.worker.executor import AssignedAttempt
+from warrener.workflows.confinement import check_dispatch
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput
 
 _MAX_REMEMBERED_COPIES = 1_000
@@ -69,7 +70,8 @@ class StoredEnvironments:
 
     async def _build(self, assignment: AssignedAttempt, request: dict[str, Json], digest: str) -> Json:
         dispatch, problem = assignment.dispatch, "this worker cannot build its own copy of the job's environment"
-        building = replace(assignment, dispatch=dispatch.model_copy(update={"body": request}))
+        building = replace(assignment, dispatch=dispatch.model_copy(update={"body": request, "task_kind": self.kind}))
+        check_dispatch(building.dispatch)
         building.log = lambda _stream, text, missing_bytes=0: assignment.log("stderr", text, missing_bytes)
         report_wait(assignment, "building this worker's copy of the job's environment")
         try:

@@ -32,7 +32,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING, Annotated, Any, Literal, NamedTuple
 
 from pydantic import AfterValidator, Field, ValidationError, model_validator
@@ -473,8 +473,11 @@ def _describe_unknown_target(task: TaskPlan, name: str, targets_config: TargetsC
 def _route_to_run_target(tasks: tuple[TaskPlan, ...], name: str) -> tuple[TaskPlan, ...]:
     """Route the jobs and env tasks that name no target to their run's target. Their cache keys stay the same."""
     policies: dict[int, TaskPolicy] = {}  # Many tasks share one policy.
+    unmark = cache(lambda policy: policy.model_copy(update={"is_confinable": False}))
 
     def route(task: TaskPlan) -> TaskPlan:
+        if task.policy.is_confinable:
+            task = replace(task, policy=unmark(task.policy))
         if task.kind not in (TaskKind.JOB, TaskKind.ENV) or task.spec.get("template", task.spec).get("target"):
             return task
         if id(task.policy) not in policies:  # The job still uses its run's directory.

@@ -50,6 +50,7 @@ from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.temporary_outputs import run_temporary_request
+from warrener.workflows.confinement import check_access
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
 from warrener.workflows.planning.map_items import ReadItemFileSpec, get_glob_page, read_item_page
 from warrener.workflows.planning.stored_items import read_stored_page
@@ -167,6 +168,8 @@ class StageExecutor:
         return await check_file_sensor(self._transfers, request)
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
+        if assignment.dispatch.is_confined:
+            check_access(await run_in_thread(LocalAccess.from_settings, self._settings))
         site, dispatch = assignment.site, assignment.dispatch
         if self._stored_runs is not None:
             try:

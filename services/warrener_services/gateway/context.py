@@ -25,6 +25,7 @@ from warrener.core.ids import AttemptRef, new_token
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.configuration import get_setting_values
 from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
+from warrener.db.rows.pools import PoolDirectory
 from warrener.events.journal import EventJournal, open_journal
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import encode
@@ -179,6 +180,7 @@ class GatewayContext:
     package_check_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Ensures that only one code package is validated at a time, because validation loads it into memory."""
     _targets_cache: TtlCache[ActiveTargetsConfig] = field(default_factory=lambda: TtlCache(lambda _holding: 1.0))
+    _pools: PoolDirectory = field(default_factory=PoolDirectory)
     _known_targets: ActiveTargetsConfig = NO_ACTIVE_TARGETS
     quotas: RunQuotaTracker = field(default_factory=RunQuotaTracker)
     _scheduling: ActiveSchedulingPolicy = field(default_factory=ActiveSchedulingPolicy)
@@ -247,7 +249,7 @@ class GatewayContext:
         self.apply_config(get_setting_values(rows))
 
     async def get_admin_files(self) -> TargetsAndSchedulingPolicy:
-        """Return the targets file and the scheduling policy, cached for up to one second.
+        """Return the targets file, the scheduling policy and the worker pools, cached for up to one second.
 
         If a file cannot be read, its last known version is used. This is safe because the schedulers check each run
         again.
@@ -256,6 +258,7 @@ class GatewayContext:
         async def load() -> ActiveTargetsConfig:
             known = self._known_targets
             try:
+                self._pools = await self.read(lambda tx: tx.pools.load())
                 self._scheduling = await self.read(lambda tx: load_active_policy(tx, self._scheduling))
                 self._known_targets = await self.read(lambda tx: load_active_targets(tx, known))
             except (UnavailableError, ValueError) as error:
@@ -268,8 +271,10 @@ class GatewayContext:
 
         targets, server = (await self._targets_cache(load)).config, self.local_server
         if server is None:
-            return TargetsAndSchedulingPolicy(targets, self._scheduling.policy)
-        return TargetsAndSchedulingPolicy(targets, self._scheduling.policy, server.default_target, server.targets)
+            return TargetsAndSchedulingPolicy(targets, self._scheduling.policy, pools=self._pools)
+        return TargetsAndSchedulingPolicy(
+            targets, self._scheduling.policy, server.default_target, server.targets, self._pools
+        )
 
     async def get_explainer_factory(self) -> Callable[[Transaction], PlacementExplainer]:
         """Return a function that takes a transaction and creates a `PlacementExplainer` for the current time."""

@@ -46,12 +46,15 @@ from warrener.targets.base import (
     TargetUnreachable,
 )
 from warrener.targets.host_checks import get_base_env
+from warrener.targets.local import LocalTarget
 from warrener.targets.redaction import SecretRedactor
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.command_words import list_stderr_targets
+from warrener.workflows.confinement import build_confinement_error, check_access
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.cache_attempts import CacheProber, ResultCacheFileHandler
+from warrener_services.job_submission.confinement import check_image, list_root_mounts
 from warrener_services.job_submission.external_inputs import ExternalInputSender
 from warrener_services.job_submission.file_stager import JobFileStager, translate_os_errors
 from warrener_services.job_submission.functions import (
@@ -184,6 +187,8 @@ class JobExecutor:
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
         try:
+            if assignment.dispatch.is_confined and assignment.ref not in self._handles:
+                self._check_confinement()
             if CACHE_ATTEMPT_FIELD in assignment.dispatch.body:
                 assignment.timeout_start_s = float("inf")  # The timeout is meant for the job itself.
                 return await self._cache_attempts.run(assignment.dispatch, partial(report_wait, assignment))
@@ -196,6 +201,12 @@ class JobExecutor:
             if assignment.stop_reason is not None or not isinstance(error, asyncio.CancelledError):
                 await _await_uninterrupted(self._stager.roll_back(assignment.dispatch))
             raise
+
+    def _check_confinement(self) -> None:
+        """Raise `TaskFailedError` unless this worker's settings keep the projects of a shared pool apart."""
+        if not isinstance(self._target, LocalTarget) or self._remote_site is not None:
+            raise build_confinement_error("this worker has a target; ask an administrator to move it to another pool")
+        check_access(self._stager.access)
 
     async def _execute_stored_job(self, assignment: AssignedAttempt, stored: StoredJobFiles) -> Json:
         """Execute a job whose run keeps its files in storage."""
@@ -233,6 +244,8 @@ class JobExecutor:
         """Stage all files of a job, and return the job with the paths that they have on its target."""
         dispatch, report = assignment.dispatch, partial(report_wait, assignment)
         report_outage = partial(report_wait, assignment, down=True)
+        if dispatch.is_confined:
+            await run_in_thread(check_image, spec.environment, self._site, dispatch.project)
         if self._sync is not None and _works_in_run_dir(dispatch, spec):
             _warn_of_links(
                 assignment, await self._sync.push(dispatch, list_returned_files(spec), report, report_outage)
@@ -589,7 +602,9 @@ class JobExecutor:
             mounts += self._external.list_mounts(dispatch.ref, spec)
         else:
             mounts += self._stager.list_mounts(dispatch.ref, get_staging_spec(spec), Path(job.directory))
-        return replace(job, container=job.container._replace(mounts=mounts))
+        if dispatch.is_confined:
+            mounts = list_root_mounts(mounts, self._stager.access)
+        return replace(job, container=job.container._replace(mounts=mounts, is_confined=dispatch.is_confined))
 
     async def _build_job(self, dispatch: Dispatch, spec: JobSpec, directory: Path) -> Job:
         def build() -> Job:

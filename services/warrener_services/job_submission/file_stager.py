@@ -220,7 +220,14 @@ class JobFileStager:
             if kept := [job_input.file.name for job_input in inputs if job_input.file.sha256]:
                 await self.download_remote_files(dispatch, kept, report_wait)
             await run_in_steps(
-                place_inputs(inputs, spec, work_dir.directory, job_dir, may_move=dispatch.run_site is not None)
+                place_inputs(
+                    inputs,
+                    spec,
+                    work_dir.directory,
+                    job_dir,
+                    may_move=dispatch.run_site is not None,
+                    is_confined=dispatch.is_confined,
+                )
             )
         else:
             await run_in_thread(record_originals, inputs, spec, work_dir.directory)
@@ -312,8 +319,9 @@ class JobFileStager:
         work_dir = self._get_local_work_dir(dispatch.ref)
         if self._remote_store is None and not await run_in_thread(lambda: work_dir.is_committing):
             job_dir = get_job_dir(work_dir.files_dir, spec)
+            detach = partial(detach_outputs, is_confined=dispatch.is_confined)
             with translate_os_errors("cannot copy an output that is a link to an input"):
-                await run_in_thread(detach_outputs, work_dir.directory, job_dir, work_dir.files_dir, spec.outputs)
+                await run_in_thread(detach, work_dir.directory, job_dir, work_dir.files_dir, spec.outputs)
 
     async def download_outputs(self, dispatch: Dispatch, names: Sequence[str], *, may_keep: bool = False) -> None:
         """Download a remote job's outputs into the attempt's private directory at this site.

@@ -22,6 +22,7 @@ import secrets
 from collections import deque
 from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress
+from io import BufferedReader
 from itertools import starmap
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
@@ -40,7 +41,7 @@ from warrener.fs.job_files import (
     open_file,
     open_parent,
 )
-from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
+from warrener.fs.safe_io import open_directory, open_resolved_file, read_regular_file, write_atomically
 from warrener.fs.source_copies import get_source_version, has_markers, install_source_copy, is_source_copy, mark_damaged
 from warrener.targets.base import ContainerMount
 from warrener.workflows.job_inputs import JobInput, list_job_words, list_written_paths
@@ -76,18 +77,25 @@ def list_shareable(inputs: Sequence[JobInput], outputs: Sequence[str]) -> set[st
 
 
 def place_inputs(
-    inputs: Sequence[JobInput], spec: JobSpec, attempt_dir: Path, job_dir: Path, *, may_move: bool
+    inputs: Sequence[JobInput],
+    spec: JobSpec,
+    attempt_dir: Path,
+    job_dir: Path,
+    *,
+    may_move: bool,
+    is_confined: bool = False,
 ) -> Iterator[None]:
     """Put a job's inputs into its private directory and record their originals, yielding after each chunk.
 
     With `may_move`, the run directory is only this attempt's stand-in for one at another site, so its files are moved.
+    With `is_confined`, only files in staging roots become symlinks, because nothing else can be mounted safely.
 
     Raises:
         TaskFailedError: If a file changes while it is copied.
         OSError: If reading or writing fails.
     """
     job_dir.mkdir(parents=True, exist_ok=True)
-    shareable = list_shareable(inputs, spec.outputs)
+    shareable = list_shareable([i for i in inputs if i.origin == "workflow" or not is_confined], spec.outputs)
     originals = _list_originals(inputs, spec)
     for n, job_input in enumerate(inputs):
         file = job_input.file
@@ -103,7 +111,7 @@ def place_inputs(
             if _clone_or_link(job_input, job_dir, file.name):
                 originals[n] = originals[n]._replace(version=version)
         else:
-            with open_file(*job_input.location) as opened:
+            with _open_input(job_input) as opened:
                 yield from copy_file(opened.fileno(), job_dir, file.name)
         yield
     _write_record(attempt_dir, originals)
@@ -128,7 +136,7 @@ def place_shared_inputs(inputs: Sequence[JobInput], attempt_dir: Path, run_dir: 
             elif is_large:
                 _clone_or_link(job_input, attempt_dir, temp_name)
             else:
-                with open_file(*job_input.location) as opened:
+                with _open_input(job_input) as opened:
                     yield from copy_file(opened.fileno(), attempt_dir, temp_name)
             install_source_copy(attempt_dir / temp_name, run_dir, file.name, version)
         if is_large:
@@ -221,14 +229,16 @@ def build_changed_input_error(names: Sequence[str], advice: str) -> TaskFailedEr
     )
 
 
-def detach_outputs(attempt_dir: Path, job_dir: Path, files_dir: Path, outputs: Sequence[str]) -> None:
+def detach_outputs(
+    attempt_dir: Path, job_dir: Path, files_dir: Path, outputs: Sequence[str], *, is_confined: bool = False
+) -> None:
     """Copy the outputs that are hard links or point to inputs, and move the job's directory to `files_dir`.
 
     Other links are left for `commit_outputs` to accept or reject. This can be repeated after a crash.
     """
     if job_dir != files_dir and (not job_dir.exists() or any(files_dir.iterdir())):
         return
-    _OutputDetacher(_read_record(attempt_dir), job_dir, outputs).run()
+    _OutputDetacher(_read_record(attempt_dir), job_dir, outputs, is_confined=is_confined).run()
     if job_dir != files_dir:
         job_dir.rename(files_dir)
 
@@ -236,10 +246,14 @@ def detach_outputs(attempt_dir: Path, job_dir: Path, files_dir: Path, outputs: S
 class _OutputDetacher:
     """Finds the outputs of a job that share their content with another file, and gives them their own."""
 
-    def __init__(self, originals: Sequence[_Original], job_dir: Path, outputs: Sequence[str]) -> None:
+    def __init__(
+        self, originals: Sequence[_Original], job_dir: Path, outputs: Sequence[str], *, is_confined: bool
+    ) -> None:
         self._job_dir, self._outputs = job_dir.resolve(), outputs
         placed = {self._job_dir / original.name for original in originals if not is_external_path(original.name)}
-        self._inputs: Container[Path] = placed | {Path(os.path.realpath(original.path)) for original in originals}
+        # An untrusted job may have had an original replaced with a symlink to a file that only the worker can read.
+        paths = (original.path if is_confined else os.path.realpath(original.path) for original in originals)
+        self._inputs: Container[Path] = placed | {*map(Path, paths)}
         self._entry_count = 0
 
     def run(self) -> None:
@@ -272,7 +286,7 @@ class _OutputDetacher:
 
     def _copy(self, source: Path, to: Path) -> None:
         if not source.is_dir():
-            with open_file(source.parent, source.name) as opened:
+            with open_resolved_file(source) as opened:
                 deque(copy_file(opened.fileno(), to.parent, to.name), maxlen=0)
             return
         to.mkdir()
@@ -296,9 +310,13 @@ def _list_originals(inputs: Sequence[JobInput], spec: JobSpec) -> list[_Original
     return originals
 
 
+def _open_input(job_input: JobInput) -> BufferedReader:
+    return open_resolved_file(job_input.path) if job_input.origin == "workflow" else open_file(*job_input.location)
+
+
 def _clone_or_link(job_input: JobInput, directory: Path, name: str) -> bool:
     """Create a clone of an input or else a symlink to it, and return whether it is a symlink."""
-    with open_file(*job_input.location) as opened:
+    with _open_input(job_input) as opened:
         if clone_file(opened.fileno(), directory, name):
             return False
     create_entry(directory, JobFile(name, "link", link=str(job_input.path.absolute())))

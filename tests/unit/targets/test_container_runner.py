@@ -13,7 +13,7 @@ from warrener.targets.container_runner import MAX_MOUNTS, Container, Engine, exp
 
 def make_engine(name: str, gpus: int = 0) -> Engine:
     fields = {"engine": name, "image": "image", "launcher": [], "cpus": None, "memory_bytes": None, "gpus": gpus}
-    return Engine(json.dumps(fields).encode())
+    return Engine(json.dumps(fields | {"is_confined": False}).encode())
 
 
 @pytest.fixture(scope="module")

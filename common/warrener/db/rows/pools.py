@@ -45,6 +45,7 @@ class PoolDirectory:
     Attributes:
         rows: All pools by name, including the revoked ones.
         active: The sorted names of the pools that are not revoked.
+        confined: The names of the pools that require containers.
         depends_on_project: Whether different projects may be served by different pools.
     """
 
@@ -52,6 +53,7 @@ class PoolDirectory:
         self.rows = {DEFAULT_POOL: PoolRow(DEFAULT_POOL, oldest_user_number=0)} | {row.name: row for row in rows}
         self.active = tuple(sorted(name for name, row in self.rows.items() if row.revoked_at is None))
         self.depends_on_project = any(row.projects is not None for row in self.rows.values())
+        self.confined = frozenset(name for name, row in self.rows.items() if row.requires_containers)
         self._by_user = {user: name for name in self.active for user in self.rows[name].users}
         self._unrestricted = tuple(name for name in self.active if self.rows[name].projects is None)
         # Revoked pools count here, so that revoking a project's pool does not move its work to the pool `default`.
@@ -64,6 +66,15 @@ class PoolDirectory:
     def list_serving(self, project: str) -> tuple[str, ...]:
         """Return the sorted names of the pools that may receive a project's work."""
         return self._by_project.get(project, self._unrestricted)
+
+    def filter_accepting(self, pools: tuple[str, ...], *, is_confinable: bool) -> tuple[str, ...]:
+        """Return those of some pools that accept a task with this `TaskPolicy.is_confinable`."""
+        return pools if is_confinable else tuple(pool for pool in pools if pool not in self.confined)
+
+    def requires_containers(self, project: str) -> bool:
+        """Return whether a project has pools, and all of them require containers."""
+        pools = self.list_serving(project)
+        return bool(pools) and self.confined.issuperset(pools)
 
     def serves(self, pool: str, project: str) -> bool:
         """Return whether a pool may receive a project's work. A revoked pool serves no project."""

@@ -291,6 +291,7 @@ _RESULT_NEUTRAL_FIELDS = {
     "groups",
     "run_site",
     "allows_cross_site",
+    "is_confinable",
     "task_class",
     "retry_class",
     "queue_order",

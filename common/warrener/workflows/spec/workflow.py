@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field, replace
+from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field, ValidationError
 
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, SITE_BOUND_KINDS, TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.core.validation_messages import ValidationProblem, convert_validation_error, format_name
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ensure_list
@@ -24,6 +25,7 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.sdk.encoding import wrap_templates
 from warrener.transfers.local_access import NO_DIRECTORY_MESSAGE
+from warrener.workflows.confinement import find_host_requirement
 from warrener.workflows.spec.base import (
     NameSyntaxRule,
     SpecModel,
@@ -248,7 +250,7 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     tasks = (*map(parser.parse, header.tasks), *_build_publish_task(header, problems))
     tasks = assign_sites(tasks, header.site, problems)
     tasks = _apply_workflow_settings(header, tasks, inherited.zone, problems)
-    tasks = add_environment_tasks(tasks, software, problems)
+    tasks = _mark_confinable(add_environment_tasks(tasks, software, problems))
     if sum(task.policy.generates_tasks for task in tasks) > MAX_GENERATOR_TASKS:
         message = (
             f"more than {MAX_GENERATOR_TASKS} tasks add other tasks, and each addition parses the whole workflow again"
@@ -266,6 +268,21 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
         header.workflow, header.version, params, tasks, header.finally_tasks, on_failure, groups, header.concurrency,
         default_cache=default_cache, is_caller_uncached=inherited.is_uncached,
     )  # fmt: skip
+
+
+def _mark_confinable(tasks: tuple[TaskSpec, ...]) -> tuple[TaskSpec, ...]:
+    """Open the pools that require containers to a workflow's tasks, if they can run all that use its run directory.
+
+    Otherwise its first task could tie a run to a site at which the others can never start.
+    """
+    for task in tasks:
+        if task.kind in SITE_BOUND_KINDS and find_host_requirement(
+            task.kind, {**task.spec, "environment": task.environment or None}
+        ):
+            return tasks
+    mark = cache(lambda policy: policy.model_copy(update={"is_confinable": True}))  # Many tasks share one policy.
+    kinds = {*SITE_BOUND_KINDS, TaskKind.WORKFLOW}  # A stage worker may have to list the items of a sub-workflow.
+    return tuple(replace(task, policy=mark(task.policy)) if task.kind in kinds else task for task in tasks)
 
 
 def _apply_workflow_settings(

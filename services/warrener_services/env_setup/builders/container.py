@@ -19,14 +19,13 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.environments.base import EnvironmentBuilder, EnvironmentBuildPlan, EnvironmentRequest
 from warrener.environments.host import EnvironmentBuildContext, EnvironmentHost, build_failure
 from warrener.environments.image_references import DIGEST_PATTERN, REFERENCE_PATTERN, ImageReference
-from warrener.environments.images import IMAGE_RECORD, format_usage_tag, parse_usage_tag
+from warrener.environments.images import IMAGE_RECORD, SIF_NAME, format_usage_tag, get_engine_marker, parse_usage_tag
 
 if TYPE_CHECKING:
     from warrener.config.settings import SiteSettings
 
 _OCI_ENGINES = ("docker", "podman")
 _SIF_ENGINES = ("apptainer", "singularity")
-_SIF_NAME = "image.sif"
 _SIF_PATTERN = re.compile(r"(?P<path>~?/[^\x00-\x1f]+)|(?:oras|library|https)://[\w./:@%+~-]+", re.ASCII)
 _PULL_ADVICE = "Check the image's name and tag. If it is private, run `{} login` on the target's host."
 
@@ -122,6 +121,7 @@ async def _plan_oci_image(host: EnvironmentHost, engine: str, name: str) -> Envi
 
     async def install(build: EnvironmentBuildContext) -> list[str]:
         await build.write_file(IMAGE_RECORD, f"{program} {_compute_usage_id(build)}")
+        await build.write_file(get_engine_marker(engine), "")
         return [exact]
 
     async def retain(build: EnvironmentBuildContext) -> None:
@@ -131,7 +131,7 @@ async def _plan_oci_image(host: EnvironmentHost, engine: str, name: str) -> Envi
 
     # With its name, another node can pull the image too.
     details = {"engine": engine, "image": exact if is_pulled else image_id}
-    return EnvironmentBuildPlan(f"{program} {exact}", install, details=details, retain=retain if is_managed else None)
+    return EnvironmentBuildPlan(f"{engine} {exact}", install, details=details, retain=retain if is_managed else None)
 
 
 def _compute_usage_id(build: EnvironmentBuildContext) -> str:
@@ -178,7 +178,7 @@ async def _plan_conversion(host: EnvironmentHost, engine: str, reference: ImageR
         await _pull_sif(build, engine, f"docker://{reference}", "--disable-cache")
         return [str(reference)]
 
-    details = {"engine": engine, "file": _SIF_NAME}
+    details = {"engine": engine, "file": SIF_NAME}
     return EnvironmentBuildPlan(f"{host.platform} SIF {reference}", install, details=details)
 
 
@@ -187,11 +187,9 @@ def _plan_download(host: EnvironmentHost, engine: str, url: str, version: str = 
 
     async def install(build: EnvironmentBuildContext) -> list[str]:
         await _pull_sif(build, engine, url)
-        return await _hash_sif(str(build.directory / _SIF_NAME), build)
+        return await _hash_sif(str(build.directory / SIF_NAME), build)
 
-    return EnvironmentBuildPlan(
-        f"{host.platform} SIF {version}", install, details={"engine": engine, "file": _SIF_NAME}
-    )
+    return EnvironmentBuildPlan(f"{host.platform} SIF {version}", install, details={"engine": engine, "file": SIF_NAME})
 
 
 async def _plan_file(host: EnvironmentHost, engine: str, path: str) -> EnvironmentBuildPlan:
@@ -206,8 +204,9 @@ async def _plan_file(host: EnvironmentHost, engine: str, path: str) -> Environme
 async def _pull_sif(build: EnvironmentBuildContext, engine: str, url: str, *options: str) -> None:
     if url.startswith("docker://") and ImageReference.parse(url).is_loopback:
         options += ("--no-https",)
-    command = [engine, "pull", *options, str(build.directory / _SIF_NAME), url]
+    command = [engine, "pull", *options, str(build.directory / SIF_NAME), url]
     await build.run(command, {f"{engine.upper()}_PULLDIR": None}, advice=_PULL_ADVICE.format(f"{engine} registry"))
+    await build.write_file(get_engine_marker(engine), "")
 
 
 async def _hash_sif(path: str, build: EnvironmentBuildContext) -> list[str]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cache, cached_property
 
@@ -39,6 +40,7 @@ from warrener.scheduling.placement.greedy_placement import (
 )
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.workflows.confinement import find_host_requirement
 from warrener.workflows.scheduling_policy import SchedulingPolicy
 from warrener.workflows.worker_matching import (
     build_candidate,
@@ -111,6 +113,14 @@ def _summarize_no_match(candidate: PlacementCandidate, nodes: Sequence[Placement
     return f"No worker has {excess[0]}" if excess else "No worker can run it"
 
 
+def _explain_unconfinable(task: TaskRow) -> str:
+    reason = None
+    with suppress(ValueError, TypeError, AttributeError):  # The row may be corrupt.
+        spec = task.parse_spec()
+        reason = find_host_requirement(task.kind, spec.get("template", spec))
+    return reason or "its run has a target, or other tasks that need the host; move those to another workflow"
+
+
 class PlacementExplainer:
     """Explains which workers could run a task and why none has it yet, from a snapshot of the database."""
 
@@ -142,9 +152,11 @@ class PlacementExplainer:
             name: (at, reservation) for value, at in demands for name, reservation in value.reserved.items()
         }
 
-    def for_project(self, project: str) -> PlacementExplainer:
-        """Return an explainer that sees only the workers that may receive a project's tasks."""
+    def for_project(self, project: str, task: TaskRow | None = None) -> PlacementExplainer:
+        """Return an explainer that sees only the workers that may receive a project's tasks, or this one of them."""
         pools = self.pool_directory.list_serving(project)
+        if task is not None and task.state is TaskState.READY:
+            pools = self.pool_directory.filter_accepting(pools, is_confinable=task.policy.is_confinable)
         if pools == (tuple(self.pool_directory.rows) if self._pools is None else self._pools):
             return self
         if pools not in self._by_pools:
@@ -157,8 +169,15 @@ class PlacementExplainer:
     def pool_directory(self) -> PoolDirectory:
         return self.tx.pools.load()
 
-    def describe_missing_pool(self, project: str) -> Explanation | None:
-        """Explain that no worker pool serves a project, or return `None` if one does."""
+    def describe_missing_pool(self, task: TaskRow) -> Explanation | None:
+        """Explain that no worker pool can take a task, or return `None` if one can."""
+        project = task.project
+        if not task.policy.is_confinable and self.pool_directory.requires_containers(project):
+            return Explanation(
+                "Its worker pools require containers",
+                f"the worker pools of project {project} require containers, and {_explain_unconfinable(task)}, "
+                "or ask an administrator for another pool",
+            )
         if self.pool_directory.list_serving(project):
             return None
         revoked = [row.name for row in self.pool_directory.rows.values() if project in (row.projects or ())]
@@ -169,9 +188,15 @@ class PlacementExplainer:
             f"ask an administrator to run `warrener pools add POOL --project {project}`",
         )
 
-    def describe_pools(self, project: str) -> str:
-        """Return a sentence that names a project's worker pools, or an empty string if there is only `default`."""
-        pools = self.pool_directory.list_serving(project)
+    def describe_pools(self, task: TaskRow) -> str:
+        """Return a sentence that names a task's worker pools, or an empty string if there is only `default`."""
+        project, pools = task.project, self.pool_directory.list_serving(task.project)
+        accepting = self.pool_directory.filter_accepting(pools, is_confinable=task.policy.is_confinable)
+        if accepting != pools:
+            return (
+                f" It can use only the pool{'s' * (len(accepting) > 1)} {format_list(accepting)}. The other pools of "
+                f"project {project} require containers, and {_explain_unconfinable(task)}."
+            )
         if len(self.pool_directory.rows) == 1 or not pools:
             return ""
         return f" Project {project} uses only the workers of the pool{'s' * (len(pools) > 1)} {format_list(pools)}."

@@ -167,7 +167,7 @@ def _choose_blocking_task(explainer: PlacementExplainer, run: RunRow, sample: _T
 
     def rank(task: TaskRow) -> int | None:
         reasons = (
-            task.state is TaskState.UNREACHABLE or explainer.for_project(run.project).is_stuck(task, run),
+            task.state is TaskState.UNREACHABLE or explainer.for_project(run.project, task).is_stuck(task, run),
             task.wait_type is DeferredWaitType.APPROVAL,
             task.state in (TaskState.READY, TaskState.CANCELLING),
             sample.is_waiting_at_target(task) or is_start_overdue(task, explainer.now),

@@ -104,8 +104,9 @@ def explain_tasks(
         blocked = [task.n for task in tasks if task.unmet_needs or task.state is TaskState.READY]
         upstream = tx.tasks.list_upstream(run.id, blocked, _MAX_UPSTREAM_TASKS)
     attempts = tx.tasks.list_attempts_by_task(run.id, [task.n for task in tasks if task.attempt])
-    views = []
+    views, project_explainer = [], explainer
     for task in tasks:
+        explainer = project_explainer.for_project(run.project, task)
         explanation = _explain_target_outage(explainer, task) or explain_task_state(
             task,
             run,
@@ -179,9 +180,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
         case TaskState.READY:
             if paused := (
                 explainer
-                and (
-                    explainer.describe_pause(list_pause_selectors(task)) or explainer.describe_missing_pool(run.project)
-                )
+                and (explainer.describe_pause(list_pause_selectors(task)) or explainer.describe_missing_pool(task))
             ) or context.describe_open_circuit(task):
                 return paused.extend(f"It has been ready{_format_ready_since(task, now)}, but ", ".")
             taken, rates = describe_full_limit(limits or {}, task), describe_rate_limits(limits or {}, task)
@@ -202,7 +201,7 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
             if is_brief:
                 return replace(ready, text=ready.text.partition(". ")[0].removesuffix(".") + ".")
             advice = f" In addition, {rates}." if rates else ""
-            advice += "" if explainer is None else explainer.describe_pools(run.project)
+            advice += "" if explainer is None else explainer.describe_pools(task)
             advice += "" if explainer is None else explainer.describe_queue_position(task, run)
             return ready.extend(after=advice + _explain_site_unavailable(task, run, workers))
         case TaskState.DISPATCHED:

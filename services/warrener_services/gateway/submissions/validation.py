@@ -17,8 +17,10 @@ from warrener.core.caches import TextCache
 from warrener.core.errors import ForbiddenError, InvalidWorkflowError
 from warrener.core.ids import new_token
 from warrener.core.json_utils import dump_json
+from warrener.core.task_kinds import is_environment_task
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.validation_messages import MAX_PROBLEMS, format_problems
+from warrener.db.rows.pools import PoolDirectory
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow, build_annotations
 from warrener.db.rows.schedules import ScheduleOccurrenceRow
@@ -26,6 +28,7 @@ from warrener.events.workflow_links import list_run_windows
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.placement.resources import get_required_resources
+from warrener.workflows.confinement import find_host_requirement
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
@@ -65,6 +68,7 @@ class TargetsAndSchedulingPolicy(NamedTuple):
     """The target of runs that choose none."""
     own_targets: frozenset[str] = frozenset()
     """The targets that a single user's server has registered, which need no entry in the file."""
+    pools: PoolDirectory = PoolDirectory()
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,7 +230,20 @@ def _find_violations(
             for task in constrained
         }
         constrained_tasks += islice(reversed(different.values()), _MAX_CONSTRAINED_TASKS)
-    return ()
+    return _find_unconfinable_tasks(plan) if files.pools.requires_containers(plan.run.project) else ()
+
+
+def _find_unconfinable_tasks(plan: RunPlan) -> list[str]:
+    """Return the reasons why a pool that requires containers cannot run a plan."""
+    prefix = f"the worker pools of project {plan.run.project} require containers, but"
+    problems = [f"target: {prefix} the run has a target; remove it"] if plan.run.target else []
+    for task in plan.tasks:
+        reason = find_host_requirement(task.kind, task.spec.get("template", task.spec))
+        if reason and len(problems) <= MAX_PROBLEMS:
+            jobs = (job for job in plan.tasks if task.n in job.needs)
+            written = next(jobs, task) if is_environment_task(task.name) else task
+            problems.append(f"tasks.{written.name}: {prefix} {reason}")
+    return [*dict.fromkeys(problems)]
 
 
 def _has_placement_constraints(task: TaskPlan) -> bool:

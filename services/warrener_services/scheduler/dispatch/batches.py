@@ -166,6 +166,8 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     project_field = "" if row.project == DEFAULT_PROJECT else f',"project":"{row.project}"'
     progress = f',"progress":{json.dumps(previous_progress)}' if previous_progress else ""
     own_fields = f'"run":"{row.run}","n":{row.n},"attempt":{row.attempt}{token}{isolated}{project_field}{progress}'
+    if row.pool in tick.state.fleet.pools.confined:
+        own_fields += ',"is_confined":true'
     if row.first_attempt is not None:
         own_fields += f',"first_attempt":{row.first_attempt}'
     if row.kind in (TaskKind.JOB, TaskKind.STAGE) and policy.repeats:

@@ -337,7 +337,9 @@ class _QueueDispatcher:
         a task to the other pools if one of them can run it.
         """
         state, pauses = self._state, self._state.fleet.restrictions.pauses
-        if scheduling_key.project != ready_queue.key.project and state.fleet.pools.depends_on_project:
+        if scheduling_key.is_confinable != ready_queue.key.is_confinable or (
+            scheduling_key.project != ready_queue.key.project and state.fleet.pools.depends_on_project
+        ):
             return self._move_if_rekeyed(row, scheduling_key)
         if state.ready_queues.shared_by and state.ready_queues.get_share_key(scheduling_key) != ready_queue.share_key:
             return self._move_if_rekeyed(row, scheduling_key)

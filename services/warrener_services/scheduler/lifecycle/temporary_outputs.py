@@ -230,6 +230,7 @@ def _start_file_helper(tick: Tick, producer: TaskRow, suffix: str) -> TaskRow:
         allow_failure=True,
         is_cleanup=is_deletion,  # A cancellation does not leave the files behind.
         on_site_lost=producer.policy.on_site_lost,
+        is_confinable=producer.policy.is_confinable,
         expected_duration_s=0.1,  # This also keeps it out of the producer's history of run times.
     )
     key = SchedulingKey(TaskQueue(TaskKind.STAGE.value))

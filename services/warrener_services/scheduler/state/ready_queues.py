@@ -232,7 +232,8 @@ class ReadyQueues:
 
         A key may have no project because it is older than the pools. Any pool then moves its tasks to the right queue.
         """
-        return self._pools.list_serving(key.project) if key.project else self._pools.active
+        pools = self._pools.list_serving(key.project) if key.project else self._pools.active
+        return self._pools.filter_accepting(pools, is_confinable=key.is_confinable)
 
     def update_partition_keys(self, dedications: Iterable[str]) -> None:
         """Give each owner or project its own ready queues if fair share, pools or dedicated workers need that."""

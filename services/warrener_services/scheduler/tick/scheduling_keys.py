@@ -83,4 +83,5 @@ def _build_key_from_policy(
         allows_cross_site=policy.allows_cross_site,
         waits_for_lost_site=policy.allows_cross_site and policy.on_site_lost == "wait",
         has_deadline=has_deadline,
+        is_confinable=policy.is_confinable,
     )

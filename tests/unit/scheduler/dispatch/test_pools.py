@@ -279,3 +279,39 @@ def test_sensor_checks_go_to_their_projects_pool_although_another_pool_answers_n
         (call.args[0].name, entry.project) for call in send.call_args_list for entry in call.args[1].values()
     )
     assert sent == {("lab.s", "a"): 64, ("s", "b"): 1}
+
+
+IN_CONTAINER = {"shell": "true", "container": "debian:12"}
+
+
+@pytest.mark.parametrize("is_mixed", [False, True])
+def test_pool_that_requires_containers_gets_only_runs_that_it_can_finish(is_mixed: bool) -> None:
+    cluster = ClusterHarness()
+    cluster.set_pool("lab", "a", is_confined=True)
+    cluster.set_pool("west", "a")
+    cluster.submit({"a": IN_CONTAINER} | ({"b": sleep_job(1, needs=["a"])} if is_mixed else {}), project="a")
+    for name in ("lab.e", "west.e"):
+        cluster.first_scheduler.deliver(FakeWorker(name, TaskKind.ENV).heartbeat())
+        cluster.run_for(1)
+    sent = [(split_name(queue)[0], dispatch.is_confined) for queue, dispatch in cluster.queued]
+    assert sent == [("west", False) if is_mixed else ("lab", True)]
+
+
+@pytest.mark.parametrize("has_other_pool", [False, True])
+def test_plain_job_waits_until_a_pool_allows_it_and_why_explains(has_other_pool: bool) -> None:
+    cluster = ClusterHarness()
+    cluster.set_pool("lab", "a", is_confined=True)
+    cluster.set_pool("west", "a" if has_other_pool else "b")
+    cluster.add_worker("lab.w")
+    harness, run = cluster.first_scheduler, cluster.submit({"a": sleep_job(1)}, project="a")
+    cluster.run_for(3)
+    task, policy = harness.get_task(run), parse_scheduling_policy({})
+    harness.transact(lambda tx: tx.workers.save(harness.engine.state.fleet.list_rows()))
+    (view,) = harness.transact(
+        lambda tx: explain_tasks(PlacementExplainer(tx, policy, harness.now), tx.runs.load([run])[run], [task])
+    )
+    assert (task.state, view.is_stuck) == (TaskState.READY, True)
+    assert "require containers, and it has no image" in view.model_dump_json()
+    cluster.set_pool("lab", "a")
+    cluster.run_for(3)
+    assert count_by_pool(cluster, run) == {"lab": 1}

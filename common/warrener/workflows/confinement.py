@@ -1,0 +1,99 @@
+"""The allow list of a worker pool that requires containers.
+
+Such a pool *confines* its tasks: no code of a submitter runs on the host. The parser uses this list to route tasks, the
+gateway to reject submissions, and the worker to check each rendered dispatch. Only the last of these is a security
+boundary. A new task kind or field is rejected until it is added here. Decision record 124 explains the design.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
+from warrener.core.task_queues import LOCAL_TARGET
+from warrener.environments.image_references import REFERENCE_PATTERN
+from warrener.messages.cache import CACHE_ATTEMPT_FIELD
+from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
+from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.templates.compiler import iter_strings
+
+if TYPE_CHECKING:
+    from warrener.messages.dispatches import Dispatch
+    from warrener.transfers.local_access import LocalAccess
+
+# `init`, `config` and `setup` come from the targets file. The parser rejects them in a workflow.
+_ALLOWED_FIELDS: Mapping[str, frozenset[str]] = {
+    TaskKind.ENV: frozenset({"container", "target", "init", "config", "pinned", "pinned_digest"}),
+    TaskKind.JOB: DIRECTORY_FIELDS | {
+        "argv", "shell", "before", "after", "env", "secrets", "environment", "files", "resources", "inputs", "produced",
+        "outputs", "temporary", "file_layout", "target", "setup", "code",
+    },
+}  # fmt: skip
+_ADVICE = {
+    **dict.fromkeys(("pip", "conda", "packages", "modules", "application"), "put the software into an image"),
+    "function": "run the code as a command",
+    "checkpoint": "let the job keep its state in the run directory",
+}
+
+
+def find_host_requirement(kind: str, spec: Mapping[str, Any]) -> str | None:
+    """Return why a task cannot be confined and what to change, or None if it can.
+
+    Args:
+        kind: The task's kind.
+        spec: Its kind-specific fields. A template is assumed to produce an allowed value.
+    """
+    if kind == TaskKind.STAGE or kind in WORKERLESS_KINDS:
+        # To split such a list, the worker would write to `.values`, which a job can replace with a symlink.
+        return "it maps over a function's stored result; use a file of items" if spec.get("inline_bytes") else None
+    if kind not in _ALLOWED_FIELDS:
+        return f"a `{kind}` task runs inside its worker; use a job with `container: IMAGE`"
+    if others := [name for name, value in spec.items() if name not in _ALLOWED_FIELDS[kind] and _is_set(value)]:
+        name = next((name for name in _ADVICE if name in others), others[0])
+        return f"it uses `{name}`; {_ADVICE.get(name, 'remove that field')}"
+    if spec.get("target") not in (None, LOCAL_TARGET):
+        return "it has a `target`; remove it"
+    if not spec.get("container" if kind == TaskKind.ENV else "environment"):
+        return "it has no image; add `container: IMAGE`"
+    return _find_unsafe_path(spec)
+
+
+def _is_set(value: object) -> bool:
+    return value not in (None, False, [], ())
+
+
+def _find_unsafe_path(spec: Mapping[str, Any]) -> str | None:
+    image = str(spec.get("container", "")).removeprefix("docker://")
+    if image and TEMPLATE_OPEN not in image and not REFERENCE_PATTERN.fullmatch(image):
+        return "its image is a SIF file; push it to a registry as an OCI image"
+    if any(".." in name.split("/") for _, name in iter_strings(spec.get("inputs", []), ())):
+        return "an input starts with ../; use its absolute path"
+    return None
+
+
+def check_dispatch(dispatch: Dispatch) -> None:
+    """Raise `TaskFailedError` if a dispatch must be confined, but asks for something that is not on the allow list."""
+    if not dispatch.is_confined:
+        return
+    body = dispatch.body
+    if dispatch.task_kind is TaskKind.JOB and CACHE_ATTEMPT_FIELD in body:
+        body = body[CACHE_ATTEMPT_FIELD]["job"]
+    if reason := find_host_requirement(dispatch.task_kind, body):
+        raise build_confinement_error(reason)
+    if TEMPLATE_OPEN in str(body.get("container")):  # The dispatch is rendered, so this is part of a path.
+        raise build_confinement_error("its image has an invalid name; use one from a registry")
+
+
+def check_access(access: LocalAccess) -> None:
+    """Raise `TaskFailedError` if a worker would use any file of its host for a workflow."""
+    if access.trusts_workflows:
+        raise build_confinement_error(
+            "this worker lets workflows use any directory; start it with WARRENER_TRUST_WORKFLOW_DIRECTORIES=false"
+        )
+
+
+def build_confinement_error(reason: str) -> TaskFailedError:
+    """Return the error with which a worker rejects a task. It is not retried."""
+    return TaskFailedError(FailureCause.REJECTED, f"its worker pool requires containers, but {reason}")
