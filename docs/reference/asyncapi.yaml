@@ -1883,6 +1883,10 @@ components:
           - type: 'null'
           default: null
           title: Token
+        is_confined:
+          default: false
+          title: Is Confined
+          type: boolean
         isolated:
           default: false
           title: Isolated

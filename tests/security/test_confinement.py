@@ -13,8 +13,8 @@ from warrener.messages.cache import CACHE_ATTEMPT_FIELD
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import ContainerMount
 from warrener.transfers.local_access import LocalAccess
-from warrener.workflows.confinement import check_dispatch
 from warrener.workflows.loader import load_workflow
+from warrener.workflows.spec.confinement import check_dispatch
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput
 from warrener_services.job_submission.confinement import check_image, list_root_mounts
 from warrener_services.job_submission.executor import JobExecutor

@@ -89,7 +89,7 @@ class Dispatch(AttemptScopedModel):
     on_lost: Literal["retry", "hold", "fail"] = "retry"
     token: Token | None = None
     is_confined: bool = False
-    """Whether the worker's pool requires containers. See `warrener.workflows.confinement`."""
+    """Whether the worker's pool requires containers. See `warrener.workflows.spec.confinement`."""
     isolated: bool = False
     """Whether the call must run in a separate process, because workers died or hung while running it."""
     progress: str = Field(default="", max_length=MAX_PROGRESS_LINE_LENGTH)

@@ -104,7 +104,7 @@ class AttemptRunner:
         current_project.set(attempt.dispatch.project)
         try:
             if attempt.dispatch.is_confined:
-                from warrener.workflows.confinement import check_dispatch
+                from warrener.workflows.spec.confinement import check_dispatch
 
                 check_dispatch(attempt.dispatch)
             if attempt.dispatch.stale_outputs and attempt.dispatch.run_site is None:

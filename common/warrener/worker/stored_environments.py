@@ -24,7 +24,7 @@ from warrener.storage.base import Storage, retry_while_unavailable
 from warrener.targets.provider import TargetProvider
 from warrener.worker.environment_executor import EnvironmentTaskExecutor, report_wait
 from warrener.worker.executor import AssignedAttempt
-from warrener.workflows.confinement import check_dispatch
+from warrener.workflows.spec.confinement import check_dispatch
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput
 
 _MAX_REMEMBERED_COPIES = 1_000

@@ -50,10 +50,10 @@ from warrener.transfers.local_access import LocalAccess
 from warrener.transfers.registry import TransferRegistry
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.temporary_outputs import run_temporary_request
-from warrener.workflows.confinement import check_access
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
 from warrener.workflows.planning.map_items import ReadItemFileSpec, get_glob_page, read_item_page
 from warrener.workflows.planning.stored_items import read_stored_page
+from warrener.workflows.spec.confinement import check_access
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.spec.task_kinds import PublishSpec, StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory

@@ -19,7 +19,7 @@ from warrener.environments.lifecycle import get_project_marker
 from warrener.fs.site_layout import SiteLayout
 from warrener.targets.base import ContainerMount
 from warrener.transfers.local_access import LocalAccess
-from warrener.workflows.confinement import build_confinement_error
+from warrener.workflows.spec.confinement import build_confinement_error
 from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput
 from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MESSAGE
 

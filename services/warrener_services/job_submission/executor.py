@@ -51,7 +51,7 @@ from warrener.targets.redaction import SecretRedactor
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.command_words import list_stderr_targets
-from warrener.workflows.confinement import build_confinement_error, check_access
+from warrener.workflows.spec.confinement import build_confinement_error, check_access
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.cache_attempts import CacheProber, ResultCacheFileHandler
 from warrener_services.job_submission.confinement import check_image, list_root_mounts

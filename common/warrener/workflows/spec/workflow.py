@@ -25,7 +25,6 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.sdk.encoding import wrap_templates
 from warrener.transfers.local_access import NO_DIRECTORY_MESSAGE
-from warrener.workflows.confinement import find_host_requirement
 from warrener.workflows.spec.base import (
     NameSyntaxRule,
     SpecModel,
@@ -33,6 +32,7 @@ from warrener.workflows.spec.base import (
     validate_model,
     validate_name,
 )
+from warrener.workflows.spec.confinement import find_host_requirement
 from warrener.workflows.spec.control_flow import Dependency
 from warrener.workflows.spec.data_fields import AwaitsField, TopicName, parse_awaits
 from warrener.workflows.spec.directory import MAX_SOURCE_PATHS, DirectoryPath, iter_mentioned_paths, to_wildcards

@@ -40,8 +40,8 @@ from warrener.scheduling.placement.greedy_placement import (
 )
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.workflows.confinement import find_host_requirement
 from warrener.workflows.scheduling_policy import SchedulingPolicy
+from warrener.workflows.spec.confinement import find_host_requirement
 from warrener.workflows.worker_matching import (
     build_candidate,
     build_dedication_selectors,

@@ -28,13 +28,13 @@ from warrener.events.workflow_links import list_run_windows
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.placement.resources import get_required_resources
-from warrener.workflows.confinement import find_host_requirement
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
 from warrener.workflows.planning.run_admission import SubmissionPlanner, build_definition_row
 from warrener.workflows.scheduling_policy import DEFAULT_POLICY, SchedulingPolicy, apply_task_classes
 from warrener.workflows.sources import find_uses_without_directory
+from warrener.workflows.spec.confinement import find_host_requirement
 from warrener.workflows.spec.triggers import AwaitsOrProducesEntry
 from warrener.workflows.targets_config import (
     EMPTY_TARGETS_CONFIG,

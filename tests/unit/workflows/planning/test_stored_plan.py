@@ -80,7 +80,7 @@ def test_loaded_definition_equals_parsed_one(source: str | Path, parser: Mock) -
 
 def test_planner_version_changes_with_the_plans() -> None:
     checksum = str(load_workflow(MANY_FEATURES).stored_plan)[:16]
-    assert (stored_plan.PLANNER_VERSION, checksum) == (7, "ee25bb62d7e23d1b"), (
+    assert (stored_plan.PLANNER_VERSION, checksum) == (8, "b6876a2143df3c7f"), (
         "increase PLANNER_VERSION, then update both"
     )
 
