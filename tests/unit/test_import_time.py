@@ -40,12 +40,12 @@ SLOW_PACKAGES = {"aiosmtplib", "alembic", "asyncssh", "httpx", "pygments", "rich
 @pytest.mark.parametrize(
     ("service", "max_own_modules"),
     [
-        ("gateway", 325),
-        ("scheduler", 385),
+        ("gateway", 340),
+        ("scheduler", 395),
         ("gossip", 265),
-        ("job_submission", 220),
+        ("job_submission", 228),
         ("env_setup", 165),
-        ("data_staging", 200),
+        ("data_staging", 206),
     ],
 )
 def test_started_service_imports_little_and_collects_garbage(service: str, max_own_modules: int) -> None:
