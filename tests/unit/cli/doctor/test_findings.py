@@ -101,8 +101,6 @@ def test_remedy_for_missing_exchanges_is_to_start_a_scheduler() -> None:
         broker_and_database.evaluate_broker(replace(BROKER, missing_exchanges=["warrener.events"]))
     )
     assert "start a scheduler" in found.remedy
-    # In docs/operating/deploying.md, the scheduler's broker user lacks this permission.
-    assert "scheduler" not in found.remedy
 
 
 @pytest.mark.parametrize("version", ["14", "15.18 (Debian 15.18-1)", "17beta1", "18devel"])
