@@ -53,7 +53,6 @@ from warrener.worker.temporary_outputs import run_temporary_request
 from warrener.workflows.glob_items import list_glob_items, list_remote_glob_items, list_url_glob_items
 from warrener.workflows.planning.map_items import ReadItemFileSpec, get_glob_page, read_item_page
 from warrener.workflows.planning.stored_items import read_stored_page
-from warrener.workflows.spec.confinement import check_access
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.spec.task_kinds import PublishSpec, StageItemSpec, StageTaskSpec
 from warrener_services.data_staging.directory_copy import transfer_directory
@@ -169,6 +168,8 @@ class StageExecutor:
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
         if assignment.dispatch.is_confined:
+            from warrener.workflows.spec.confinement import check_access
+
             check_access(await run_in_thread(LocalAccess.from_settings, self._settings))
         site, dispatch = assignment.site, assignment.dispatch
         if self._stored_runs is not None:

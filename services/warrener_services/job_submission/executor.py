@@ -46,15 +46,12 @@ from warrener.targets.base import (
     TargetUnreachable,
 )
 from warrener.targets.host_checks import get_base_env
-from warrener.targets.local import LocalTarget
 from warrener.targets.redaction import SecretRedactor
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.command_words import list_stderr_targets
-from warrener.workflows.spec.confinement import build_confinement_error, check_access
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.cache_attempts import CacheProber, ResultCacheFileHandler
-from warrener_services.job_submission.confinement import check_image, list_root_mounts
 from warrener_services.job_submission.external_inputs import ExternalInputSender
 from warrener_services.job_submission.file_stager import JobFileStager, translate_os_errors
 from warrener_services.job_submission.functions import (
@@ -204,6 +201,9 @@ class JobExecutor:
 
     def _check_confinement(self) -> None:
         """Raise `TaskFailedError` unless this worker's settings keep the projects of a shared pool apart."""
+        from warrener.targets.local import LocalTarget
+        from warrener.workflows.spec.confinement import build_confinement_error, check_access
+
         if not isinstance(self._target, LocalTarget) or self._remote_site is not None:
             raise build_confinement_error("this worker has a target; ask an administrator to move it to another pool")
         check_access(self._stager.access)
@@ -245,6 +245,8 @@ class JobExecutor:
         dispatch, report = assignment.dispatch, partial(report_wait, assignment)
         report_outage = partial(report_wait, assignment, down=True)
         if dispatch.is_confined:
+            from warrener_services.job_submission.confinement import check_image
+
             await run_in_thread(check_image, spec.environment, self._site, dispatch.project)
         if self._sync is not None and _works_in_run_dir(dispatch, spec):
             _warn_of_links(
@@ -603,6 +605,8 @@ class JobExecutor:
         else:
             mounts += self._stager.list_mounts(dispatch.ref, get_staging_spec(spec), Path(job.directory))
         if dispatch.is_confined:
+            from warrener_services.job_submission.confinement import list_root_mounts
+
             mounts = list_root_mounts(mounts, self._stager.access)
         return replace(job, container=job.container._replace(mounts=mounts, is_confined=dispatch.is_confined))
 

@@ -13,8 +13,6 @@ from typing import TYPE_CHECKING, Any
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
 from warrener.core.task_queues import LOCAL_TARGET
-from warrener.environments.image_references import REFERENCE_PATTERN
-from warrener.messages.cache import CACHE_ATTEMPT_FIELD
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import iter_strings
@@ -65,6 +63,8 @@ def _is_set(value: object) -> bool:
 
 
 def _find_unsafe_path(spec: Mapping[str, Any]) -> str | None:
+    from warrener.environments.image_references import REFERENCE_PATTERN
+
     image = str(spec.get("container", "")).removeprefix("docker://")
     if image and TEMPLATE_OPEN not in image and not REFERENCE_PATTERN.fullmatch(image):
         return "its image is a SIF file; push it to a registry as an OCI image"
@@ -75,6 +75,8 @@ def _find_unsafe_path(spec: Mapping[str, Any]) -> str | None:
 
 def check_dispatch(dispatch: Dispatch) -> None:
     """Raise `TaskFailedError` if a dispatch must be confined, but asks for something that is not on the allow list."""
+    from warrener.messages.cache import CACHE_ATTEMPT_FIELD
+
     if not dispatch.is_confined:
         return
     body = dispatch.body
