@@ -15,7 +15,7 @@ from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import GatewayUnavailableError
-from warrener.core.run_states import FINAL_RUN_STATES
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.runs import RunRow
@@ -66,7 +66,7 @@ async def load_run(store: Store, run_id: str) -> RunRow:
 async def set_run_state(store: Store, run_id: str, state: str) -> None:
     def write(tx: Transaction) -> None:
         row = tx.runs.find_by_prefix(run_id)[0]
-        row.state = state
+        row.state = RunState(state)
         row.finished_at = datetime.now(UTC) if state in FINAL_RUN_STATES else None
         tx.write(ChangeSet(runs=RunChanges(updated=[row])))
 
