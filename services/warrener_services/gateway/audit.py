@@ -48,9 +48,11 @@ class AuditedRequest:
         user: The user who has logged in with the request.
         runs: The projects that the request concerns, each with the IDs of the runs that it concerns there.
         forbidden_runs: Likewise, the runs that a bulk command has left out because the caller may not change them.
+        workflow: The name of the workflow that the request has deployed.
     """
 
     user: str = ""
+    workflow: str = ""
     runs: dict[str, list[str]] = field(default_factory=dict)
     forbidden_runs: dict[str, list[str]] = field(default_factory=dict)
 
@@ -68,6 +70,12 @@ def set_audit_user(user: str) -> None:
     """Attribute the current request to the user who has logged in with it."""
     if (request := audited_request.get()) is not None:
         request.user = user
+
+
+def set_audit_workflow(workflow: str) -> None:
+    """Record which workflow the current request has deployed. Its name is known only after parsing."""
+    if (request := audited_request.get()) is not None:
+        request.workflow = workflow
 
 
 class AuditWriter:

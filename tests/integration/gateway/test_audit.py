@@ -108,3 +108,9 @@ async def test_body_that_the_route_ignores_is_not_recorded(client: AsyncClient, 
     await raw.post(f"/api/v1/runs/{run.id}/cancel", json={"dry_run": True, "user": "bob"})
     await raw.post("/api/v1/sources/samples/events", json={"name": CANARY})
     assert [event.detail for event in await client.list_audit_events(limit=2)] == [{}, {}]
+
+
+async def test_deployment_is_recorded_with_the_name_of_its_workflow(client: AsyncClient) -> None:
+    await client.deploy({"workflow": "nightly", "tasks": {"t": {"shell": "date"}}})
+    (event,) = await client.list_audit_events(search="nightly")
+    assert event.detail["workflow"] == ["nightly"]

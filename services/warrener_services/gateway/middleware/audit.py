@@ -95,6 +95,8 @@ class AuditMiddleware:
         def build_events() -> Iterator[AuditEventRow]:
             path = get_route_path(scope)
             fields = {} if caller is None or not _has_request_fields(scope) else _read_fields(body)
+            if request.workflow:
+                fields["workflow"] = [_clean_text(request.workflow)]
             path = _clean_text(_CALLBACK_TOKEN.sub(f"/callbacks/{REDACTED}", path))
             method = _clean_text(scope["method"])
             # Outsiders must not be able to write into a project's log.

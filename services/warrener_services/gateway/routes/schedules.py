@@ -31,6 +31,7 @@ from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
 from warrener.workflows.spec.notify import hide_webhook_paths
 from warrener.workflows.spec.schedule import get_schedule_label
 from warrener_services.gateway import backfills, deployments
+from warrener_services.gateway.audit import set_audit_workflow
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import build_occurrence_page, build_schedule_view, load_schedule_details
 from warrener_services.gateway.queries.runs import build_views
@@ -56,7 +57,9 @@ async def deploy(request: DeployRequest, project: ProjectDep, gateway: GatewayDe
 
     A new or changed schedule never fires for times in the past.
     """
-    return await deployments.deploy_workflow(gateway, project, request)
+    deployed = await deployments.deploy_workflow(gateway, project, request)
+    set_audit_workflow(deployed.workflow)
+    return deployed
 
 
 @router.get("/schedules", summary="List deployed workflows")
