@@ -113,7 +113,7 @@ _KEY_FILES = (
 _BROKER_USERS_EPILOG = """
 [bold]Example[/bold]
   warrener admin broker-users broker --broker amqps://mq.example.org/warrener
-  rabbitmqctl import_definitions broker/definitions.json
+  rabbitmqctl import_definitions < broker/definitions.json
 
 This command does not connect to the broker. Existing passwords in DIR are kept. To change one, delete its file first.
 """
@@ -140,7 +140,7 @@ def broker_users(
         print_json({"directory": str(directory), "definitions": DEFINITIONS_FILE, "urls": names})
         return
     print_line("1. Create the virtual host and its users, on the broker's host:")
-    print_line(f"     rabbitmqctl import_definitions {directory / DEFINITIONS_FILE}")
+    print_line(f"     rabbitmqctl import_definitions < {directory / DEFINITIONS_FILE}")
     print_line("2. Give each service its own file, which contains its password:")
     for name in names:
         print_line(f"     WARRENER_BROKER_FILE={directory / name}")

@@ -178,7 +178,7 @@ def _print_new_user(pool: WorkerPoolView, address: SplitResult, verb: str) -> No
     print_json(build_definitions(unquote(address.path[1:]) or "/", [user]))
     url = address._replace(netloc=f"{user.name}:{user.password}@{address.netloc}").geturl()
     print_stderr("1. Save the JSON output in a file, and import it on the broker's host:")
-    print_stderr(f"     rabbitmqctl import_definitions {pool.name}.json")
+    print_stderr(f"     rabbitmqctl import_definitions < {pool.name}.json")
     print_stderr(f"2. {verb} the pool's workers with this setting. The password is not shown again.")
     print_stderr(f"     WARRENER_BROKER={shlex.quote(url)}")
 
