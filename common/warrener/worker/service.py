@@ -200,6 +200,7 @@ class WorkerService:
                 log.warning("not ready yet", worker=identity.name, reason=self.inbox.get_error())
                 notify_ready()  # A supervisor must not restart the worker because the schedulers are down.
                 await self.inbox.is_open.wait()
+                log.info("worker ready", worker=identity.name)
             tasks.create_task(self.heartbeats.run())
             tasks.create_task(self._spooled_reports.run_sender())
             tasks.create_task(self._run_consumer())

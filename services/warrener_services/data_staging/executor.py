@@ -251,7 +251,10 @@ class StageExecutor:
             await run_in_steps(publisher.prepare())
             await run_in_thread(publisher.commit)
         except OSError as error:
-            raise TaskFailedError(FailureCause.STAGE, f"cannot publish to {publisher.destination}: {error}") from error
+            message = f"cannot publish to {publisher.destination}: {error}"
+            if isinstance(error, PermissionError):
+                message += f"; give the worker's Unix user (UID {os.geteuid()}) write access to it and to its parent"
+            raise TaskFailedError(FailureCause.STAGE, message) from error
         finally:
             await run_in_thread(publisher.discard)
         return _report_published(publisher, await run_in_thread(publisher.list_leftovers), assignment)

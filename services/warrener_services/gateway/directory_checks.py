@@ -11,6 +11,7 @@ from datetime import datetime
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, NamedTuple
 
+from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import format_location
 from warrener.workflows.sources import list_directory_uses
 
@@ -55,9 +56,15 @@ def find_unreachable_directory(
         roots = sorted({root for worker_roots in advertised for root in worker_roots or ()})
         if advertised and None not in advertised and not any(map(PurePosixPath(directory).is_relative_to, roots)):
             allowed = f"only {', '.join(roots[:10])}" if roots else "no directory"
+            # Only jobs receive a code package, so --dir does not help `publish` or a stage task.
+            alternative = (
+                "remove that entry and get results with `warrener runs download`"
+                if task_queue == TaskKind.STAGE
+                else "send small files with --dir"
+            )
             messages.append(
                 f"{reason}, but the {task_queue} workers may not use {directory} (they may use {allowed}); "
                 "move the workflow to a directory that they share, ask an administrator to add it to "
-                "WARRENER_STAGE_ROOTS, or send small files with --dir"
+                f"WARRENER_STAGE_ROOTS, or {alternative}"
             )
     return messages

@@ -14,9 +14,9 @@ from warrener.db.rows.workers import WorkerRow
 from warrener.messages.heartbeats import Heartbeat, HostAttributes
 
 
-async def advertise(store: Store, *roots: str) -> None:
+async def advertise(store: Store, *roots: str, kind: TaskKind = TaskKind.JOB) -> None:
     heartbeat = Heartbeat(
-        worker="job-a", instance_id="b", seq=1, task_kind=TaskKind.JOB, site="local", host="a", slots=1, free=1,
+        worker="job-a", instance_id="b", seq=1, task_kind=kind, site="local", host="a", slots=1, free=1,
         attributes=HostAttributes(file_roots=list(roots)),
     )  # fmt: skip
     row = WorkerRow.from_heartbeat(heartbeat, await store.now())
@@ -47,3 +47,11 @@ async def test_definition_without_directory_is_rejected_if_it_needs_one(client: 
             with pytest.raises(InvalidRequestError, match="the workflow has no directory"):
                 await request(definition)
         await client.submit(definition | {"directory": "/data"})
+
+
+async def test_code_package_is_not_suggested_for_publish(client: AsyncClient, store: Store) -> None:
+    await advertise(store, "/data", kind=TaskKind.STAGE)
+    tasks = {"t": {"shell": "date > o", "outputs": ["o"]}}
+    with pytest.raises(InvalidRequestError, match="runs download") as rejected:
+        await client.submit({"workflow": "w", "directory": "/home/bob", "publish": ["o"], "tasks": tasks})
+    assert "--dir" not in str(rejected.value)

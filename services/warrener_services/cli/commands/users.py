@@ -321,7 +321,7 @@ def _print_token(view: NewTokenView, *, as_json: bool) -> None:
     if not as_json:
         print_stderr(
             f"Created the token {view.id} for {view.user}. It expires {_format_expiry(view.expires_at)}, "
-            "and cannot be shown again. Use it as WARRENER_TOKEN."
+            "and cannot be shown again. Pass it to `warrener login --with-token`, or use it as WARRENER_TOKEN."
         )
 
 
