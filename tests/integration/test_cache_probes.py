@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -10,10 +11,12 @@ from typing import Any
 
 import pytest
 
+from tests.support.scheduler_harness import memory_store
 from tests.support.worker_harness import FakeScheduler, WorkerHarness
 from warrener.broker.memory import MemoryBroker
 from warrener.core.clock import SystemClock
 from warrener.core.ids import WorkerName
+from warrener.db.base import Store
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.cache import CacheProbeRequest
 from warrener.targets.local import LocalTarget
@@ -25,8 +28,14 @@ from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.file_stager import JobFileStager
 
 
+@pytest.fixture
+def store() -> Iterator[Store]:
+    with memory_store(shards=1) as opened:
+        yield opened
+
+
 async def test_worker_hashes_allowed_files_however_long_it_takes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(control_messages, "PROBE_REPLY_INTERVAL_S", 0)  # The first replies are pending.
     scheduler, site, allowed = FakeScheduler(), SiteLayout("s1", tmp_path / "site"), tmp_path / "allowed"
@@ -37,7 +46,8 @@ async def test_worker_hashes_allowed_files_however_long_it_takes(
     target = LocalTarget(site.attempts_dir)
     stager = JobFileStager(target, site, access=LocalAccess(readable=(allowed,)))
     executor = JobExecutor(target, tmp_path, site=site, worker=WorkerName("w1"), stager=stager)
-    gateway = GatewayContext(None, MemoryBroker(scheduler.broker.node), SystemClock(), Random(2), "gateway-1")  # type: ignore[arg-type]
+    gateway = GatewayContext(store, MemoryBroker(scheduler.broker.node), SystemClock(), Random(2), "gateway-1")
+    gateway.shards = 1
     async with asyncio.timeout(100), WorkerHarness(scheduler, executor, site, clock=SystemClock()):
         worker: Any = SimpleNamespace(name="w1", instance_id=(await scheduler.next_heartbeat()).instance_id)
         responses = []

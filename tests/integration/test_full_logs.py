@@ -3,24 +3,32 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 
 import pytest
 
-from tests.support.scheduler_harness import SchedulerHarness, call
+from tests.support.scheduler_harness import SchedulerHarness, call, memory_store
 from tests.support.waiting import wait_until
 from tests.support.worker_harness import FakeScheduler, WorkerHarness
 from warrener.broker.memory import MemoryBroker
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.errors import NotFoundError
 from warrener.core.ids import AttemptRef, WorkerName
+from warrener.db.base import Store
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.reports import FullLogPage
 from warrener.targets.local import LocalTarget
 from warrener_services.gateway import full_logs
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.job_submission.executor import JobExecutor
+
+
+@pytest.fixture
+def store() -> Iterator[Store]:
+    with memory_store(shards=1) as opened:
+        yield opened
 
 
 async def read_full_stdout(gateway: GatewayContext, worker: str, ref: AttemptRef) -> str:
@@ -34,13 +42,16 @@ async def read_full_stdout(gateway: GatewayContext, worker: str, ref: AttemptRef
     return text
 
 
-async def test_full_log_is_available_while_job_runs_and_after_receipt(tmp_path: Path, monkeypatch) -> None:
+async def test_full_log_is_available_while_job_runs_and_after_receipt(
+    store: Store, tmp_path: Path, monkeypatch
+) -> None:
     scheduler = FakeScheduler()
     await scheduler.listen()
     site = SiteLayout("s1", tmp_path)
     executor = JobExecutor(LocalTarget(site.attempts_dir), tmp_path, site=site, worker=WorkerName("w1"))
     clock = DatabaseSyncedClock(SystemClock(), None)  # type: ignore[arg-type]
-    gateway = GatewayContext(None, MemoryBroker(scheduler.broker.node), clock, Random(2), "gateway-1")  # type: ignore[arg-type]
+    gateway = GatewayContext(store, MemoryBroker(scheduler.broker.node), clock, Random(2), "gateway-1")
+    gateway.shards = 1
     async with asyncio.timeout(100), WorkerHarness(scheduler, executor, site, clock=SystemClock()):
         script = "echo first; while [ ! -e go ]; do sleep 0.05; done; seq 1 300000"
         dispatch = scheduler.make_dispatch(0, body={"argv": ["/bin/sh", "-c", script]})

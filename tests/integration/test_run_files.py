@@ -17,6 +17,7 @@ from warrener.broker.topology import CONTROL_EXCHANGE, get_inbox_queue
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.core.ids import WorkerName
+from warrener.db.rows.pools import PoolDirectory
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.run_files import PAGE_BYTES, read_run_file
 from warrener.targets.local import LocalTarget
@@ -47,7 +48,7 @@ async def test_file_is_streamed_through_a_worker(tmp_path: Path, monkeypatch: py
     os.mkfifo(directory / "pipe")
 
     async def read_without_store(_gateway, function):
-        return function(None)
+        return function(SimpleNamespace(pools=SimpleNamespace(load=PoolDirectory)))
 
     monkeypatch.setattr(GatewayContext, "read", read_without_store)
     monkeypatch.setattr(run_files, "find_run", lambda *_: RUN)

@@ -28,7 +28,7 @@ from warrener.core.errors import QueueFullError
 from warrener.core.ids import RunId, get_run_shard
 from warrener.core.pools import qualify_worker
 from warrener.core.task_kinds import TaskKind
-from warrener.db.rows.pools import PoolRow
+from warrener.db.rows.pools import PoolDirectory, PoolRow
 from warrener.messages.base import encode
 from warrener.messages.dispatches import ClaimGrant
 from warrener.messages.reports import AttemptOutcome, FullLogPage, FullLogRequest
@@ -227,7 +227,17 @@ async def test_gateway_accepts_reply_only_from_addressed_pool(urls: dict[str, st
             connect(urls[ATTACKER]) as attacker,
         ):
             requests = await victim.subscribe([QueueDeclaration(inbox.name, passive=True)], prefetch=1)
-            reply = asyncio.create_task(request_reply(gateway, "g", worker, request, FullLogPage, timeout_s=WITHIN_S))
+            reply = asyncio.create_task(
+                request_reply(
+                    gateway,
+                    "g",
+                    worker,
+                    request,
+                    FullLogPage,
+                    pools=PoolDirectory([PoolRow(VICTIM)]),
+                    timeout_s=WITHIN_S,
+                )
+            )
             await requests.receive(1)
             for number, (sender, pool) in enumerate([(attacker, ATTACKER), (service, VICTIM), (victim, VICTIM)]):
                 exchange, body = topology.get_upstream_exchange(pool), encode(FullLogPage(next=number))

@@ -24,7 +24,7 @@ from tests.support.worker_harness import (
     virtual_time,
 )
 from warrener.broker import topology
-from warrener.broker.base import BrokerDelivery
+from warrener.broker.base import BrokerDelivery, Message
 from warrener.broker.memory import MemoryBroker
 from warrener.core.clock import SystemClock
 from warrener.core.errors import ConflictError
@@ -34,7 +34,8 @@ from warrener.db.rows.pools import PoolDirectory, PoolRow
 from warrener.messages.base import MessageBody, decode, encode
 from warrener.messages.control import RunCompletionRequest, RunCompletionResponse
 from warrener.messages.heartbeats import QueueRequest
-from warrener.messages.reports import AttemptClaim, LogBatch, LogChunk
+from warrener.messages.reports import AttemptClaim, FullLogPage, FullLogRequest, LogBatch, LogChunk
+from warrener.runtime.messaging import request_reply
 from warrener_services.gateway.routes.dead_letters import build_replay_message
 from warrener_services.scheduler.handlers.message_decoding import MAX_POOL_DEAD_LETTERS, build_dead_letter
 from warrener_services.scheduler.handlers.worker_authentication import is_sent_by_pool
@@ -189,3 +190,23 @@ async def test_deleted_inbox_bindings_are_restored_before_lease_expires() -> Non
             if node.route(topology.INBOX_EXCHANGE, "worker.w1"):
                 await scheduler.extend(heartbeat)
         assert (len(executor.started), executor.stopped) == (1, [])
+
+
+@pytest.mark.parametrize(
+    ("pool", "worker", "users"),
+    [
+        (LAB, "lab.w1", ["pool.lab.1", "pool.lab.2"]),
+        (PoolRow("default"), "w1", ["scheduler", "pool.default.1"]),
+        (PoolRow("default", oldest_user_number=0), "w1", ["pool.default.2", "scheduler"]),
+    ],
+)
+async def test_only_current_users_can_answer_a_request(pool: PoolRow, worker: str, users: list[str]) -> None:
+    broker, pools = MemoryBroker(), PoolDirectory([pool])
+    inbox = await broker.subscribe([topology.get_inbox_queue(worker, "b1")], prefetch=1)
+    request = FullLogRequest(run="0" * 16, n=0, attempt=1, worker=worker, start=0, token="t")
+    reply = asyncio.create_task(request_reply(broker, "g", worker, request, FullLogPage, pools=pools, timeout_s=60))
+    await inbox.receive(1)
+    for number, user in enumerate(users):
+        exchange, body = topology.get_upstream_exchange(pool.name), encode(FullLogPage(next=number))
+        await MemoryBroker(broker.node, user=user).publish(Message(exchange, "reply.t", FullLogPage.KIND, body, "m"))
+    assert (await reply).next == 1

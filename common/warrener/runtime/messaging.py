@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from random import Random
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import structlog
 
@@ -35,6 +35,9 @@ from warrener.messages.run_files import RunFileRequest
 from warrener.messages.sensors import SensorCheckRequest
 from warrener.messages.signing import SIGNATURE_HEADER, DispatchSigner
 from warrener.scheduling.alerts import Alert
+
+if TYPE_CHECKING:  # Workers start faster without importing the database's modules.
+    from warrener.db.rows.pools import PoolDirectory
 
 B = TypeVar("B", bound=MessageBody)
 
@@ -113,10 +116,11 @@ async def request_reply(
     request: FullLogRequest | RunFileRequest | CacheProbeRequest | SensorCheckRequest,
     reply_type: type[B],
     *,
+    pools: PoolDirectory,
     timeout_s: float,
     signer: DispatchSigner | None = None,
 ) -> B:
-    """Send a request to a worker's inbox, and return the first reply that comes from the worker's pool.
+    """Send a request to a worker's inbox, and return the first reply from a current user of the worker's pool.
 
     The reply arrives in a temporary queue that exists only during this call.
 
@@ -126,6 +130,7 @@ async def request_reply(
         worker: The worker's full name. The caller must have checked that its pool may see the request.
         request: The request to send.
         reply_type: The expected type of the reply.
+        pools: The current worker pools.
         timeout_s: How long to wait for a reply.
         signer: The key with which to sign the request, if any.
 
@@ -142,7 +147,9 @@ async def request_reply(
             await broker.publish(message)
             while True:
                 (reply,) = await replies.receive(1)
-                if reply.user_id and get_login_pool(reply.user_id) == pool:
+                # A gateway does not know the schedulers' user, which the workers of the pool `default` may share.
+                service_user = None if parse_pool_user(reply.user_id or "") else reply.user_id
+                if pools.get_user_pool(reply.user_id, service_user) == pool:
                     return decode(reply.kind, reply.body, reply_type)
                 await replies.ack([reply])
         finally:

@@ -96,6 +96,7 @@ class CacheProbeClient:
                 worker.name,
                 request.model_copy(update={"token": new_token(gateway.rng)}),
                 CacheProbeResponse,
+                pools=await gateway.read(lambda tx: tx.pools.load()),
                 timeout_s=REPLY_TIMEOUT_S,
             )
             if not response.is_pending:

@@ -85,9 +85,10 @@ async def _request_page(gateway: GatewayContext, worker: WorkerName, ref: Attemp
     request = FullLogRequest(
         to=worker, run=ref.run, n=ref.n, attempt=ref.attempt, worker=worker, start=start, token=new_token(gateway.rng)
     )
+    pools = await gateway.read(lambda tx: tx.pools.load())
     try:
         return await request_reply(
-            gateway.broker, gateway.name, worker, request, FullLogPage, timeout_s=REPLY_TIMEOUT_S
+            gateway.broker, gateway.name, worker, request, FullLogPage, pools=pools, timeout_s=REPLY_TIMEOUT_S
         )
     except (TimeoutError, BrokerUnavailableError, InvalidMessageError):
         return None

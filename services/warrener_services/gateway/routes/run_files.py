@@ -128,7 +128,9 @@ async def _request_page(gateway: GatewayContext, run: RunRow, path: str, start: 
     if (site := run.site) is None:
         raise NotFoundError(f"run {run.id} has no directory, because none of its tasks has used one")
     for _ in range(_MAX_REQUESTS):  # A busy worker drops requests.
-        worker = await gateway.read(lambda tx: find_job_worker(tx, None, run, gateway.clock.now()))
+        worker, pools = await gateway.read(
+            lambda tx: (find_job_worker(tx, None, run, gateway.clock.now()), tx.pools.load())
+        )
         if worker is None:
             break
         request = RunFileRequest(
@@ -137,7 +139,7 @@ async def _request_page(gateway: GatewayContext, run: RunRow, path: str, start: 
         )  # fmt: skip
         try:
             return await request_reply(
-                gateway.broker, gateway.name, worker.name, request, RunFilePage, timeout_s=_REPLY_TIMEOUT_S
+                gateway.broker, gateway.name, worker.name, request, RunFilePage, pools=pools, timeout_s=_REPLY_TIMEOUT_S
             )
         except (TimeoutError, BrokerUnavailableError, InvalidMessageError):
             continue

@@ -145,6 +145,7 @@ class EventProcessorLoop:
                 worker.name,
                 request,
                 SensorCheckResponse,
+                pools=self._engine.state.fleet.pools,
                 timeout_s=SENSOR_CHECK_TIMEOUT_S + 5,
                 signer=config.keys.signer,
             )
