@@ -154,7 +154,7 @@ async def test_sites_are_returned_only_for_unfinished_runs(store: Store) -> None
     )
     other_shard = make_run_row("d", site="south", shard=2)
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[here, done, none, other_shard]))))
-    assert await store.read(lambda tx: tx.runs.get_sites([1])) == {here.id: SiteLocation("north", "k7f2")}
+    assert await store.read(lambda tx: tx.runs.get_sites([1])) == {here.id: ("default", SiteLocation("north", "k7f2"))}
 
 
 async def test_paused_runs_and_latest_child_run_are_found(store: Store) -> None:

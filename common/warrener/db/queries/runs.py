@@ -351,14 +351,14 @@ class RunQueries(BaseQueries):
         query = select(runs.c.id, _HAS_ENDED).join(bound.table, runs.c.id == bound.table.c.text)
         return self._fetch_dict(query, bound.bind_values(ids))
 
-    def get_sites(self, shards: Collection[int]) -> dict[RunId, SiteLocation]:
-        """Return the site and site directory of each unfinished run in these shards that is bound to a site."""
-        query = select(runs.c.id, runs.c.site, runs.c.site_directory).where(
+    def get_sites(self, shards: Collection[int]) -> dict[RunId, tuple[str, SiteLocation]]:
+        """Return the project and the location of each unfinished run in these shards that is bound to a site."""
+        query = select(runs.c.id, runs.c.project, runs.c.site, runs.c.site_directory).where(
             runs.c.shard.in_(sorted(shards)), runs.c.finished_at.is_(None), runs.c.site.is_not(None)
         )
         rows = self._connection.execute(query)
         # SQLite allows binary values in text columns, and they could not be written into a scheduling key.
-        return {run: SiteLocation(str(site), str(directory or "")) for run, site, directory in rows}
+        return {run: (project, SiteLocation(str(site), str(directory or ""))) for run, project, site, directory in rows}
 
     def get_child(self, ref: TaskRef) -> RunRow | None:
         """Return the latest child run that a task started."""

@@ -114,7 +114,7 @@ def record_silence(tick: Tick, ref: AttemptRef) -> None:
 
 def _can_isolate(tick: Tick, row: TaskRow) -> bool:
     return row.kind == TaskKind.CALL and any(
-        row.task_queue in worker.task_queues and worker.isolates for worker in tick.state.fleet
+        worker.isolates for worker in tick.state.fleet.list_known_for(row.project, row.task_queue)
     )
 
 

@@ -498,7 +498,7 @@ def reopen_run(tick: Tick, run: RunRow) -> None:
     """Move a finished run back to the running state."""
     tick.runs.transition(run, RunTransition.REOPEN)
     if run.location is not None:
-        tick.state.runs.sites[run.id] = run.location
+        tick.state.runs.pin(run.id, run.project, run.location)
 
 
 def _reactivate_run(tick: Tick, run: RunRow) -> None:

@@ -41,24 +41,25 @@ def poll_lost_sites(tick: Tick) -> None:
     state, monitor, lost_after = tick.state, tick.state.fleet.site_monitor, tick.config.site_lost_after
     if not state.runs.sites or (monitor.next_check_at is not None and tick.now < monitor.next_check_at):
         return
-    lost = monitor.find_silent(state.runs.sites.values(), state.fleet, tick.now, lost_after)
+    pinned = {run: (state.runs.pinned_projects[run], location) for run, location in state.runs.sites.items()}
+    lost = monitor.find_silent(pinned.values(), state.fleet, tick.now, lost_after)
     if not lost or not state.peers.is_broker_healthy(tick.now, lost_after):
         monitor.runs_to_check.clear()
     elif not monitor.runs_to_check:
-        monitor.runs_to_check.extend(run for run, location in state.runs.sites.items() if location in lost)
+        monitor.runs_to_check.extend(run for run, site in pinned.items() if site in lost)
         monitor.failing.clear()
     _check_next_runs(tick, lost)
     monitor.next_check_at = tick.now + (timedelta(seconds=1) if monitor.runs_to_check else _IDLE_POLL_INTERVAL)
 
 
-def _check_next_runs(tick: Tick, lost: set[SiteLocation]) -> None:
+def _check_next_runs(tick: Tick, lost: set[tuple[str, SiteLocation]]) -> None:
     state, tasks = tick.state, 0
     for _ in range(min(RUNS_PER_POLL, len(state.fleet.site_monitor.runs_to_check))):
         if tick.is_full or tasks >= _TASKS_PER_POLL:
             break
         name = tick.current_row = state.fleet.site_monitor.runs_to_check.popleft()
         if (
-            state.runs.sites.get(name) not in lost
+            (state.runs.pinned_projects.get(name), state.runs.sites.get(name)) not in lost
             or name in state.runs.paused
             or state.quarantine.holds(name, tick.now)
         ):
@@ -191,7 +192,8 @@ def pin_run_to_site(tick: Tick, row: TaskRow, location: SiteLocation) -> None:
         )
         eligible = _list_serving_locations(tick, row.project, task_queues)
         location = eligible[0] if eligible and location not in eligible else location
-    run.location = tick.state.runs.sites[row.run] = location
+    run.location = location
+    tick.state.runs.pin(run.id, run.project, location)
 
 
 def _list_serving_locations(tick: Tick, project: str, task_queues: Collection[TaskQueue]) -> list[SiteLocation]:
@@ -230,7 +232,7 @@ _REKEY_BATCH_SIZE = 2_000
 def _unpin(tick: Tick, run: RunRow) -> None:
     """Let a run continue at any site, and queue a command that moves its ready tasks to the matching ready queues."""
     run.location = None
-    del tick.state.runs.sites[run.id]
+    tick.state.runs.unpin(run.id)
     tick.add_command(run.id, "rekey")
 
 

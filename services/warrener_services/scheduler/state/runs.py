@@ -141,6 +141,8 @@ class UnfinishedRuns:
 
     sites: dict[RunId, SiteLocation] = field(default_factory=dict)
     """The location to which each run is pinned."""
+    pinned_projects: dict[RunId, str] = field(default_factory=dict)
+    """The project of each run in `sites`."""
     paused: set[RunId] = field(default_factory=set)
     cached: dict[RunId, RunRow] = field(default_factory=dict)
     """The most recently changed runs. Caching is safe because no other service changes these rows."""
@@ -166,7 +168,18 @@ class UnfinishedRuns:
 
     def load(self, tx: Transaction, shards: Collection[int]) -> None:
         """Load the pinned and the paused runs of these shards."""
-        self.sites, self.paused = tx.runs.get_sites(shards), set(tx.runs.list_paused(shards))
+        self.sites, self.pinned_projects, self.paused = {}, {}, set(tx.runs.list_paused(shards))
+        for run, (project, location) in tx.runs.get_sites(shards).items():
+            self.pin(run, project, location)
+
+    def pin(self, run: RunId, project: str, location: SiteLocation) -> None:
+        """Record that a run is pinned to a location."""
+        self.sites[run], self.pinned_projects[run] = location, project
+
+    def unpin(self, run: RunId) -> None:
+        """Record that a run is not pinned to any location."""
+        self.sites.pop(run, None)
+        self.pinned_projects.pop(run, None)
 
     def cache(self, runs: Iterable[RunRow], shards: Collection[int]) -> None:
         """Cache the runs that are unfinished and in these shards, and evict the oldest entries if the cache is full."""
@@ -180,7 +193,7 @@ class UnfinishedRuns:
     def forget(self, run: RunId) -> None:
         """Drop the state of a run that has finished."""
         self.paused.discard(run)
-        self.sites.pop(run, None)
+        self.unpin(run)
         self.throttles.pop(run, None)
         self.affinity_anchors.pop(run, None)
         self.temporary_graphs.pop(run, None)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import replace
+from datetime import timedelta
 from functools import cache
 from random import Random
 from unittest.mock import Mock
@@ -13,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.cluster_harness import ClusterHarness, sleep_job, sleep_jobs
-from tests.support.scheduler_harness import START, FakeWorker
+from tests.support.scheduler_harness import START, FakeWorker, SchedulerHarness, job
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
 from warrener.core.pools import get_worker_pool, qualify_name, qualify_worker, split_name
@@ -315,3 +317,18 @@ def test_plain_job_waits_until_a_pool_allows_it_and_why_explains(has_other_pool:
     cluster.set_pool("lab", "a")
     cluster.run_for(3)
     assert count_by_pool(cluster, run) == {"lab": 1}
+
+
+@pytest.mark.parametrize(("project", "state"), [("other", TaskState.FAILED), ("default", TaskState.READY)])
+def test_only_pools_of_its_project_keep_the_site_of_a_run_alive(project: str, state: TaskState) -> None:
+    harness, own, other = SchedulerHarness(), FakeWorker("w", TaskKind.JOB), FakeWorker("lab.w", TaskKind.STAGE)
+    harness.engine.reconfigure(replace(harness.config, site_lost_after=timedelta(seconds=30)))
+    harness.add_workers(own)
+    run = harness.submit({"a": job(), "b": job(needs=["a"], on_site_lost="fail")})
+    harness.deliver(own.report(harness.grant(own, harness.last_dispatch())), own.heartbeat(state="leaving"))
+    harness.transact(lambda tx: tx.pools.save(PoolRow("lab", (project,))))
+    harness.acquire_shards()
+    for _ in range(15):
+        harness.advance(seconds=5)
+        harness.deliver(other.heartbeat())
+    assert harness.get_states(run)["b"] is state

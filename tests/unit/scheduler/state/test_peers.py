@@ -280,7 +280,7 @@ def test_invalid_run_site_does_not_prevent_publishing_demand(alone: SchedulerHar
     alone.add_workers(worker)
     run = alone.submit({"a": job(), "b": job(), "c": job()})
     alone.grant(worker, alone.last_dispatch())
-    alone.engine.state.runs.sites[run] = SiteLocation("No Site!")
+    alone.engine.state.runs.pin(run, "default", SiteLocation("No Site!"))
     alone.hints.clear()
     alone.advance(seconds=2)
     published = list_published_demands(alone)[-1]

@@ -494,15 +494,15 @@ class LostSiteMonitor:
     Their next tasks fail without waiting for the timeout again.
     """
     next_check_at: datetime | None = None
-    _last_heartbeat_at: dict[SiteLocation, datetime] = field(default_factory=dict)
+    _last_heartbeat_at: dict[tuple[str, SiteLocation], datetime] = field(default_factory=dict)
     _checked_at: datetime | None = None
 
     def find_silent(
-        self, locations: Iterable[SiteLocation], fleet: WorkerRegistry, now: datetime, timeout: timedelta
-    ) -> set[SiteLocation]:
-        """Monitor these locations, and return those where no worker with file access sent a heartbeat within `timeout`.
+        self, sites: Iterable[tuple[str, SiteLocation]], fleet: WorkerRegistry, now: datetime, timeout: timedelta
+    ) -> set[tuple[str, SiteLocation]]:
+        """Monitor these pairs of a project and a location, and return those without a heartbeat within `timeout`.
 
-        Heartbeats from drained workers count too.
+        A worker counts if it has file access and its pool serves the project, even if it is drained.
         """
         if self._checked_at is not None and now - self._checked_at >= WORKER_EXPIRY:
             # Start over, because workers may have appeared and expired unnoticed since the last check.
@@ -513,12 +513,10 @@ class LostSiteMonitor:
             if worker.kind in SITE_BOUND_KINDS
         )
         latest = {(pool, location): at for at, pool, location in workers}
-        known = {location: self._last_heartbeat_at.get(location, now) for location in set(locations)}
-        self._last_heartbeat_at = {
-            location: max(
-                [at, *(latest.get((pool, fleet.resolve_location(location, pool)), at) for pool in fleet.pools.active)]
-            )
-            for location, at in known.items()
-        }
+        known = self._last_heartbeat_at = {site: self._last_heartbeat_at.get(site, now) for site in set(sites)}
+        for (project, location), at in known.items():
+            pools = fleet.pools.list_serving(project)
+            times = (latest.get((pool, fleet.resolve_location(location, pool)), at) for pool in pools)
+            known[project, location] = max([at, *times])
         self._checked_at = now
-        return {location for location, at in self._last_heartbeat_at.items() if now - at >= timeout}
+        return {site for site, at in self._last_heartbeat_at.items() if now - at >= timeout}
