@@ -210,3 +210,10 @@ async def test_only_current_users_can_answer_a_request(pool: PoolRow, worker: st
         exchange, body = topology.get_upstream_exchange(pool.name), encode(FullLogPage(next=number))
         await MemoryBroker(broker.node, user=user).publish(Message(exchange, "reply.t", FullLogPage.KIND, body, "m"))
     assert (await reply).next == 1
+
+
+def test_invented_apps_do_not_push_another_pool_out_of_the_demand(harness: SchedulerHarness) -> None:
+    harness.deliver(*(FakeWorker(f"lab.w{n}").heartbeat(apps=[f"a{n}-{k}" for k in range(64)]) for n in range(20)))
+    harness.add_workers(FakeWorker("victim"))
+    harness.advance(seconds=6)
+    assert harness.hints[-1].for_pool("default").slots == {"call.demo": 4}

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import timedelta
-from heapq import nlargest
-from itertools import islice
+from itertools import islice, zip_longest
 from typing import TypeVar
 
 import structlog
 
 from warrener.core.field_types import MAX_DURATION_S, MAX_INT32
 from warrener.core.ids import is_valid_name
-from warrener.core.pools import PoolQueue, get_pool_queue
+from warrener.core.pools import PoolQueue, get_pool_queue, get_worker_pool
 from warrener.core.task_queues import SITE_BOUND_QUEUES
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.control import QueueDemand, SchedulerDemand
@@ -75,7 +74,8 @@ def publish_demand(tick: Tick) -> None:
         else {}
     )
     queue_slots = tick.state.fleet.count_slots(tick.now)
-    slots = {queue: queue_slots[queue] for queue in islice(dict.fromkeys((*demands, *queue_slots)), _MAX_TASK_QUEUES)}
+    listed = dict.fromkeys((*demands, *_interleave_pools(queue_slots, lambda queue: queue.pool)))
+    slots = {queue: min(queue_slots[queue], MAX_INT32) for queue in islice(listed, _MAX_TASK_QUEUES)}
     max_task_slots = _get_max_task_slots(tick)
     detailed = {
         queue: _add_scaling_details(tick, queue, demand, max_task_slots.get(queue, 1))
@@ -95,11 +95,19 @@ def publish_demand(tick: Tick) -> None:
     peers.mark_published(demands, tick.now)
 
 
+def _interleave_pools(entries: Iterable[T], get_pool: Callable[[T], str]) -> Iterator[T]:
+    """Yield an entry of each worker pool in turn, so that no pool can push the others out of a truncated table."""
+    by_pool: dict[str, list[T]] = {}
+    for entry in entries:
+        by_pool.setdefault(get_pool(entry), []).append(entry)
+    return (entry for turn in zip_longest(*by_pool.values()) for entry in turn if entry is not None)
+
+
 def _truncate_table(by_worker: Iterable[tuple[str, T]], *, each_bytes: int) -> dict[str, T]:
     """Return the per-worker entries that fit in a demand message, if each takes `each_bytes` plus its name's length."""
     found: dict[str, T] = {}
     remaining_bytes = _MAX_WORKER_TABLE_BYTES
-    for name, value in by_worker:
+    for name, value in _interleave_pools(by_worker, lambda entry: get_worker_pool(entry[0])):
         if (remaining_bytes := remaining_bytes - len(name) - each_bytes) < 0:
             break
         found[name] = value
@@ -127,7 +135,8 @@ def _compute_demands(tick: Tick) -> dict[PoolQueue, QueueDemand]:
             found[queue] = QueueDemand(in_flight=in_flight, ready=min(ready, MAX_INT32), weight=weight)
             if queue.task_queue in state.scheduling.policy.reserves:
                 found[queue] = _add_reserve_details(tick, queue, found[queue])
-    return dict(nlargest(_MAX_TASK_QUEUES, found.items(), key=lambda entry: entry[1].total))
+    busiest = sorted(found.items(), key=lambda entry: -entry[1].total)
+    return dict(islice(_interleave_pools(busiest, lambda entry: entry[0].pool), _MAX_TASK_QUEUES))
 
 
 def _add_reserve_details(tick: Tick, queue: PoolQueue, demand: QueueDemand) -> QueueDemand:
