@@ -34,13 +34,15 @@ from warrener.db.rows.pools import PoolDirectory, PoolRow
 from warrener.messages.base import MessageBody, decode, encode
 from warrener.messages.control import RunCompletionRequest, RunCompletionResponse
 from warrener.messages.heartbeats import QueueRequest
-from warrener.messages.reports import AttemptClaim, FullLogPage, FullLogRequest, LogBatch, LogChunk
+from warrener.messages.reports import AttemptClaim, AttemptOutcome, FullLogPage, FullLogRequest, LogBatch, LogChunk
 from warrener.runtime.messaging import request_reply
 from warrener_services.gateway.routes.dead_letters import build_replay_message
-from warrener_services.scheduler.handlers.message_decoding import MAX_POOL_DEAD_LETTERS, build_dead_letter
+from warrener_services.scheduler.handlers.message_decoding import build_dead_letter
 from warrener_services.scheduler.handlers.worker_authentication import is_sent_by_pool
 from warrener_services.scheduler.loop.input_buffer import FairMessageBuffer, IncomingMessageBuffer
 from warrener_services.scheduler.loop.worker_requests import MAX_SHARED_QUEUES, WorkerRequestHandler
+from warrener_services.scheduler.state import storage_quotas
+from warrener_services.scheduler.state.storage_quotas import HOURLY_QUOTAS
 from warrener_services.scheduler.state.workers.pending_claims import MAX_PENDING_CLAIMS, PendingClaimBuffer
 
 LAB = PoolRow("lab", ("physics",), user_number=3, oldest_user_number=2)
@@ -110,9 +112,9 @@ def test_flood_of_claims_does_not_evict_those_of_another_pool() -> None:
 
 
 def test_each_pool_has_its_own_quota_of_dead_letters(harness: SchedulerHarness) -> None:
-    queues = ["reports.0@lab", "rejected@lab"] * MAX_POOL_DEAD_LETTERS + ["reports.0"]
+    queues = ["reports.0@lab", "rejected@lab"] * HOURLY_QUOTAS["dead letter"] + ["reports.0"]
     harness.deliver(*(replace(DELIVERY, queue=queue, message_id=str(n)) for n, queue in enumerate(queues)))
-    assert len(harness.transact(lambda tx: tx.diagnostics.list_dead_letters(9_999))) == MAX_POOL_DEAD_LETTERS + 1
+    assert len(harness.transact(lambda tx: tx.diagnostics.list_dead_letters(9_999))) == HOURLY_QUOTAS["dead letter"] + 1
 
 
 def test_replayed_dead_letter_stays_in_its_pool() -> None:
@@ -217,3 +219,32 @@ def test_invented_apps_do_not_push_another_pool_out_of_the_demand(harness: Sched
     harness.add_workers(FakeWorker("victim"))
     harness.advance(seconds=6)
     assert harness.hints[-1].for_pool("default").slots == {"call.demo": 4}
+
+
+def test_invented_workers_raise_limited_number_of_alerts(
+    harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(HOURLY_QUOTAS, "alert", 3)
+    for n in range(8):
+        harness.deliver(
+            FakeWorker(f"lab.a{n}").heartbeat(state="disconnected", target_error="down"),
+            *(FakeWorker(f"lab.{name}{n}", site=f"s{n}").heartbeat(site_dir_id=name) for name in "bc"),
+        )
+        harness.advance(seconds=5)
+    harness.deliver(FakeWorker("honest").heartbeat(state="disconnected", target_error="down"))
+    assert [alert.subject for alert in harness.alerts][3:] == ["honest"]
+
+
+def test_one_token_stores_limited_logs_and_stale_reports(
+    harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(HOURLY_QUOTAS, "stale report", 3)
+    monkeypatch.setattr(storage_quotas, "MAX_STORED_LOG_CHARS", 2_500)
+    harness.add_workers(worker := FakeWorker("w", TaskKind.JOB))
+    run, grant = harness.start_job(worker)
+    harness.deliver(worker.report(grant), *[worker.report(grant, AttemptOutcome.FAILED)] * 9)
+    assert len(harness.list_stale_reasons(run)) == 3
+    fields = {**grant.ref._asdict(), "token": grant.token, "stream": "stdout", "text": "x" * 1_000}
+    logs = LogBatch(worker="w", instance_id="b1", chunks=[LogChunk(**fields, offset=n) for n in range(9)])
+    _, changes = harness.transact(lambda tx: harness.engine.tick(tx, [harness.make_delivery(logs)], [], harness.now))
+    assert len(changes.attempts.logs) == 2

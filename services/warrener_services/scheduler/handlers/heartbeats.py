@@ -100,7 +100,7 @@ def _handle_duplicate_name(
         duplicate.mark_verified(heartbeat.instance_id)
     if not duplicate.is_confirmed:
         return
-    if not duplicate.is_alerted:
+    if not duplicate.is_alerted and tick.reserve_storage(get_worker_pool(heartbeat.worker), "alert"):
         duplicate.is_alerted = True
         hosts = " and ".join(duplicate.hosts[instance_id] for instance_id in sorted(duplicate.hosts))
         tick.alert(
@@ -139,7 +139,12 @@ def _stop_unowned_attempt(tick: Tick, heartbeat: Heartbeat, held: HeartbeatAttem
 def _handle_disconnection(tick: Tick, heartbeat: Heartbeat) -> None:
     """Record that a worker cannot reach its target, and raise one alert for the outage."""
     fleet, name, error = tick.state.fleet, heartbeat.worker, heartbeat.target_error
-    if fleet.record_disconnection(heartbeat, tick.now) and error and name not in fleet.alerted_disconnected:
+    if (
+        fleet.record_disconnection(heartbeat, tick.now)
+        and error
+        and name not in fleet.alerted_disconnected
+        and tick.reserve_storage(get_worker_pool(name), "alert")
+    ):
         fleet.alerted_disconnected.add(name)
         text = f"Worker {name} cannot reach its target, where its jobs continue: {error}."
         tick.alert(
@@ -156,7 +161,8 @@ def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
             NO_ATTEMPT, heartbeat.worker, heartbeat.instance_id
         )
     directories = fleet.get_observations(get_worker_pool(heartbeat.worker)).site_directories
-    if heartbeat.site_dir_id and (alert := directories.take_alert(heartbeat.site)) is not None:
+    alert = directories.take_alert(heartbeat.site) if heartbeat.site_dir_id else None
+    if alert is not None and (alert.resolved or tick.reserve_storage(directories.pool, "alert")):
         tick.alert(alert)
     if fleet.restrictions.is_stale:
         tick.state.schedule_poll(tick.now)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import datetime
 
 import structlog
 
@@ -42,9 +42,8 @@ _ACCEPTED_TYPES: Mapping[str, tuple[type[MessageBody], ...]] = {
 
 This keeps a service with write access to one queue from sending every type of message.
 """
-MAX_POOL_DEAD_LETTERS = 500
-"""The number of dead letters that are stored per pool and hour. A larger one than `_DEAD_LETTER_BYTES` counts more."""
 _DEAD_LETTER_BYTES = 32 * 1024
+"""A larger dead letter counts as more than one against its pool's quota."""
 HINT_KINDS = frozenset({Heartbeat.KIND, MembershipUpdate.KIND, SchedulerWakeupMessage.KIND, LogBatch.KIND})
 """Message kinds that are resent soon or are safe to lose. They are dropped on failure instead of dead-lettered."""
 
@@ -90,16 +89,7 @@ def decode_deliveries(tick: Tick, deliveries: Sequence[BrokerDelivery]) -> list[
 
 def _reserve_dead_letter(tick: Tick, delivery: BrokerDelivery, pool: str | None) -> bool:
     """Return whether a dead letter may be stored. Each pool has an hourly quota, so that none can fill the database."""
-    if pool is None:
-        return True
-    since, used_bytes = tick.state.dead_letter_usage.get(pool, (tick.now, 0))
-    if tick.now - since >= timedelta(hours=1):
-        since, used_bytes = tick.now, 0
-    if used_bytes >= MAX_POOL_DEAD_LETTERS * _DEAD_LETTER_BYTES:
-        tick.state.count_ignored("dead letter over the pool's quota")
-        return False
-    tick.state.dead_letter_usage[pool] = since, used_bytes + max(len(delivery.body), _DEAD_LETTER_BYTES)
-    return True
+    return pool is None or tick.reserve_storage(pool, "dead letter", max(1, len(delivery.body) / _DEAD_LETTER_BYTES))
 
 
 def _reply_to_invalid_submission(tick: Tick, delivery: BrokerDelivery, problem: str) -> bool:

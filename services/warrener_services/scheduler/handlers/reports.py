@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from warrener.core.errors import FailureCause
 from warrener.core.ids import WorkerName, get_run_shard, qualify_workflow
 from warrener.core.json_utils import Json
+from warrener.core.pools import get_worker_pool
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskFlag, TaskState, TaskTransition
@@ -342,6 +343,8 @@ def _send_receipt(tick: Tick, message: ReportBatch, report: AttemptReport, *, ap
 
 
 def _record_stale_report(tick: Tick, message: ReportBatch, report: AttemptReport, reason: str) -> None:
+    if not tick.reserve_storage(get_worker_pool(message.worker), "stale report"):
+        return
     report_json = report.model_dump_json(exclude={"token"}, exclude_defaults=True)
     tick.changes.attempts.stale_reports.append(
         StaleReportRow(report.run, report.n, report.attempt, message.worker, reason, report_json[:16_384], tick.now)
@@ -425,6 +428,9 @@ def handle_logs(tick: Tick, message: LogBatch) -> None:
         tick.owns(get_run_shard(chunk.run))
         row = known.get(chunk.task) or tick.tasks.get_changed(chunk.task) or rows.get(chunk.task)
         if row is not None and row.attempt == chunk.attempt and verify_attempt_token(tick, row, message.worker, chunk):
+            if not tick.state.storage_quotas.reserve_log(chunk):
+                tick.state.count_ignored("log chunk over the attempt's quota")
+                continue
             tick.attempts.save_log_chunk(
                 LogChunkRow(chunk.run, chunk.n, chunk.attempt, chunk.stream, chunk.offset, chunk.text, chunk.at)
             )

@@ -35,6 +35,7 @@ from itertools import islice
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import AttemptRef, InstanceId, TaskRef, WorkerName
+from warrener.core.pools import get_worker_pool
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import LEASED_STATES, MONITORED_STATES, TaskTransition
 from warrener.db.rows.tasks import TaskRow
@@ -237,6 +238,8 @@ def _alert_worker_lost(tick: Tick, name: str) -> None:
     if worker is not None and tick.state.fleet.is_returning(worker, tick.now):
         return
     if tick.state.fleet.get_target_error(name, tick.now) is not None:  # It is alive, and has its own alert.
+        return
+    if not tick.reserve_storage(get_worker_pool(name), "alert"):
         return
     tick.state.fleet.alerted_lost.add(name)
     where = f" on {host}" if host else ""

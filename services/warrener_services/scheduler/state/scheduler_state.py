@@ -40,6 +40,7 @@ from warrener_services.scheduler.state.ready_queues import ReadyQueues, TaskQueu
 from warrener_services.scheduler.state.run_times import RunTimeHistory
 from warrener_services.scheduler.state.runs import UnfinishedRuns
 from warrener_services.scheduler.state.schedule_poll_timer import SchedulePollTimer
+from warrener_services.scheduler.state.storage_quotas import StorageQuotas
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 
@@ -95,8 +96,7 @@ class SchedulerState:
     schedules: SchedulePollTimer = field(default_factory=SchedulePollTimer)
     targets: ActiveTargetsConfig = NO_ACTIVE_TARGETS
     """The targets file as of the last time that a run was planned."""
-    dead_letter_usage: dict[str, tuple[datetime, int]] = field(default_factory=dict)
-    """For each pool, the start of its current hour, and the bytes of its dead letters since then."""
+    storage_quotas: StorageQuotas = field(default_factory=StorageQuotas)
     has_new_dead_letters: bool = True
     """Whether dead letters were stored since the last poll. Initially True, because that is unknown."""
     _cleaned_up_at: datetime | None = None
@@ -129,7 +129,7 @@ class SchedulerState:
             cpu_usage=self.cpu_usage,
             scheduling=self.scheduling,
             ignored=self.ignored,
-            dead_letter_usage=self.dead_letter_usage,
+            storage_quotas=self.storage_quotas,
         )
 
     def load(self, tx: Transaction, previous: SchedulerState, config: SchedulerConfig, now: datetime) -> None:

@@ -39,6 +39,7 @@ from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.state.maps import ActiveMap
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
+from warrener_services.scheduler.state.storage_quotas import StoredItem
 from warrener_services.scheduler.tick.activity import TickActivity, get_run_start
 from warrener_services.scheduler.tick.alerts import build_dead_letter_alert
 from warrener_services.scheduler.tick.attempts import TickAttempts
@@ -404,6 +405,12 @@ class Tick:
     def alert(self, alert: Alert) -> None:
         """Raise an alert when this tick commits. If the alert is already open, only its count increases."""
         self.changes.alerts.append((alert, self.now))
+
+    def reserve_storage(self, pool: str, item: StoredItem, weight: float = 1.0) -> bool:
+        """Return whether an item that a worker pool has caused is within the pool's hourly quota, and count it."""
+        if not (is_allowed := self.state.storage_quotas.reserve(pool, item, self.now, weight)):
+            self.state.count_ignored(f"{item} over the pool's quota")
+        return is_allowed
 
     def add_inbox_item(self, item_type: EventProcessorInboxType, subject: str, body: str = "") -> None:
         """Send an item to the event processor's inbox when this tick commits."""
