@@ -7,6 +7,7 @@ import gc
 import itertools
 import weakref
 from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from random import Random
 
@@ -559,7 +560,7 @@ async def test_redeclaring_queue_keeps_its_messages(broker, connect):
 
 async def test_conflicting_queue_arguments_raise_error_naming_difference(broker):
     await broker.declare([JOBS])
-    other = QueueDeclaration(JOBS.name, JOBS.bindings, max_length=5)
+    other = replace(JOBS, max_length=5)
     for call in (broker.declare([other]), broker.subscribe([other], prefetch=1)):
         with pytest.raises(BrokerUnavailableError, match=r"dispatches.job exists with different arguments.*max.length"):
             await call

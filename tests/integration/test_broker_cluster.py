@@ -7,6 +7,7 @@ import itertools
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -113,7 +114,7 @@ async def test_endlessly_requeued_message_is_dead_lettered(amqp4_url: str) -> No
     broker = RabbitMQBroker.connect(f"{amqp4_url}?queues=quorum", name="test")
     try:
         dead_letters = await broker.subscribe([DEAD_LETTER_QUEUE], prefetch=1)
-        jobs = await broker.subscribe([JOBS], prefetch=1)
+        jobs = await broker.subscribe([replace(JOBS, untrusted=False)], prefetch=1)
         await broker.publish(make_message("again"))
         requeuing = asyncio.create_task(requeue_forever(jobs))
         async with asyncio.timeout(30):

@@ -186,7 +186,11 @@ async def test_deleted_binding_or_exchange_is_restored_without_losing_queue(amqp
 async def test_conflicting_queue_is_reported_and_usable_once_fixed(amqp_url):
     async with connected(amqp_url) as broker:
         async with await aio_pika.connect(amqp_url) as other, other.channel() as channel:
-            await channel.declare_queue(JOBS.name, durable=True, arguments={"x-max-priority": 3})
+            await channel.declare_queue(
+                JOBS.name,
+                durable=True,
+                arguments={"x-max-priority": 3, "x-max-length-bytes": JOBS.max_bytes, "x-overflow": "drop-head"},
+            )
         with pytest.raises(
             BrokerUnavailableError, match=r"dispatches\.job exists with different arguments.*x-max-priority"
         ):

@@ -220,7 +220,7 @@ async def test_gateway_accepts_reply_only_from_addressed_pool(urls: dict[str, st
     inbox = topology.get_inbox_queue(worker, "b1")
     request = FullLogRequest(run="0" * 16, n=0, attempt=1, worker=worker, start=0, token="t")
     async with connect(urls["scheduler"]) as service:
-        await service.declare([inbox, topology.get_request_queue(ATTACKER)])
+        await service.declare([inbox, *map(topology.get_request_queue, POOLS)])
         async with (
             connect(urls["gateway"]) as gateway,
             connect(urls[VICTIM]) as victim,

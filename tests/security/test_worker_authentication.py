@@ -40,7 +40,7 @@ from warrener_services.gateway.routes.dead_letters import build_replay_message
 from warrener_services.scheduler.handlers.message_decoding import build_dead_letter
 from warrener_services.scheduler.handlers.worker_authentication import is_sent_by_pool
 from warrener_services.scheduler.loop.input_buffer import FairMessageBuffer, IncomingMessageBuffer
-from warrener_services.scheduler.loop.worker_requests import MAX_SHARED_QUEUES, WorkerRequestHandler
+from warrener_services.scheduler.loop.worker_requests import MAX_SHARED_QUEUES, WorkerRequestHandler, list_worker_queues
 from warrener_services.scheduler.state import storage_quotas
 from warrener_services.scheduler.state.storage_quotas import HOURLY_QUOTAS
 from warrener_services.scheduler.state.workers.pending_claims import MAX_PENDING_CLAIMS, PendingClaimBuffer
@@ -248,3 +248,11 @@ def test_one_token_stores_limited_logs_and_stale_reports(
     logs = LogBatch(worker="w", instance_id="b1", chunks=[LogChunk(**fields, offset=n) for n in range(9)])
     _, changes = harness.transact(lambda tx: harness.engine.tick(tx, [harness.make_delivery(logs)], [], harness.now))
     assert len(changes.attempts.logs) == 2
+
+
+def test_queues_that_a_pool_consumes_are_bounded_and_filled_only_by_services() -> None:
+    request = QueueRequest(worker="lab.w1", instance_id="b1", task_kind=TaskKind.JOB, wants_demand=True)
+    for queue in list_worker_queues(request, "lab"):
+        assert queue.max_bytes
+        assert queue.untrusted
+        assert topology.get_upstream_exchange("lab") not in dict(queue.bindings)

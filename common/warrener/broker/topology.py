@@ -5,7 +5,6 @@ warrener.up.<pool>     direct  <shard>                                    report
                                heartbeat                                  heartbeats.<scheduler>@<pool>
                                requests, rejected                         <routing key>@<pool>
                                reply.<token>                              the control queue of the requester
-                               probe.<instance ID>                        the inbox of that worker instance
 warrener.dispatches    direct  <task queue>@<pool>                        dispatches.<routing key>
 warrener.inbox         direct  worker.<worker>, pool.<pool>,              inbox.<worker>.<instance ID>@<pool>
                                demand.<pool>
@@ -21,7 +20,8 @@ warrener.dead-letters  fanout                                             dead-l
 
 The suffix `@<pool>` is omitted for the pool `default`. Workers publish only to their pool's *upstream* exchange, and
 consume only their pool's dispatch queues and inboxes. They declare nothing (see `warrener.broker.permissions`). Every
-queue that a pool can fill is bounded and belongs to that pool alone, so a flood delays only its sender.
+queue that a pool can fill is bounded and belongs to that pool alone, so a flood delays only its sender. No pool can
+publish to a queue that it may consume, because unacknowledged messages do not count against the limits of a queue.
 """
 
 from __future__ import annotations
@@ -83,10 +83,15 @@ _MIB = 1024 * 1024
 
 
 def get_dispatch_queue(task_queue: str, pool: str = DEFAULT_POOL) -> QueueDeclaration:
-    """Return a pool's broker queue for a task queue, such as `env`, `job`, `call.<app>` or `worker.<worker>`."""
+    """Return a pool's broker queue for a task queue, such as `env`, `job`, `call.<app>` or `worker.<worker>`.
+
+    The queue fills only if the pool offers slots but takes no work. A dropped dispatch is repeated after its timeout.
+    """
     expires = _WORKER_QUEUE_TTL if task_queues.is_worker_queue(task_queue) else None
     key = qualify_name(pool, task_queue)
-    return QueueDeclaration(f"dispatches.{key}", [(DISPATCH_EXCHANGE, key)], expires=expires)
+    return QueueDeclaration(
+        f"dispatches.{key}", [(DISPATCH_EXCHANGE, key)], expires=expires, max_bytes=256 * _MIB, untrusted=True
+    )
 
 
 def get_inbox_queue(worker: str, instance_id: str, *, wants_demand: bool = False) -> QueueDeclaration:
@@ -96,7 +101,6 @@ def get_inbox_queue(worker: str, instance_id: str, *, wants_demand: bool = False
         (INBOX_EXCHANGE, f"worker.{worker}"),
         (INBOX_EXCHANGE, f"pool.{pool}"),
         (CONTROL_EXCHANGE, "heartbeat-request"),
-        (get_upstream_exchange(pool), f"probe.{instance_id}"),
         *([(INBOX_EXCHANGE, f"demand.{pool}")] if wants_demand else []),
     ]
     name = qualify_name(pool, f"inbox.{worker}.{instance_id}")

@@ -56,7 +56,7 @@ class BrokerWatchdogConfig:
 
 
 class ProbeRoute(Protocol):
-    """The path of a worker's probes, which pass through its inbox because a worker cannot declare a queue for them."""
+    """A worker's own way of probing its connections, which it needs because it cannot declare a queue for probes."""
 
     on_probe: Callable[[], None]
 

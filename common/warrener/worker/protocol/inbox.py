@@ -44,7 +44,7 @@ class WorkerInbox:
     Attributes:
         is_open: Set once a scheduler has declared the queues for the first time.
         on_demand: Receives the schedulers' demand for this pool. It must be set before the worker starts.
-        on_probe: Called whenever a message proves that publishing and consuming both work.
+        on_probe: Called whenever the publishing and the consuming connection have both proved to work.
     """
 
     def __init__(
@@ -59,6 +59,9 @@ class WorkerInbox:
         self._instance, self._identity = instance, instance.identity
         self._lease_s, self._holds_leases, self._on_restored = lease_s, holds_leases, on_restored
         self._exchange = get_upstream_exchange(self._identity.pool)
+        self._queue = QueueDeclaration(
+            get_inbox_queue(self._identity.name, self._identity.instance_id).name, passive=True
+        )
         self.is_open = asyncio.Event()
         self.on_demand: Callable[[SchedulerDemand], None] | None = None
         self.on_probe: Callable[[], None] = lambda: None
@@ -88,12 +91,19 @@ class WorkerInbox:
         )
 
     async def send_probe(self) -> None:
-        """Send a message to this inbox. Raise `BrokerUnavailableError` if the broker does not accept it."""
-        try:
-            await self._publish(f"probe.{self._identity.instance_id}", PROBE_KIND, b"{}")
-        except UnroutableError:
+        """Make a round trip on both connections. Raise `BrokerUnavailableError` if the broker does not answer.
+
+        The probe reaches no queue, because a pool may not publish to its own inboxes. The subscription itself detects
+        messages that are queued but not delivered.
+        """
+        broker, message_id = self._instance.broker, new_token(self._instance.rng)
+        await broker.publish(
+            Message(self._exchange, "probe", PROBE_KIND, b"{}", message_id, durable=False, mandatory=False)
+        )
+        if await broker.declare([self._queue]):
             self._on_lost()
-            raise
+        else:
+            self.on_probe()
 
     async def request_run_completions(self, request: RunCompletionRequest) -> RunCompletionResponse:
         """Send a request, and wait indefinitely for a scheduler's signed response.
@@ -151,13 +161,12 @@ class WorkerInbox:
             await wait_for_event(self._is_confirmed, pause_s)
 
     async def _consume(self, handle: Callable[[BrokerDelivery], Awaitable[None]]) -> None:
-        queue = QueueDeclaration(get_inbox_queue(self._identity.name, self._identity.instance_id).name, passive=True)
         await self._was_requested.wait()
         pause_s = _MIN_POLL_S
         while True:
             try:
                 subscription = await self._instance.broker.subscribe(
-                    [queue], prefetch=_PREFETCH, on_queue_lost=lambda _: self._on_lost()
+                    [self._queue], prefetch=_PREFETCH, on_queue_lost=lambda _: self._on_lost()
                 )
                 try:
                     while True:
@@ -178,9 +187,6 @@ class WorkerInbox:
             self.request_queues()
 
     async def _route(self, delivery: BrokerDelivery, handle: Callable[[BrokerDelivery], Awaitable[None]]) -> None:
-        if delivery.exchange == self._exchange:  # Any worker of the pool can send this, so its content is ignored.
-            self.on_probe()
-            return
         if delivery.kind == SchedulerDemand.KIND:
             for demand in decode_deliveries([delivery], SchedulerDemand):
                 if self.on_demand is not None:
