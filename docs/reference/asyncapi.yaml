@@ -55,6 +55,8 @@ channels:
       exclusive: false
       arguments:
         x-max-priority: 10
+        x-max-length-bytes: 268435456
+        x-overflow: drop-head
     parameters:
       task_queue:
         description: '`env`, `stage`, `job`, `call.<app>` or `worker.<worker>`'
