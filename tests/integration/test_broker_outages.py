@@ -21,7 +21,7 @@ from tests.support.servers.proxy import FaultyProxy
 from tests.support.servers.rabbitmq import RabbitMQNode
 from tests.support.waiting import retry_until_success, wait_until
 from warrener.api.runs import RunRequest
-from warrener.broker.base import Message, QueueSubscription
+from warrener.broker.base import Message, QueueDeclaration, QueueSubscription
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
 from warrener.broker.topology import DISPATCH_EXCHANGE, get_dispatch_queue
 from warrener.client.async_client import AsyncClient
@@ -181,6 +181,17 @@ async def test_deleted_binding_or_exchange_is_restored_without_losing_queue(amqp
         await receive_until(jobs, "after")
         assert time.monotonic() - began_s < 10
         assert lost == []
+
+
+@pytest.mark.slow
+async def test_subscription_keeps_declaring_queues_while_a_slow_broker_makes_progress(rabbitmq, amqp_url, proxy):
+    """The 150 bindings take 15 s, and the subscription's timeout is 10.5 s."""
+    queues = [QueueDeclaration(f"q{n}", [(DISPATCH_EXCHANGE, f"key{key}") for key in range(15)]) for n in range(10)]
+    proxy.delay_s = 0.05
+    async with RabbitMQBroker.connect(through(proxy, rabbitmq, amqp_url), name="test", timeout_s=5) as broker:
+        await retry_until_success(lambda: broker.declare([JOBS]), BrokerUnavailableError)
+        await publish_until_taken(broker, "waiting")
+        await receive_until(await broker.subscribe([*queues, JOBS], prefetch=10), "waiting", within_s=80)
 
 
 async def test_conflicting_queue_is_reported_and_usable_once_fixed(amqp_url):

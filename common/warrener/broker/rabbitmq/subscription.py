@@ -173,7 +173,7 @@ class AmqpSubscription:
         channel: Channel | None = None
         frame_handler: ChannelFrameHandler | None = None
         try:
-            async with asyncio.timeout(self._declare_timeout_s):
+            async with asyncio.timeout(self._declare_timeout_s) as timeout:
                 await self._report_missing_queues(connection)
                 channel = await open_channel(connection)
                 connection.frame_handlers[channel.number] = frame_handler = ChannelFrameHandler(
@@ -181,7 +181,9 @@ class AmqpSubscription:
                 )
                 channel.closing.add_done_callback(lambda _: self._broken.set())
                 channel.on_consumer_cancel_callbacks.add(self._on_cancelled)
-                await declare_queues(channel, self._queues.values(), quorum=self._quorum)
+                await declare_queues(
+                    channel, self._queues.values(), quorum=self._quorum, on_progress=partial(self._extend, timeout)
+                )
                 await channel.basic_qos(prefetch_count=self._prefetch)
                 async with self._consumer_lock:
                     self._channel = channel
@@ -201,6 +203,11 @@ class AmqpSubscription:
                 # Another channel may already have reused the number.
                 if connection.frame_handlers.get(channel.number) is frame_handler:
                     del connection.frame_handlers[channel.number]
+
+    def _extend(self, timeout: asyncio.Timeout) -> None:
+        """Restart a timeout. A slow broker must not cause a reconnection, which interrupts all other subscriptions."""
+        if not timeout.expired():
+            timeout.reschedule(asyncio.get_running_loop().time() + self._declare_timeout_s)
 
     async def _report_missing_queues(self, connection: AmqpConnection) -> None:
         """Call the queue-lost callback for each missing durable queue, because its messages have been lost."""

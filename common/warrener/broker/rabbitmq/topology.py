@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 
@@ -132,8 +132,14 @@ async def find_missing_queues(connection: AbstractConnection, queues: Iterable[Q
     return missing
 
 
-async def declare_queues(channel: Channel, queues: Iterable[QueueDeclaration], *, quorum: bool = False) -> None:
-    """Declare the given queues and their bindings.
+async def declare_queues(
+    channel: Channel,
+    queues: Iterable[QueueDeclaration],
+    *,
+    quorum: bool = False,
+    on_progress: Callable[[], None] = lambda: None,
+) -> None:
+    """Declare the given queues and their bindings, and call `on_progress` after each queue.
 
     Raises:
         BrokerUnavailableError: If a queue exists with different arguments or belongs to another connection. The broker
@@ -161,6 +167,7 @@ async def declare_queues(channel: Channel, queues: Iterable[QueueDeclaration], *
             ) from error
         for exchange, key in queue.bindings:
             await channel.queue_bind(queue.name, exchange, key)
+        on_progress()
 
 
 def _build_queue_arguments(queue: QueueDeclaration, *, quorum: bool) -> ArgumentsType:
