@@ -56,7 +56,10 @@ async def test_pasted_link_works_through_tunnel_with_another_port(anonymous_page
 
 @pytest.mark.parametrize("ui_options", [{"token": TOKEN}], ids=["token"])
 @pytest.mark.parametrize("nginx", ["plain", "rewriting"], indirect=True)
-async def test_browser_and_client_work_behind_proxy(nginx: NginxServer, anonymous_page: Page) -> None:
+async def test_browser_and_client_work_behind_proxy(
+    nginx: NginxServer, anonymous_page: Page, problems: BrowserProblems
+) -> None:
+    problems.allow(r"^HTTP 401: GET \S+/live")  # The page may still be opening its stream when the user logs out.
     page = anonymous_page
     async with AsyncClient(nginx.url, token=TOKEN) as client:
         run = await client.submit(WORKFLOW)

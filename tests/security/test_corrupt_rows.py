@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, job, submit_run
 from warrener.core.errors import StoreUnavailableError
+from warrener.core.pools import PoolQueue
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
@@ -180,7 +181,7 @@ def test_cancelling_run_with_corrupt_task_keeps_slot_count_correct(damage: str) 
     harness.grant(worker, harness.last_dispatch("a"))
     harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {damage} WHERE n = 0"))
     harness.crash()
-    task_queue = harness.engine.state.attempts.queue_loads["job"]
+    task_queue = harness.engine.state.attempts.queue_loads[PoolQueue("job")]
     before = task_queue.in_flight
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
     assert (harness.get_states(run), task_queue.in_flight) == ({"a": "cancelling", "b": "cancelled"}, before)

@@ -16,7 +16,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.environments.images import get_engine_marker
 from warrener.environments.lifecycle import get_project_marker
 from warrener.fs.site_layout import SiteLayout
-from warrener.messages.dispatches import Dispatch
+from warrener.messages.dispatches import CodePackageDownloadLink, Dispatch
 from warrener.targets.base import Target
 from warrener.targets.local import LocalTarget
 from warrener.transfers.local_access import LocalAccess
@@ -63,6 +63,8 @@ class JobExecutorHarness:
             task_kind=TaskKind.JOB,
             body={"argv": ["/bin/sh", "-c", script], **body},
             timeout_s=timeout_s,
+            # This permits the job to use a package that the test has put into the site's cache.
+            code_address=CodePackageDownloadLink(chunks=1, until_s=0, signature="0" * 32),
         )
         until_s = time.clock_gettime(time.CLOCK_BOOTTIME) + lease_s
         return AssignedAttempt(dispatch, self.site, "0" * 32, InstanceId("boot1"), until_s, self.log)

@@ -230,6 +230,7 @@ def test_directly_retried_child_run_obeys_limits_of_parent_run(top: dict[str, An
         events_harness.send_command(outer, "rerun")
     events_harness.advance_and_settle(hours=1)  # The next scheduled run waits for both.
     assert_one_at_a_time(events_harness, [later, failed])
+    events_harness.advance_and_settle()  # If the child run was admitted first, its parent is still queued.
     assert events_harness.get_run(outer).state == ("succeeded" if retries_outer else "failed")
 
 
