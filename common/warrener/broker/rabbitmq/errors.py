@@ -15,7 +15,7 @@ from aiormq.exceptions import (
     ProbableAuthenticationError,
 )
 
-from warrener.core.concurrency import count_cancellations
+from warrener.core.concurrency import count_cancellations, raise_if_cancelled
 from warrener.core.errors import BrokerUnavailableError, explain_connection_error
 
 # aiormq logs every connection attempt during an outage. Warrener logs one line per outage instead.
@@ -42,6 +42,8 @@ def translate_errors(operation: str) -> Iterator[None]:
             raise
         raise BrokerUnavailableError(f"{operation}: the connection was lost") from error
     except AMQP_ERRORS as error:
+        # The library closes the channel of a cancelled call. An error from that would replace the cancellation.
+        raise_if_cancelled(cancel_count)
         raise BrokerUnavailableError(f"{operation}: {describe_error(error)}") from error
 
 

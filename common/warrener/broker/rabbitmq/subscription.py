@@ -150,7 +150,7 @@ class AmqpSubscription:
 
     async def _run(self) -> None:
         backoff = Backoff()
-        while True:
+        while not self._closed:
             connection = await self._connection.get()
             try:
                 await self._run_channel(connection)

@@ -15,6 +15,7 @@ import structlog
 from warrener.broker.base import Broker, BrokerDelivery, QueueLostCallback, QueueSubscription
 from warrener.broker.topology import get_heartbeat_queue, get_rejected_queue, get_report_queue, get_request_queue
 from warrener.core.backoff import Backoff
+from warrener.core.concurrency import cancel_and_wait
 from warrener.core.errors import BrokerUnavailableError
 from warrener.db.rows.pools import PoolDirectory
 from warrener.runtime.messaging import consume_forever
@@ -71,15 +72,19 @@ class PoolConsumer:
         """Consume until cancelled, and follow the pools that are added or revoked."""
         consumers: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as tasks:
-            while True:
-                active = self.get_pools().active
-                for pool in active:
-                    if pool not in consumers or consumers[pool].done():
-                        consumers[pool] = tasks.create_task(self._consume(pool))
-                for pool, task in consumers.items():
-                    if pool not in active and not task.cancelling():
-                        task.cancel()
-                await asyncio.sleep(_REFRESH_INTERVAL_S)
+            try:
+                while True:
+                    active = self.get_pools().active
+                    for pool in active:
+                        if pool not in consumers or consumers[pool].done():
+                            consumers[pool] = tasks.create_task(self._consume(pool))
+                    for pool, task in consumers.items():
+                        if pool not in active and not task.done():
+                            await cancel_and_wait(task)
+                    await asyncio.sleep(_REFRESH_INTERVAL_S)
+            finally:
+                # The task group cancels only once, and a call to the broker can lose that cancellation.
+                await cancel_and_wait(*consumers.values())
 
     async def _consume(self, pool: str) -> None:
         subscription = await self._subscribe(pool)

@@ -29,7 +29,7 @@ from warrener.broker.topology import (
 )
 from warrener.core.backoff import Backoff
 from warrener.core.clock import MAX_CLOCK_SKEW, Clock, DatabaseSyncedClock
-from warrener.core.concurrency import count_cancellations, raise_if_cancelled
+from warrener.core.concurrency import cancel_and_wait, count_cancellations, raise_if_cancelled
 from warrener.core.errors import (
     BrokerUnavailableError,
     FencedError,
@@ -235,8 +235,8 @@ class SchedulerService:
                 background.append(tasks.create_task(writer.run()))
             await pools.has_started.wait()
             await self._run_ticks(pools, buffers[1], planner, allocator, wakeup)
-            for task in background:
-                task.cancel()
+            # The leases are still being renewed, so a task that lost its cancellation would block these shards forever.
+            await cancel_and_wait(*background)
 
     async def _run_ticks(
         self,
