@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import sys
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
@@ -201,11 +202,12 @@ async def test_ten_thousand_failures_are_grouped_into_few_emails(testbed: Alerti
         return sum(int(args[1].replace(",", "")) for args in subjects if args[2:4] == ["tasks", "failed"])
 
     await testbed.raise_alerts(*(failed(n) for n in range(10_000)))
+    started_s = time.monotonic()
     async with testbed.run_processors(testbed.make_processor()):
         await server.wait_until(lambda: count_reported() == 10_000)
 
-    # Normally two, but three if the machine is so slow that processing takes longer than the 2 s window.
-    assert len(server.mails) <= 3
+    # Normally two. A slow machine sends one more for each 2 s window that the processing takes.
+    assert len(server.mails) <= 2 + (time.monotonic() - started_s) // 2
     assert len({mail["Message-ID"] for mail in server.mails}) == len(server.mails)
     largest = max(server.mails, key=lambda mail: len(mail["Subject"]))
     body = largest.get_body(("plain",)).get_content()

@@ -260,7 +260,7 @@ async def test_pool_accepts_only_its_current_broker_users(
         pools = await store.read(lambda tx: tx.pools.load())
         return [n for n in range(5) if pools.get_user_pool(f"pool.lab.{n}", "service") == "lab"]
 
-    assert "need RabbitMQ" in str((await run_cli("pools", "add", "lab", "--project", "a")).exception)
+    assert "needs RabbitMQ" in str((await run_cli("pools", "add", "lab", "--project", "a")).exception)
     added = await run_cli("pools", "add", "lab", "--project", "a", *broker)
     (password,) = re.findall(r"'amqps://pool\.lab\.1:(.{43})@one,two/a%2Fb\?queues=quorum'", added.stderr)
     assert password not in added.stdout
