@@ -15,6 +15,7 @@ from warrener.broker.topology import (
     get_upstream_exchange,
 )
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
+from warrener.db.rows.pools import PoolDirectory
 from warrener.messages.base import decode, encode
 from warrener.messages.sensors import SensorCheck, SensorCheckRequest, SensorCheckResponse, SensorResult
 from warrener_services.scheduler.events.conditions.base import SensorRequest
@@ -35,7 +36,9 @@ async def test_only_addressed_worker_receives_sensor_check_token(amqp_url: str) 
         held.push_async_callback(broker.close)
         spy = await broker.subscribe([get_inbox_queue("spy", "c")], prefetch=9)
         own = await broker.subscribe([get_inbox_queue("honest", "b")], prefetch=9)
-        dispatching = EventProcessorLoop(Mock(), Mock(), broker, Mock(), config)
+        engine = Mock()
+        engine.state.fleet.pools = PoolDirectory()
+        dispatching = EventProcessorLoop(engine, Mock(), broker, Mock(), config)
         dispatching._in_flight.append(requests)
         requester = asyncio.create_task(dispatching._request_checks(worker, requests))
         (query,) = await own.receive(1)
