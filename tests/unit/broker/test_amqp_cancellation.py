@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -17,6 +18,18 @@ async def test_error_during_cleanup_does_not_replace_a_cancellation(error: type[
                 await asyncio.Event().wait()
             finally:
                 raise error
+
+    task = asyncio.create_task(declare())
+    await asyncio.sleep(0)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+async def test_ignored_cancellation_is_raised_again() -> None:
+    async def declare() -> None:
+        with translate_errors("declaring queues"), suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
 
     task = asyncio.create_task(declare())
     await asyncio.sleep(0)

@@ -23,6 +23,7 @@ from warrener.broker.rabbitmq.publisher import ConfirmPublisher, MessageNackedEr
 from warrener.broker.rabbitmq.subscription import AmqpSubscription
 from warrener.broker.rabbitmq.topology import (
     check_upstream_exchange,
+    close_channel,
     declare_exchanges,
     declare_queues,
     find_missing_queues,
@@ -106,7 +107,7 @@ class RabbitMQBroker(AsyncCloseable):
                 try:
                     await declare_queues(channel, queues, quorum=self._quorum)
                 finally:
-                    await channel.close()
+                    await close_channel(channel)
         return missing
 
     async def publish(self, message: Message) -> None:

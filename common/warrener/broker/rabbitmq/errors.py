@@ -45,6 +45,7 @@ def translate_errors(operation: str) -> Iterator[None]:
         # The library closes the channel of a cancelled call. An error from that would replace the cancellation.
         raise_if_cancelled(cancel_count)
         raise BrokerUnavailableError(f"{operation}: {describe_error(error)}") from error
+    raise_if_cancelled(cancel_count)  # The library can also ignore a cancellation while it cleans up.
 
 
 def describe_error(error: BaseException) -> str:

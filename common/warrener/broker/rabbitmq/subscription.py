@@ -19,7 +19,7 @@ from warrener.broker.base import BrokerDelivery, QueueDeclaration, QueueLostCall
 from warrener.broker.rabbitmq.connection import ReconnectingConnection
 from warrener.broker.rabbitmq.errors import AMQP_ERRORS, describe_error, translate_errors
 from warrener.broker.rabbitmq.frame_codec import AmqpConnection, ChannelFrameHandler, IncomingAmqpMessage
-from warrener.broker.rabbitmq.topology import declare_queues, find_missing_queues, open_channel
+from warrener.broker.rabbitmq.topology import close_channel, declare_queues, find_missing_queues, open_channel
 from warrener.broker.validation import build_missing_queue_error
 from warrener.core.backoff import Backoff
 from warrener.core.concurrency import cancel_and_wait, count_cancellations, raise_if_cancelled, wait_for_event
@@ -257,7 +257,7 @@ class AmqpSubscription:
                         if queue.exclusive:
                             await channel.basic_cancel(queue.name)
                             await channel.queue_delete(queue.name)
-                await channel.close()
+                await close_channel(channel)
 
     async def _start_consuming(self, channel: Channel, *, nowait: bool = False) -> None:
         for name in self._queues:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from datetime import timedelta
 
 from aio_pika.abc import AbstractConnection
-from aiormq.abc import ArgumentsType
+from aiormq.abc import ArgumentsType, TaskWrapper
 from aiormq.channel import Channel
 from aiormq.exceptions import (
     ChannelAccessRefused,
@@ -20,7 +20,7 @@ from aiormq.exceptions import (
 )
 
 from warrener.broker.base import QueueDeclaration
-from warrener.broker.rabbitmq.errors import AMQP_ERRORS, describe_error
+from warrener.broker.rabbitmq.errors import describe_error
 from warrener.broker.topology import DEAD_LETTER_EXCHANGE, EXCHANGES, get_upstream_exchange
 from warrener.core.errors import BrokerUnavailableError
 
@@ -58,6 +58,17 @@ async def open_channel(connection: AbstractConnection, *, confirms: bool = False
     return channel
 
 
+async def close_channel(channel: Channel) -> None:
+    """Close a channel. If the broker is slow, or the caller is cancelled, closing continues in the background.
+
+    If closing were interrupted, aiormq would send a second `channel.close`. The broker would then close the whole
+    connection, with the subscriptions of all worker pools.
+    """
+    if not channel.is_closed:
+        closing = channel.connection.create_task(channel.close())  # The connection cancels its tasks when it closes.
+        await asyncio.wait([closing.task if isinstance(closing, TaskWrapper) else closing], timeout=_CLOSE_TIMEOUT_S)
+
+
 @asynccontextmanager
 async def _open_temporary_channel(connection: AbstractConnection) -> AsyncIterator[Channel]:
     """Open a channel for a few operations, and always close it afterwards."""
@@ -65,10 +76,7 @@ async def _open_temporary_channel(connection: AbstractConnection) -> AsyncIterat
     try:
         yield channel
     finally:
-        if not channel.is_closed:
-            with suppress(*AMQP_ERRORS):
-                async with asyncio.timeout(_CLOSE_TIMEOUT_S):
-                    await channel.close()
+        await close_channel(channel)
 
 
 async def declare_exchanges(connection: AbstractConnection) -> None:
