@@ -114,7 +114,7 @@ def save_quarantine(tick: Tick, quarantine: HostQuarantine) -> None:
     """Save a host's failure record, and raise an alert if the host is now quarantined."""
     restrictions = tick.state.fleet.restrictions
     tick.quarantines[quarantine.host] = restrictions.quarantines[quarantine.host] = quarantine
-    if quarantine.is_quarantined(tick.now):
+    if quarantine.is_quarantined(tick.now) and tick.reserve_storage(split_name(quarantine.host)[0], "alert"):
         tick.alert(
             Alert(
                 AlertKind.HOST_QUARANTINED,

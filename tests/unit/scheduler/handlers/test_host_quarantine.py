@@ -16,6 +16,7 @@ from warrener.messages.dispatches import ClaimGrant
 from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.fleet.quarantine import INITIAL_QUARANTINE, record_host_failure
+from warrener_services.scheduler.state.storage_quotas import HOURLY_QUOTAS
 
 
 def fail_jobs_on(harness: SchedulerHarness, worker: FakeWorker, runs: int, **report: Any) -> list[RunId]:
@@ -218,3 +219,13 @@ def test_staging_failures_on_all_hosts_count_against_none(harness: SchedulerHarn
             )
     harness.advance(seconds=1)
     assert 0 not in one.slot_limits
+
+
+def test_host_is_quarantined_silently_once_its_pool_has_used_its_quota_of_alerts(
+    harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(HOURLY_QUOTAS, "alert", 0)
+    harness.add_workers(one := make_job_worker("one", slots=4), make_job_worker("two", slots=0))
+    fail_jobs_on(harness, one, 3, cause=FailureCause.ERROR, message="no space left on device", blames_host=True)
+    assert harness.engine.state.fleet.restrictions.quarantines["one"].is_quarantined(harness.now)
+    assert "host-quarantined" not in {alert.kind for alert in harness.alerts}
