@@ -27,7 +27,7 @@ from warrener.broker import topology
 from warrener.broker.base import BrokerDelivery, Message
 from warrener.broker.memory import MemoryBroker
 from warrener.core.clock import SystemClock
-from warrener.core.errors import ConflictError
+from warrener.core.errors import ConflictError, FailureCause
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.db.rows.pools import PoolDirectory, PoolRow
@@ -42,6 +42,7 @@ from warrener_services.scheduler.handlers.worker_authentication import is_sent_b
 from warrener_services.scheduler.loop.input_buffer import FairMessageBuffer, IncomingMessageBuffer
 from warrener_services.scheduler.loop.worker_requests import MAX_SHARED_QUEUES, WorkerRequestHandler, list_worker_queues
 from warrener_services.scheduler.state import storage_quotas
+from warrener_services.scheduler.state.crashes import POISON_CRASH_COUNT
 from warrener_services.scheduler.state.storage_quotas import HOURLY_QUOTAS
 from warrener_services.scheduler.state.workers.pending_claims import MAX_PENDING_CLAIMS, PendingClaimBuffer
 
@@ -102,6 +103,18 @@ def test_claim_sent_before_the_dispatch_cannot_take_it(harness: SchedulerHarness
     harness.add_workers(FakeWorker("victim", TaskKind.JOB))
     harness.add_workers(thief)
     assert (harness.get_task(run).state, thief.grants, thief.refusals) == (TaskState.DISPATCHED, [], [])
+
+
+def test_borrowed_instance_id_does_not_erase_the_crashes_of_another_pool(harness: SchedulerHarness) -> None:
+    harness.add_workers(alive := FakeWorker("alive"))
+    run = harness.submit({"a": job()})
+    for number in range(POISON_CRASH_COUNT):
+        harness.add_workers(victim := FakeWorker(f"w{number}", TaskKind.JOB, instance_id=f"i{number}"))
+        harness.advance(seconds=1)
+        harness.grant(victim, harness.last_dispatch())
+        harness.expire_other_workers(alive)
+        harness.add_workers(FakeWorker(f"lab.w{number}", instance_id=victim.instance_id))
+    assert harness.get_task(run).cause == FailureCause.POISON
 
 
 def test_flood_of_claims_does_not_evict_those_of_another_pool() -> None:

@@ -468,7 +468,7 @@ _COMMAND_EDITS = (
 
 _WORKER_EDITS = (
     _build_insert_edit("workers.crashes", worker_crashes, ignore_conflicts=True),
-    _TableWriteSpec("workers.revived", "delete", worker_crashes, ("instance_id",), lambda key: (key,)),
+    _TableWriteSpec("workers.revived", "delete", worker_crashes, ("worker", "instance_id"), tuple),
     _TableWriteSpec("workers.cleared_crash_counts", "delete", worker_crashes, ("run",), lambda key: (key,)),
     _build_insert_edit("workers.quarantines", quarantines, upsert=True),
     _TableWriteSpec("workers.cleared_quarantines", "delete", quarantines, ("host",), lambda key: (key,)),

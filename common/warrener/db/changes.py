@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from warrener.broker.base import Message
-from warrener.core.ids import InstanceId, RunId
+from warrener.core.ids import InstanceId, RunId, WorkerName
 from warrener.db.rows.events import EventProcessorInboxRow, TaskWakeupRow
 from warrener.db.rows.limits import FairShareUsageRow, LimitHoldRow, RetainedLimitUnitsRow
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
@@ -100,7 +100,7 @@ class WorkerFailureChanges:
     """Changes to the records of worker crashes and host failures."""
 
     crashes: list[WorkerCrashRow] = field(default_factory=list)
-    revived: list[InstanceId] = field(default_factory=list)
+    revived: list[tuple[WorkerName, InstanceId]] = field(default_factory=list)
     """Worker instances that were presumed dead but have responded again. Their crash records are deleted."""
     cleared_crash_counts: list[RunId] = field(default_factory=list)
     """Runs that a user is retrying. The crash records of their tasks are deleted."""

@@ -57,5 +57,6 @@ async def test_worker_crashes_are_listed_only_for_unfinished_tasks(store: Store)
         (1, 3),
     ]
     assert await store.read(lambda tx: tx.workers.list_crashes([2])) == []
-    assert await left(ChangeSet(workers=WorkerFailureChanges(revived=[InstanceId("b2")]))) == [(1, 1), (1, 3)]
+    revived = [(WorkerName("w"), InstanceId("b2")), (WorkerName("lab.w"), InstanceId("b3"))]
+    assert await left(ChangeSet(workers=WorkerFailureChanges(revived=revived))) == [(1, 1), (1, 3)]
     assert await left(ChangeSet(workers=WorkerFailureChanges(cleared_crash_counts=[RUN]))) == []

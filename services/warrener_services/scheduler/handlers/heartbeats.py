@@ -154,19 +154,19 @@ def _handle_disconnection(tick: Tick, heartbeat: Heartbeat) -> None:
 
 def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
     """Update the worker registry from a heartbeat, and handle the worker's pending claims and lost queues."""
-    fleet = tick.state.fleet
+    fleet, pool = tick.state.fleet, get_worker_pool(heartbeat.worker)
     known = fleet.record_heartbeat(heartbeat, tick.now)
     if heartbeat.needs_instance_token:
         tick.outbox.get_replies(heartbeat.worker, heartbeat.instance_id).proof = tick.config.keys.claims.token(
             NO_ATTEMPT, heartbeat.worker, heartbeat.instance_id
         )
-    directories = fleet.get_observations(get_worker_pool(heartbeat.worker)).site_directories
+    directories = fleet.get_observations(pool).site_directories
     alert = directories.take_alert(heartbeat.site) if heartbeat.site_dir_id else None
-    if alert is not None and (alert.resolved or tick.reserve_storage(directories.pool, "alert")):
+    if alert is not None and (alert.resolved or tick.reserve_storage(pool, "alert")):
         tick.alert(alert)
     if fleet.restrictions.is_stale:
         tick.state.schedule_poll(tick.now)
-    tick.state.crashes.revive(heartbeat.instance_id, tick.changes.workers)
+    tick.state.crashes.revive((pool, heartbeat.instance_id), tick.changes.workers)
     if not known:
         return
     if tick.state.fleet.pending_claims:
@@ -175,7 +175,7 @@ def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
     for lost in heartbeat.lost_queues:
         if fleet.serves(heartbeat.worker, TaskQueue(lost.task_queue)):
             tick.state.lost_queues.record_report(
-                get_dispatch_queue(lost.task_queue, get_worker_pool(heartbeat.worker)).name,
+                get_dispatch_queue(lost.task_queue, pool).name,
                 tick.now - timedelta(seconds=lost.ago_s),
                 tick.now,
             )

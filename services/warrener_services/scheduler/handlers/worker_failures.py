@@ -139,11 +139,14 @@ def _add_crash(tick: Tick, row: TaskRow, worker: WorkerName, instance_id: Instan
 def _get_instance_attempts(tick: Tick, row: TaskRow) -> set[TaskRef]:
     """Return this scheduler's tasks that were running in the same worker process as this task."""
     assert row.instance_id is not None
-    held_tasks = tick.attempts.of_dead_workers.get(row.instance_id)
+    instance = row.pool, row.instance_id
+    held_tasks = tick.attempts.of_dead_workers.get(instance)
     if held_tasks is None:  # Computed once per tick, because an instance may have held thousands of attempts.
-        held = {other.ref for other in tick.state.attempts.in_flight.values() if other.instance_id == row.instance_id}
-        crashed_tasks = tick.state.crashes.list_tasks(row.instance_id)
-        held_tasks = tick.attempts.of_dead_workers[row.instance_id] = held | crashed_tasks
+        held = {
+            other.ref for other in tick.state.attempts.in_flight.values() if (other.pool, other.instance_id) == instance
+        }
+        crashed_tasks = tick.state.crashes.list_tasks(instance)
+        held_tasks = tick.attempts.of_dead_workers[instance] = held | crashed_tasks
     return held_tasks
 
 

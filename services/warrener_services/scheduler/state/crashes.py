@@ -7,6 +7,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 
 from warrener.core.ids import InstanceId, TaskRef
+from warrener.core.pools import get_worker_pool
 from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Transaction
 from warrener.db.changes import WorkerFailureChanges
@@ -21,6 +22,13 @@ POISON_CRASH_COUNT = 3
 ISOLATE_AFTER_SILENCES = 5
 """The number of attempts with silent workers after which a function call runs in its own process."""
 
+PoolInstance = tuple[str, InstanceId]
+"""A pool and one of its worker instances. Workers choose their instance IDs, so one pool could use another's."""
+
+
+def _get_instance(crash: WorkerCrashRow) -> PoolInstance:
+    return get_worker_pool(crash.worker), crash.instance_id
+
 
 @dataclass(slots=True)
 class WorkerCrashesByTask:
@@ -31,7 +39,7 @@ class WorkerCrashesByTask:
 
     by_task: dict[TaskRef, list[WorkerCrashRow]] = field(default_factory=dict)
     """The worker crashes that each task is suspected of causing. No list is empty."""
-    instances: set[InstanceId] = field(default_factory=set)
+    instances: set[PoolInstance] = field(default_factory=set)
     """The worker instances with recorded crashes, including crashes that have since been deleted."""
     silences: dict[TaskRef, set[int]] = field(default_factory=lambda: defaultdict(set))
     """The numbers of each task's attempts whose workers went silent or reported too late."""
@@ -46,29 +54,28 @@ class WorkerCrashesByTask:
         self._add(crash)
         changes.crashes.append(crash)
 
-    def revive(self, instance_id: InstanceId, changes: WorkerFailureChanges) -> None:
+    def revive(self, instance: PoolInstance, changes: WorkerFailureChanges) -> None:
         """Delete the crashes recorded for a worker process, because it sent another heartbeat and so did not crash."""
-        if instance_id not in self.instances:
+        if instance not in self.instances:
             return
-        self.instances.remove(instance_id)
-        affected = self.list_tasks(instance_id)
-        for ref in affected:
-            self.by_task[ref] = [crash for crash in self.by_task[ref] if crash.instance_id != instance_id]
+        self.instances.remove(instance)
+        revived = set()
+        for ref in self.list_tasks(instance):
+            crashes = self.by_task[ref]
+            revived |= {(crash.worker, crash.instance_id) for crash in crashes if _get_instance(crash) == instance}
+            self.by_task[ref] = [crash for crash in crashes if _get_instance(crash) != instance]
             if not self.by_task[ref]:
                 del self.by_task[ref]
-        if affected:
-            changes.revived.append(instance_id)
+        changes.revived += sorted(revived)
 
     def forget(self, task: TaskRef) -> None:
         """Drop the worker crashes and missed heartbeats that were recorded for a task, because it has finished."""
         self.by_task.pop(task, None)
         self.silences.pop(task, None)
 
-    def list_tasks(self, instance_id: InstanceId) -> set[TaskRef]:
+    def list_tasks(self, instance: PoolInstance) -> set[TaskRef]:
         """Return the tasks that a worker instance held when it crashed."""
-        return {
-            ref for ref, crashes in self.by_task.items() if any(crash.instance_id == instance_id for crash in crashes)
-        }
+        return {ref for ref, crashes in self.by_task.items() if instance in map(_get_instance, crashes)}
 
     def count_instances(self, task: TaskRef) -> int:
         """Return how many different worker instances crashed while they held a task."""
@@ -93,4 +100,4 @@ class WorkerCrashesByTask:
 
     def _add(self, crash: WorkerCrashRow) -> None:
         self.by_task.setdefault(crash.task, []).append(crash)
-        self.instances.add(crash.instance_id)
+        self.instances.add(_get_instance(crash))

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from warrener.core.ids import AttemptRef, InstanceId, RunId, TaskRef
+from warrener.core.ids import AttemptRef, RunId, TaskRef
 from warrener.db.changes import AttemptChanges
 from warrener.db.rows.logs_and_messages import LogChunkRow
 from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, ResourceSuggestionRow
+from warrener_services.scheduler.state.crashes import PoolInstance
 
 
 @dataclass(slots=True)
@@ -26,7 +27,7 @@ class TickAttempts:
     """The specs rendered in this tick, by task and attempt number."""
     boosted_priorities: dict[TaskRef, int] = field(default_factory=dict)
     """The raised message priority of each task that was dispatched out of order to keep its priority from starving."""
-    of_dead_workers: dict[InstanceId, set[TaskRef]] = field(default_factory=dict)
+    of_dead_workers: dict[PoolInstance, set[TaskRef]] = field(default_factory=dict)
     """The tasks that each crashed worker instance held."""
     runs_with_losses: set[RunId] = field(default_factory=set)
     """The runs that lost an attempt because its worker went silent."""
