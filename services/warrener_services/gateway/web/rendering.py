@@ -81,10 +81,13 @@ _PROJECT_PATHS = ("/workflows", "/datasets", "/members", f"{API_PREFIX}/workflow
 """The prefixes of the paths that concern the one project which the query parameter `project` names."""
 _LIST_PATHS = frozenset({"/", "/runs", "/runs/cancel", "/runs/rerun", "/audit"})
 """The paths that cover all of the viewer's projects unless they get that parameter."""
+_INSTALLATION_PATHS = ("/workers", "/queues", "/limits", "/alerts", "/dead-letters", "/tokens")
+"""The prefixes of the pages that ignore that parameter, but pass it on so that the project stays selected."""
 
 # These are context variables because imported macros, which Jinja caches, cannot see the variables of a template.
 _base_path: ContextVar[str] = ContextVar("base_path", default="")
 _project: ContextVar[str] = ContextVar("project", default="")
+_selection: ContextVar[str] = ContextVar("selection", default="")
 _viewer: ContextVar[ApiCaller] = ContextVar("viewer", default=BUILT_IN_ADMIN)
 _has_inline_icons: ContextVar[bool] = ContextVar("has_inline_icons", default=False)
 
@@ -107,10 +110,13 @@ def render(
     if project == DEFAULT_PROJECT and viewer.is_built_in and not request.query_params.get("project"):
         project = ""  # Somebody who does not use projects never sees one mentioned.
     variables = {"request": request, "csrf_token": csrf_token, "viewer": viewer, "is_shared": is_shared, **context}
+    requested = project or request.query_params.get("project", "")
+    selection_token = _selection.set(requested if is_shared and viewer.get_role(requested) else "")
     project_token, viewer_token = _project.set(project), _viewer.set(viewer)
     try:
         return HTMLResponse(render_template(template, variables, base_path=get_base_path(request)), status_code)
     finally:
+        _selection.reset(selection_token)
         _project.reset(project_token)
         _viewer.reset(viewer_token)
 
@@ -169,6 +175,8 @@ def build_url(path: str, /, **query: Any) -> str:
         query["project"] = None if project == DEFAULT_PROJECT and _viewer.get().is_built_in else project
     elif path in _LIST_PATHS:
         query.setdefault("project", _project.get())
+    elif _selection.get() and path.startswith(_INSTALLATION_PATHS):
+        query["project"] = query.get("project") or _selection.get()
     if not query:  # A table has several such links and icons in each row.
         return _base_path.get() + path
     given = {name: value for name, value in query.items() if value is not None and value != ""}
@@ -262,6 +270,7 @@ def get_environment() -> Environment:
         page_url=_build_page_url,
         reference_url=_build_reference_url,
         named_project=_project.get,
+        selected_project=_selection.get,
         has_several_projects=_has_several_projects,
         can=_can,
         list_navigation=_list_navigation,

@@ -8,6 +8,7 @@ from contextlib import suppress
 
 import httpx
 import pytest
+from bs4 import BeautifulSoup
 
 from tests.support.crawler import Visit, crawl
 from tests.support.users import bearer, create_user
@@ -120,6 +121,19 @@ async def test_workers_page_lists_pools_and_filters_by_them(ui_server: UiServer,
     assert cells == ["Rotating", "lab", "north", "pool.lab.2, pool.lab.1", "0", "0"]
     await wait_until(lambda: ui_server.fetch("/workers?pool=default"), lambda page: page.select("#worker-rows tr"))
     assert not (await ui_server.fetch("/workers?pool=lab")).select("#worker-rows tr")
+
+
+async def test_pages_of_the_installation_keep_the_project_selected(ui_server: UiServer, headers: Headers) -> None:
+    await fill_project(ui_server, "north", "ada")
+    sections = ("/workers", "/queues", "/limits", "/alerts")
+    pending, seen = {f"{path}?project=north" for path in ("/workers", "/queues", "/alerts")}, set()
+    while pending:
+        seen.add(path := pending.pop())
+        page = BeautifulSoup((await ui_server.http.get(path, headers=headers["sam"])).text, "html.parser")
+        assert [item.text.strip() for item in page.select("#project")] == ["Project north"], path
+        assert not page.select("form[role=search]:not(:has([name=project][value=north]))"), path
+        pending |= {link for item in page.select("a[href]") if (link := str(item["href"])).startswith(sections)} - seen
+    assert "/limits/disk?project=north" in seen
 
 
 async def test_one_person_sees_nothing_about_users(ui_server: UiServer) -> None:
