@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.gateway import make_settings, run_gateway
+from tests.support.servers.oidc import GlewlwydServer
 from tests.support.web_server import FakeResponse, WebServer
 from warrener import Client
 from warrener.client.ui_links import describe_run_page
@@ -78,3 +79,15 @@ async def test_doctor_notices_public_url_that_does_not_lead_to_the_login_page(tm
     with WebServer().serve() as stranger:
         stranger.pages["/login"] = FakeResponse()
         assert await check(stranger.url("")) == ["fault"]
+
+
+@pytest.mark.oidc
+@pytest.mark.parametrize(("typo", "status"), [("", "ok"), ("/", "fault"), ("x", "fault")])
+async def test_doctor_checks_identity_provider(
+    tmp_path: Path, glewlwyd: GlewlwydServer, typo: str, status: str
+) -> None:
+    url = f"http://127.0.0.1:{(port := find_free_port())}"
+    provider = glewlwyd.register_client(url) | {"oidc_issuer": glewlwyd.issuer + typo}
+    async with run_gateway(settings := make_settings(tmp_path, ui_listen=str(port), public_url=url, **provider)):
+        findings = await check_public_url(settings)
+    assert [(finding.subject, finding.status) for finding in findings] == [("web UI", "ok"), ("single sign-on", status)]

@@ -131,18 +131,40 @@ async def check_public_url(settings: Settings) -> list[DoctorFinding]:
             )
         ]
     is_own_address = not settings.public_url and base_url == settings.gateway_url.rstrip("/")
-    return [] if is_own_address else [await _check_login_page(base_url)]
+    return [] if is_own_address else await _check_login(base_url)
 
 
-async def _check_login_page(base_url: str) -> DoctorFinding:
-    """Request the login page as a browser would. No credentials are sent, because the address may be a stranger's."""
-    url = f"{base_url}/login"
+async def _check_login(base_url: str) -> list[DoctorFinding]:
+    """Start to log in as a browser would. No credentials are sent, because the address may be a stranger's."""
+    url, headers = f"{base_url}/login", {"Accept": "text/html", "Sec-Fetch-Mode": "navigate"}
+    async with httpx.AsyncClient(verify=create_https_context(), timeout=_UI_TIMEOUT_S, headers=headers) as client:
+        try:
+            response = await client.get(url)
+        except (httpx.HTTPError, httpx.InvalidURL) as error:
+            # A firewall may admit browsers, but not this host.
+            problem = f"{url} cannot be reached from this host: {describe_error(error)}"
+            return [warning(_UI_SUBJECT, problem, _UI_REMEDY)]
+        findings = [_evaluate_login_page(base_url, response)]
+        if "/login/oidc?" in response.text:
+            findings.append(await _check_single_sign_on(client, f"{url}/oidc"))
+        return findings
+
+
+async def _check_single_sign_on(client: httpx.AsyncClient, url: str) -> DoctorFinding:
+    """Check that the gateway redirects to its identity provider, which it does only after contacting it."""
+    subject, remedy = "single sign-on", f"open {url} in a browser, or read the gateway's log, to see the reason"
     try:
-        async with httpx.AsyncClient(verify=create_https_context(), timeout=_UI_TIMEOUT_S) as client:
-            response = await client.get(url, headers={"Accept": "text/html", "Sec-Fetch-Mode": "navigate"})
-    except (httpx.HTTPError, httpx.InvalidURL) as error:
-        # A firewall may admit browsers, but not this host.
-        return warning(_UI_SUBJECT, f"{url} cannot be reached from this host: {describe_error(error)}", _UI_REMEDY)
+        response = await client.get(url)
+    except httpx.HTTPError as error:
+        return fault(subject, f"the gateway does not start a login: {describe_error(error)}", remedy)
+    if response.next_request is None:
+        return fault(subject, f"the gateway cannot use its identity provider (status {response.status_code})", remedy)
+    host = response.next_request.url.host
+    return ok(subject, f"the gateway reaches the identity provider {host}; only a login tests the client ID and secret")
+
+
+def _evaluate_login_page(base_url: str, response: httpx.Response) -> DoctorFinding:
+    url = f"{base_url}/login"
     if response.is_success and "Warrener" in response.text and f'"{urlsplit(base_url).path}/static/' in response.text:
         return ok(_UI_SUBJECT, f"the login page is at {url}")
     if response.is_redirect or response.status_code == httpx.codes.UNAUTHORIZED:
