@@ -106,8 +106,10 @@ def read_text(response: httpx.Response, selector: str = "[role=alert]") -> str:
 
 
 @pytest.fixture
-def provider(request: pytest.FixtureRequest) -> OidcServer:
+def provider(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> OidcServer:
     server: OidcServer = request.getfixturevalue(getattr(request, "param", "glewlwyd"))
+    if isinstance(server, VaultServer):
+        monkeypatch.setenv("SSL_CERT_FILE", str(server.ca_file))
     server.set_user("ada", groups=["chemists", "choir"])
     return server
 
@@ -135,6 +137,15 @@ async def test_login_gives_roles_of_groups_and_opens_requested_page(fleet: Fleet
     assert (await fleet.second.get(callback)).headers["location"] == f"{URL}/runs?state=failed"
     assert await fleet.get_identity() == ADA
     assert cookie.name not in fleet.first.cookies
+
+
+@pytest.mark.parametrize("provider", ["vault"], indirect=True)
+async def test_provider_with_untrusted_certificate_is_refused(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("SSL_CERT_FILE")
+    fleet.restart()
+    response = await fleet.first.get("/login/oidc")
+    assert response.status_code == 503
+    assert "certificate" in read_text(response)
 
 
 async def test_login_never_redirects_to_another_site(fleet: Fleet) -> None:

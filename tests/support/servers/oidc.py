@@ -24,10 +24,11 @@ class OidcServer(ABC):
     """An identity provider, which keeps its data and its log in `directory`."""
 
     issuer_path: str
+    scheme = "http"
 
     def __init__(self, directory: Path) -> None:
         self.directory, self.port = directory, find_free_port()
-        self.url = f"http://{HOST}:{self.port}"
+        self.url = f"{self.scheme}://{HOST}:{self.port}"
         self.issuer = self.url + self.issuer_path
         self.process: ManagedProcess | None = None
         self._admin = self._connect()
@@ -170,15 +171,21 @@ class GlewlwydServer(OidcServer):
 
 
 class VaultServer(OidcServer):
-    """Vault in development mode. This build has no pages."""
+    """Vault in development mode. It uses HTTPS with a certificate authority of its own. This build has no pages."""
 
+    scheme = "https"
     issuer_path = "/v1/identity/oidc/provider/test"
+
+    @property
+    def ca_file(self) -> Path:
+        return self.directory / "vault-ca.pem"
 
     def start(self) -> None:
         token = self._admin.headers["X-Vault-Token"] = secrets.token_hex(16)
         config, log = self.directory / "vault.hcl", self.directory / "vault.log"
         config.write_text("disable_clustering = true\n")  # It would take a second port.
         command = [VAULT, "server", "-dev", "-dev-no-store-token", f"-config={config}"]
+        command += ["-dev-tls", f"-dev-tls-cert-dir={self.directory}"]
         env = {"VAULT_DEV_ROOT_TOKEN_ID": token, "VAULT_DEV_LISTEN_ADDRESS": f"{HOST}:{self.port}"}
         self.process = ManagedProcess.start("vault", command, log=log, env=env)
         self.process.wait_until(lambda: "Root Token:" in log.read_text(), timeout_s=120)
