@@ -4,20 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import re
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+import aiormq
 import pytest
 
 from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.rabbitmq import RabbitMQNode
 from tests.support.waiting import retry_until_success, wait_until
 from warrener.broker.base import Message, QueueSubscription
+from warrener.broker.permissions import get_pool_permissions
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
-from warrener.broker.topology import DISPATCH_EXCHANGE, get_dispatch_queue
+from warrener.broker.rabbitmq.errors import AMQP_ERRORS
+from warrener.broker.topology import DISPATCH_EXCHANGE, get_dispatch_queue, get_upstream_exchange
 from warrener.client.async_client import AsyncClient
 from warrener.client.endpoints.runs import AsyncRun
+from warrener.core.concurrency import cancel_and_wait
 from warrener.core.errors import BrokerBlockedError, GatewayUnavailableError
 
 pytestmark = pytest.mark.rabbitmq
@@ -166,6 +171,42 @@ async def test_installation_survives_alarm_without_losing_runs(tmp_path: Path) -
             )  # The gateway caches its health for a second.
     finally:
         await asyncio.to_thread(fleet.__exit__, None, None, None)
+
+
+@pytest.mark.slow
+async def test_alarm_that_a_pool_causes_is_reported_and_ends_when_its_user_is_deleted(tmp_path: Path) -> None:
+    """No permission or queue limit restricts uncommitted messages, so an administrator has to end this attack."""
+    fleet, user = LocalInstallation(tmp_path, database="sqlite", settings={"WARRENER_SHARDS": "4"}), "pool.default.1"
+    await asyncio.to_thread(fleet.__enter__)
+    try:
+        node = fleet.rabbitmq
+        url = node.add_user(node.url, user, **get_pool_permissions("default")._asdict())
+        node.ctl("set_vm_memory_high_watermark", "absolute", "400MB")
+        fleet.start("scheduler", "gateway", "gossip", "job_submission")
+        async with AsyncClient(f"unix:{fleet.state}/gateway.sock", token="") as client:
+            await (await _when_up(client)).wait(120)
+            attack = asyncio.create_task(_publish_without_commit(url))
+            try:
+                await wait_until(client.list_alerts, lambda alerts: "memory alarm" in str(alerts), timeout_s=120)
+                during = [await client.submit(WORKFLOW) for _ in range(5)]
+                channels = node.ctl("list_channels", "user", "messages_uncommitted")
+                assert re.findall(r"^(\S+)\t[1-9]", channels, re.MULTILINE) == [user]
+                await asyncio.to_thread(node.ctl, "delete_user", user)
+                assert [(await run.wait(120)).state for run in during] == ["succeeded"] * 5
+            finally:
+                await cancel_and_wait(attack)
+    finally:
+        await asyncio.to_thread(fleet.__exit__, None, None, None)
+
+
+async def _publish_without_commit(url: str) -> None:
+    with suppress(*AMQP_ERRORS):
+        async with aiormq.Connection(url) as connection:
+            channel = await connection.channel(publisher_confirms=False)
+            await channel.tx_select()
+            for _ in range(1_000):
+                await channel.basic_publish(bytes(2**20), exchange=get_upstream_exchange(), routing_key="requests")
+            await connection.closing
 
 
 async def _when_up(client: AsyncClient) -> AsyncRun:

@@ -165,7 +165,7 @@ class RabbitMQNode:
 
     def add_user(self, url: str, name: str, *, configure: str, write: str, read: str) -> str:
         """Create a user with these permissions in the virtual host of `url`, and return the URL for that user."""
-        vhost = url.rpartition("/")[2]
+        vhost = url.rpartition("/")[2] or "/"
         allowed = ", ".join(f'<<"{item}">>'.replace("\\", "\\\\") for item in (configure, write, read))
         self.ctl(
             "eval",
