@@ -19,6 +19,7 @@ import pytest
 import yaml
 
 from tests.support.account import get_ordinary_account
+from tests.support.gateway import wait_for_gateway
 from tests.support.job_executor_harness import JobExecutorHarness, create_image_environment
 from tests.support.servers.containers import (
     ENGINES,
@@ -30,9 +31,15 @@ from tests.support.servers.containers import (
     prepare_home,
     stop_podman,
 )
+from tests.support.servers.installation import LocalInstallation
+from tests.support.servers.process import find_free_port
 from tests.support.servers.sshd import SshServer
+from tests.support.users import create_user
 from tests.support.waiting import wait_until
+from warrener.broker.permissions import get_pool_permissions
+from warrener.client.async_client import AsyncClient
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.db.store import open_store
 from warrener.targets.base import JobHandle
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.input_links import MIN_LINKED_BYTES
@@ -374,6 +381,46 @@ def test_worker_does_not_act_on_the_host_for_a_confined_job(tenant, busybox):
     assert "its worker pool requires containers, but an input starts with ../" in output
     assert [*other.iterdir()] == [other / "secret"]
     assert attacks.keys().isdisjoint(json.loads((own / "done").read_text())["tasks"])
+
+
+@pytest.mark.rabbitmq
+async def test_two_projects_share_a_pool_of_a_fleet(make_user, busybox, tmp_path):
+    host, account, projects = make_user("podman"), get_ordinary_account(), ("ocean", "genomics")
+    gateway, token = f"http://127.0.0.1:{find_free_port()}", os.urandom(16).hex()
+    settings = {"WARRENER_LISTEN": gateway, "WARRENER_TOKEN": token, "WARRENER_SHARDS": "4"}
+
+    def log_in(token: str) -> User:
+        home = account.make_directory()
+        return User(home, prepare_home(home, "none") | {"WARRENER_GATEWAY": gateway, "WARRENER_TOKEN": token})
+
+    with LocalInstallation(tmp_path, database="sqlite", settings=settings) as fleet:
+        fleet.start("scheduler", "gateway")
+        async with AsyncClient(gateway, token=token) as client, open_store(fleet.store_url) as store:
+            await wait_for_gateway(client, healthy=True)
+            users = {name: log_in(await create_user(store, f"{name}-user", {name: "submitter"})) for name in projects}
+        options = ["--all-projects", "--require-containers", "--broker", fleet.rabbitmq.url]
+        log_in(token).warrener("pools", "add", "shared", *options)
+        broker = fleet.rabbitmq.add_user(
+            fleet.rabbitmq.url, "pool.shared.1", **get_pool_permissions("shared")._asdict()
+        )
+        for name in projects:
+            host.run("sh", "-c", f"umask 77; mkdir -p keys s/projects/{name}; printf {name}-key >s/projects/{name}/db")
+        shutil.copyfile(fleet.state / "keys/dispatch.pub", host.home / "keys/dispatch.pub")
+        env = host.env | {"WARRENER_BROKER": broker, "WARRENER_GATEWAY": gateway, "WARRENER_SECRETS": f"{host.home}/s"}
+        env |= {"WARRENER_STATE": f"{host.home}/state", "WARRENER_KEYS": f"{host.home}/keys"}
+        command = account.wrap_command(account.python, "-m", "warrener", "serve", "worker", "--kinds", "job,stage,env")
+        # Both projects send the same code and the same cached task, which must still get their own secrets.
+        task = {"shell": "sh look.sh >seen", "inputs": ["look.sh"], "outputs": ["seen"], "env": {"DB": "secret://db"}}
+        with subprocess.Popen(command, cwd=host.home, env=env) as worker:
+            try:
+                for name, user in users.items():
+                    (code := user.home / "code").mkdir()
+                    (code / "look.sh").write_text(f"echo $DB; cat {host.home}/s/projects/*/db || echo hidden")
+                    user.run_workflow("--dir", "code", tasks={"look": task | {"container": busybox, "cache": True}})
+                    user.warrener("runs", "download", "last", "seen")
+                    assert user.run("cat", "seen") == f"{name}-key hidden"
+            finally:
+                worker.terminate()
 
 
 # ── Single attempts ──
