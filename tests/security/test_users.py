@@ -387,6 +387,29 @@ async def test_new_run_repeats_the_callers_own_definition(connect: Connect) -> N
     assert (await ada.get_workflow("plots")).source_run == own.id
 
 
+IDENTITY = {"oidc_issuer": "https://old.example", "oidc_subject": "1"}
+
+
+@pytest.mark.parametrize(
+    ("before", "change", "status"),
+    [
+        ({"is_disabled": True}, {"is_disabled": False}, 401),  # The token was created during the disabling.
+        ({}, {"is_disabled": False}, 200),
+        ({}, IDENTITY, 200),
+        (IDENTITY, IDENTITY, 200),
+        (IDENTITY, {"is_admin": True}, 200),
+        (IDENTITY, IDENTITY | {"oidc_subject": "2"}, 401),
+        (IDENTITY, {"oidc_issuer": "https://new.example", "oidc_subject": "2"}, 200),
+    ],
+)
+async def test_token_outlasts_a_change_of_its_user_only_if_the_same_person_kept_access(
+    gateway: Gateway, before: dict[str, Any], change: dict[str, Any], status: int
+) -> None:
+    token = await create_user(gateway.store, "ada", **before)
+    await gateway.call(TOKEN, "PATCH /users/ada", **change)
+    await gateway.call(token, "GET /me", status)
+
+
 async def test_nobody_acts_for_a_disabled_user(connect: Connect) -> None:
     ada, root = await connect("ada"), await connect("root", is_admin=True)
     portal = await connect("portal", is_service_account=True, can_impersonate=True)

@@ -290,6 +290,7 @@ def bootstrap(name: _UserArgument, *, as_json: JsonOption = False) -> None:
     from warrener.db.rows.audit import AuditEventRow
     from warrener.db.rows.users import UserRow
     from warrener.db.store import open_store
+    from warrener.db.user_changes import change_user
     from warrener_services.cli.local_settings import read_settings
 
     if not is_user_name(name):
@@ -297,7 +298,7 @@ def bootstrap(name: _UserArgument, *, as_json: JsonOption = False) -> None:
 
     def write(tx: Transaction, now: datetime) -> NewTokenView:
         tx.users.add(UserRow(name, now))
-        tx.users.update(name, is_admin=True, is_disabled=False)
+        change_user(tx, name, is_admin=True, is_disabled=False)
         secret, row = tx.tokens.create(name, "bootstrap", now=now, lifetime=parse_duration(DEFAULT_TOKEN_LIFETIME))
         tx.audit.add([AuditEventRow(now, BUILT_IN_USER, "", "", "", "CLI", f"admin users bootstrap {name}", 201)])
         return NewTokenView.from_row(row, token=secret)

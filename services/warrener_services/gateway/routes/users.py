@@ -27,6 +27,7 @@ from warrener.core.errors import ConflictError, ForbiddenError, InvalidRequestEr
 from warrener.core.users import MAX_TOKENS_PER_USER, MemberKind, Role
 from warrener.db.base import Transaction
 from warrener.db.rows.users import ApiTokenRow, ProjectMemberRow, ProjectRow, UserRow
+from warrener.db.user_changes import change_user
 from warrener.messages.base import ProjectText
 from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.middleware.users import load_caller
@@ -84,10 +85,7 @@ def _update_user(tx: Transaction, name: str, request: UpdateUserRequest) -> User
             tx.users.update(name, oidc_groups="[]")
         elif other.name != name:
             raise ConflictError(f"this OIDC identity already belongs to the user {other.name}")
-    tx.users.update(name, **request.model_dump(include={*UpdateUserRequest.model_fields}, exclude_none=True))
-    if request.is_disabled:
-        tx.tokens.delete_for_user(name)
-        tx.sessions.delete_for_user(name)
+    change_user(tx, name, **request.model_dump(include={*UpdateUserRequest.model_fields}, exclude_none=True))
     return UserView.from_row(_get_user(tx, name))
 
 
