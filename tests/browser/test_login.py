@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 import pytest
 from playwright.async_api import Page, expect
 
-from tests.support.browser import THEMES, BrowserProblems, find_axe_violations, log_in
+from tests.support.browser import THEMES, BrowserProblems, find_axe_violations, log_in, log_out
 from tests.support.gateway import TOKEN, WORKFLOW
 from tests.support.servers.nginx import NginxServer
 from tests.support.servers.proxy import FaultyProxy
@@ -43,14 +43,16 @@ async def test_used_link_works_only_while_logged_in(
     assert "code" not in page.url
 
 
-async def test_pasted_link_works_through_tunnel_with_another_port(anonymous_page: Page, ui_server: UiServer) -> None:
+async def test_pasted_link_works_through_tunnel_with_another_port(
+    anonymous_page: Page, ui_server: UiServer, problems: BrowserProblems
+) -> None:
     async with FaultyProxy(urlsplit(ui_server.url).port) as tunnel:
         page, url = anonymous_page, f"http://localhost:{tunnel.port}"
         await page.goto(url + PAGE)
         await page.get_by_label("paste the link").fill((await ui_server.client.create_login_url()).url)
         await page.get_by_role("button", name="Log in").click()
         await page.wait_for_url(url + PAGE)
-        await page.get_by_role("button", name="Log out").click()
+        await log_out(page, problems)
         await page.wait_for_url(f"{url}/login")
 
 
@@ -59,7 +61,6 @@ async def test_pasted_link_works_through_tunnel_with_another_port(anonymous_page
 async def test_browser_and_client_work_behind_proxy(
     nginx: NginxServer, anonymous_page: Page, problems: BrowserProblems
 ) -> None:
-    problems.allow(r"^HTTP 401: GET \S+/live")  # The page may still be opening its stream when the user logs out.
     page = anonymous_page
     async with AsyncClient(nginx.url, token=TOKEN) as client:
         run = await client.submit(WORKFLOW)
@@ -67,7 +68,7 @@ async def test_browser_and_client_work_behind_proxy(
         await log_in(page, client, PAGE)
     await page.wait_for_url(nginx.url + PAGE)
     assert [cookie["path"] for cookie in await page.context.cookies()] == [nginx.base_path]
-    await page.get_by_role("button", name="Log out").click()
+    await log_out(page, problems)
     await page.wait_for_url(f"{nginx.url}/login")
     await page.goto("runs")
     await expect(page).to_have_url(f"{nginx.url}/login?next=/runs")

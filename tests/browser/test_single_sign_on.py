@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from playwright.async_api import Page, expect
 
-from tests.support.browser import BrowserProblems
+from tests.support.browser import BrowserProblems, log_out
 from tests.support.servers.oidc import PASSWORD, GlewlwydServer
 from tests.support.terminal import WARRENER, Terminal
 from tests.support.waiting import wait_until
@@ -78,7 +78,7 @@ async def test_existing_user_is_linked_and_logs_in_with_browser_and_cli(
     await page.get_by_role("link", name="Try again").click()
     await page.get_by_role("button", name="Continue").click()
     await page.wait_for_url(f"{url}/runs?state=failed")
-    await page.get_by_role("button", name="Log out").click()
+    await log_out(page, problems)
     await expect(page.get_by_role("link", name="Log in with single sign-on")).to_be_visible()
 
     assert "as grace-hopper." in await run_with_input(user, "login", "--no-browser", page=page)

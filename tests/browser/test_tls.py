@@ -8,7 +8,7 @@ import httpx
 import pytest
 from playwright.async_api import Browser, expect
 
-from tests.support.browser import BrowserProblems, log_in, open_page
+from tests.support.browser import BrowserProblems, log_in, log_out, open_page
 from tests.support.servers.nginx import TlsNginxServer
 from tests.support.servers.process import HOST
 from tests.support.web_ui import UiServer
@@ -58,6 +58,6 @@ async def test_user_logs_in_and_follows_a_run_but_other_origins_are_rejected(
                 )
                 assert response.status_code == status, (origin, response.text)
 
-        await page.get_by_role("button", name="Log out").click()
+        await log_out(page, problems)
         await page.wait_for_url(f"{nginx.url}/login")
         assert await page.context.cookies() == []

@@ -172,6 +172,12 @@ async def log_in(page: Page, client: AsyncClient, path: str = "/") -> None:
     await page.wait_for_url(lambda url: not url.startswith(f"{login.base_url.rstrip('/')}/login"))
 
 
+async def log_out(page: Page, problems: BrowserProblems) -> None:
+    """Click the button that logs out."""
+    problems.allow(r"^HTTP 401: GET \S+/live")  # The page may still be opening its stream.
+    await page.get_by_role("button", name="Log out").click()
+
+
 async def find_axe_violations(page: Page, *, only: str = "") -> list[str]:
     """Check a page's accessibility with axe, and return a line for each violation. `only` names a single rule."""
     options = {"resultTypes": ["violations"]} | ({"runOnly": [only]} if only else {})
