@@ -56,6 +56,7 @@ from warrener_plugins.s3.blobs import BlobStore
 from warrener_plugins.s3.client import (
     PART_BYTES,
     S3AccessError,
+    S3ChecksumError,
     S3Client,
     S3ConflictError,
     S3Error,
@@ -299,13 +300,17 @@ class StagingTarget:
                 yield chunk
                 on_progress(offset := offset + len(chunk))
 
-        url = self._blobs.get_url(file.sha256)
+        async def send() -> None:
+            url = self._blobs.get_url(file.sha256)
+            try:
+                await self._client.upload(read(), url, size_bytes=file.size_bytes, sha256=file.sha256)
+            except S3ChecksumError as error:  # Its message names only the blob.
+                raise OSError(f"{file.name} was modified during the transfer") from error
+
         on_progress(0)
         async with self._upload_locks.setdefault(file.sha256, asyncio.Lock()), self._upload_slots:
             if not await self._has_blob(file):
-                await self._wait_for(
-                    lambda: self._client.upload(read(), url, size_bytes=file.size_bytes, sha256=file.sha256)
-                )
+                await self._wait_for(send)
         on_progress(file.size_bytes)
 
     async def _read_outputs(self, name: str) -> OutputManifest:
