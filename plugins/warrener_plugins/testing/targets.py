@@ -29,6 +29,7 @@ from warrener.targets.base import (
     AfterCommand,
     BeforeCommand,
     CheckpointConfig,
+    EphemeralFileTarget,
     FailoverStore,
     Job,
     JobActive,
@@ -60,6 +61,7 @@ while flock --nonblock lock true; do sleep 0.02; done
 echo started
 wait
 """
+_RECORD_RUN: Final = "od -An -N8 -tx8 /dev/urandom | tee -a runs"
 _DATA: Final = b"carrots\n" * 50_000
 _FILE: Final = JobFile("data", "file", 0o644, len(_DATA), sha256(_DATA).hexdigest())
 
@@ -171,11 +173,17 @@ async def _has_daemon_exited(target: Target, job: JobFactory) -> bool:
     return (await _wait_for_result(target, started)).exit_code == 0
 
 
-async def _count_runs(target: Target, job: JobFactory) -> int:
-    """Return how many times a test job has run, by counting the lines that it appended to the file `count`."""
-    started = await start_job(target, job("cat", "count"), ref=_NEXT_REF)
-    await _wait_for_result(target, started)
-    return (await read_output(target, started))["stdout"].count("ran\n")
+async def _read_run_ids(target: Target, started: JobHandle) -> set[str]:
+    """Wait for a job, and return the random IDs that it has printed. `_RECORD_RUN` prints one whenever it runs."""
+    assert (await _wait_for_result(target, started)).exit_code == 0
+    return {*(await read_output(target, started))["stdout"].split()}
+
+
+async def _read_stored_run_ids(target: Target, job: JobFactory) -> set[str]:
+    """Return the IDs that `_RECORD_RUN` has left in the job's directory, if that outlasts the job."""
+    if isinstance(target, EphemeralFileTarget):
+        return set()
+    return await _read_run_ids(target, await start_job(target, job("cat", "runs"), ref=_NEXT_REF))
 
 
 async def _upload(remote_store: TargetFileStore, directory: Path, data: bytes) -> None:
@@ -491,20 +499,20 @@ class TargetTestSuite(_JobFixtures):
     # Workers that exit, restart, or start a job twice
 
     async def test_job_started_twice_runs_once(self, target: Target, job: JobFactory) -> None:
-        work = job(*shell("echo ran >> count"))
+        work = job(*shell(_RECORD_RUN))
         first, second = await asyncio.gather(start_job(target, work), start_job(target, work))
-        await asyncio.gather(_wait_for_result(target, first), _wait_for_result(target, second))
-        assert await _wait_for_result(target, await start_job(target, work)) == await _wait_for_result(target, first)
-        assert await _count_runs(target, job) == 1
+        ids = await asyncio.gather(_read_run_ids(target, first), _read_run_ids(target, second))
+        third = await start_job(target, work)
+        assert await _wait_for_result(target, third) == await _wait_for_result(target, first)
+        assert len(set.union(*ids, await _read_run_ids(target, third), await _read_stored_run_ids(target, job))) == 1
 
     async def test_job_started_concurrently_by_several_worker_instances_runs_once(
         self, testbed: TargetTestbed, job: JobFactory
     ) -> None:
-        work, others = job(*shell("echo ran >> count")), [testbed.make_target() for _ in range(4)]
+        work, others = job(*shell(_RECORD_RUN)), [testbed.make_target() for _ in range(4)]
         started = await asyncio.gather(*(start_job(other, work) for other in others))
-        for other, item in zip(others, started, strict=True):
-            assert (await _wait_for_result(other, item)).exit_code == 0
-        assert await _count_runs(testbed.make_target(), job) == 1
+        ids = [await _read_run_ids(other, item) for other, item in zip(others, started, strict=True)]
+        assert len(set.union(*ids, await _read_stored_run_ids(testbed.make_target(), job))) == 1
 
     async def test_restarted_worker_finds_job_with_metadata_and_can_poll_and_kill_it(
         self, testbed: TargetTestbed, job: JobFactory
@@ -680,7 +688,8 @@ class TargetTestSuite(_JobFixtures):
         await _upload(remote_store, first, _DATA)
         for directory in (first, second):
             assert not await remote_store.fill_from_cache(directory, [_FILE])
-            assert list(await remote_store.cache_outputs(directory, [_FILE.name])) == [_FILE]
+            if not isinstance(remote_store, EphemeralFileTarget):  # There, the directory exists only while a job runs.
+                assert list(await remote_store.cache_outputs(directory, [_FILE.name])) == [_FILE]
             assert b"".join([chunk async for chunk in remote_store.download(directory, _FILE)]) == _DATA
 
     async def test_upload_fails_if_file_changed_after_hashing(
