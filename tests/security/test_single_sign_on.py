@@ -148,6 +148,15 @@ async def test_provider_with_untrusted_certificate_is_refused(fleet: Fleet, monk
     assert "certificate" in read_text(response)
 
 
+async def test_login_cannot_avoid_the_audit_log_as_a_live_page(fleet: Fleet) -> None:
+    headers, callback = bearer(await create_user(fleet.store, "eve")), await fleet.visit_provider()
+    (cookie,) = fleet.cookies
+    headers["Cookie"] = f"{cookie.name}={cookie.value}"
+    response = await fleet.second.get("/live", params={"page": callback.raw_path.decode()}, headers=headers)
+    assert await fleet.store.read(lambda tx: tx.users.get("ada")) is None
+    assert response.json()["status"] == 403
+
+
 async def test_login_never_redirects_to_another_site(fleet: Fleet) -> None:
     for page in ("//evil.example", "@evil.example", "https://evil.example", "/\\evil.example", "/../other"):
         assert (await fleet.log_in(next=page)).headers["location"] == f"{URL}/"

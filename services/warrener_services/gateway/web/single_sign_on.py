@@ -28,6 +28,7 @@ from warrener_services.gateway.oidc.models import (
     ProviderUnavailableError,
     format_provider_error,
 )
+from warrener_services.gateway.web.live import is_live_render
 from warrener_services.gateway.web.rendering import render
 
 _UNKNOWN_LOGIN = "This login has expired, is already complete, or was started in another browser."
@@ -57,7 +58,7 @@ async def start_single_sign_on(
 async def complete_single_sign_on(request: Request, state: str = "") -> Response:
     """Complete a login that this browser has started."""
     login = PendingLogin.decode(request.cookies.get(_get_cookie_name(state), ""), state)
-    if login is None:
+    if login is None or is_live_render(request):  # A live render would bypass the audit log.
         return _render_failure(request, LoginRejectedError(_UNKNOWN_LOGIN), None)
     try:
         response = await _complete(request, login)
