@@ -16,7 +16,7 @@ RATE_PER_S = 3.0
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(420)
+@pytest.mark.timeout(900)
 @pytest.mark.rabbitmq
 @pytest.mark.postgresql
 @pytest.mark.parametrize("where", ["fleet", "embedded"])
@@ -25,7 +25,7 @@ async def test_repeated_kills_lose_and_duplicate_nothing(where: str) -> None:
     directory.chmod(0o755)
     about = f"TEST_SEED={SEED}, logs in {directory}"
     print(about)  # noqa: T201 - Printed first, in case the test is killed.
-    verdict = await run_kill_loop(where, directory, kills=KILLS, seed=SEED, rate=RATE_PER_S, within_s=330)
+    verdict = await run_kill_loop(where, directory, kills=KILLS, seed=SEED, rate=RATE_PER_S, within_s=780)
     print(verdict.format_table())  # noqa: T201 - Useful in the test report.
     assert not verdict.messages, "\n".join([about, *verdict.messages])
     assert verdict.trials == KILLS, about

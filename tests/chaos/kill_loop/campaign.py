@@ -30,8 +30,8 @@ from warrener.core.ids import RunId
 from warrener.db.base import Store
 from warrener.db.store import open_store
 
-RECOVERY_TIMEOUT_S = 30.0
-"""How long to wait for new work after a restart. If a service needs longer, the loop gives up."""
+RECOVERY_TIMEOUT_S = 120.0
+"""How long to wait for new work after a restart. This only detects a hang; the `kills` campaign checks the speed."""
 
 STARTUP_TIMEOUT_S = 120.0
 """How long to wait for the first task to start. Seven services and two servers start at the same time."""
