@@ -82,7 +82,7 @@ class GlewlwydServer(OidcServer):
             "glewlwyd", [program, "-c", self._write_files()], log=self.directory / "glewlwyd.log"
         )
         self.process.wait_until(lambda: is_listening(self.port))
-        self._call("POST", "/api/auth/", {"username": "admin", "password": "password"})  # The package's defaults.
+        self._log_in_as_admin()
         users = self._call("GET", "/api/mod/user/database")
         users["parameters"]["pbkdf2-iterations"] = 1
         users["parameters"]["data-format"] |= {
@@ -94,6 +94,7 @@ class GlewlwydServer(OidcServer):
         self._enable_oidc()
 
     def register_client(self, public_url: str) -> dict[str, str]:
+        self._log_in_as_admin()
         client_id, secret = f"warrener-{secrets.token_hex(4)}", secrets.token_hex(16)
         client = {
             "client_id": client_id, "name": "Warrener", "confidential": True, "client_secret": secret, "enabled": True,
@@ -104,6 +105,7 @@ class GlewlwydServer(OidcServer):
         return self._build_settings(client_id, secret, "openid")
 
     def set_user(self, login: str, *, name: str = "", groups: Sequence[str] = ()) -> None:
+        self._log_in_as_admin()
         user = {"username": login, "password": PASSWORD, "scope": ["openid", "g_profile"], "enabled": True}
         user |= {"preferred_username": name or login, "groups": [*groups]}
         if self._admin.get(f"/api/user/{login}").is_success:
@@ -117,6 +119,11 @@ class GlewlwydServer(OidcServer):
             client_id = httpx.URL(url).params["client_id"]
             http.put(f"/api/auth/grant/{client_id}", json={"scope": "openid"}).raise_for_status()
             return http.get(f"{url}&g_continue").headers["location"]
+
+    def _log_in_as_admin(self) -> None:
+        """Start a new session. It permits changes for only ten minutes, and the server outlasts that."""
+        self._admin.cookies.clear()
+        self._call("POST", "/api/auth/", {"username": "admin", "password": "password"})  # The package's defaults.
 
     def _write_files(self) -> Path:
         """Create the database and the login page, and return the path of the configuration file."""
