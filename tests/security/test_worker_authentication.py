@@ -252,6 +252,7 @@ def test_one_token_stores_limited_logs_and_stale_reports(
     harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(HOURLY_QUOTAS, "stale report", 3)
+    monkeypatch.setitem(HOURLY_QUOTAS, "log character", 3_000)
     monkeypatch.setattr(storage_quotas, "MAX_STORED_LOG_CHARS", 2_500)
     harness.add_workers(worker := FakeWorker("w", TaskKind.JOB))
     run, grant = harness.start_job(worker)
@@ -260,7 +261,7 @@ def test_one_token_stores_limited_logs_and_stale_reports(
     fields = {**grant.ref._asdict(), "token": grant.token, "stream": "stdout", "text": "x" * 1_000}
     logs = LogBatch(worker="w", instance_id="b1", chunks=[LogChunk(**fields, offset=n) for n in range(9)])
     _, changes = harness.transact(lambda tx: harness.engine.tick(tx, [harness.make_delivery(logs)], [], harness.now))
-    assert len(changes.attempts.logs) == 2
+    assert len(changes.attempts.logs) == 3 + 2
 
 
 def test_queues_that_a_pool_consumes_are_bounded_and_filled_only_by_services() -> None:

@@ -428,7 +428,7 @@ def handle_logs(tick: Tick, message: LogBatch) -> None:
         tick.owns(get_run_shard(chunk.run))
         row = known.get(chunk.task) or tick.tasks.get_changed(chunk.task) or rows.get(chunk.task)
         if row is not None and row.attempt == chunk.attempt and verify_attempt_token(tick, row, message.worker, chunk):
-            if not tick.state.storage_quotas.reserve_log(chunk):
+            if not tick.state.storage_quotas.reserve_log(row.pool, chunk, tick.now):
                 tick.state.count_ignored("log chunk over the attempt's quota")
                 continue
             tick.attempts.save_log_chunk(

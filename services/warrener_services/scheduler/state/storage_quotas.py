@@ -14,10 +14,15 @@ from cachetools import LRUCache
 from warrener.core.ids import AttemptRef
 from warrener.messages.reports import MAX_LOG_HEAD_CHARS, LogChunk
 
-StoredItem = Literal["alert", "dead letter", "stale report"]
+StoredItem = Literal["alert", "dead letter", "stale report", "log character"]
 
-HOURLY_QUOTAS: dict[StoredItem, int] = {"alert": 1_000, "dead letter": 500, "stale report": 5_000}
-"""The number of items of each type that are stored per pool and hour."""
+HOURLY_QUOTAS: dict[StoredItem, int] = {
+    "alert": 1_000,
+    "dead letter": 500,
+    "stale report": 5_000,
+    "log character": 16_000_000,
+}
+"""The number of items of each type that are stored per pool and hour. For further logs, see `reserve_log`."""
 MAX_STORED_LOG_CHARS = 32 * MAX_LOG_HEAD_CHARS
 """The limit for one attempt. It is far more than a worker sends, because a restarted worker repeats the log."""
 _ROW_CHARS = 16
@@ -42,7 +47,14 @@ class StorageQuotas:
         self._hourly[pool, item] = since, used + weight
         return True
 
-    def reserve_log(self, chunk: LogChunk) -> bool:
-        """Count a log chunk against its attempt, and return whether it may be stored."""
-        used = self._log_chars[chunk.ref] = self._log_chars.get(chunk.ref, 0) + len(chunk.text) + _ROW_CHARS
+    def reserve_log(self, pool: str, chunk: LogChunk, now: datetime) -> bool:
+        """Count a log chunk, and return whether it may be stored.
+
+        Logs can arrive after their attempt has ended, so its counter must outlast it. To save that memory, attempts
+        get counters only while their pool is over its hourly quota.
+        """
+        chars = len(chunk.text) + _ROW_CHARS
+        if self.reserve(pool, "log character", now, chars):
+            return True
+        used = self._log_chars[chunk.ref] = self._log_chars.get(chunk.ref, 0) + chars
         return used <= MAX_STORED_LOG_CHARS
