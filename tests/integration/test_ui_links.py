@@ -87,7 +87,9 @@ async def test_doctor_checks_identity_provider(
     tmp_path: Path, glewlwyd: GlewlwydServer, typo: str, status: str
 ) -> None:
     url = f"http://127.0.0.1:{(port := find_free_port())}"
-    provider = glewlwyd.register_client(url) | {"oidc_issuer": glewlwyd.issuer + typo}
+    provider = glewlwyd.register_client(url) | {"oidc_issuer": glewlwyd.issuer + typo, "token": "t" * 32}
     async with run_gateway(settings := make_settings(tmp_path, ui_listen=str(port), public_url=url, **provider)):
         findings = await check_public_url(settings)
+        client_settings = settings.model_copy(update={"public_url": "", "gateway": url})
+        assert await check_public_url(client_settings) == findings[1:]
     assert [(finding.subject, finding.status) for finding in findings] == [("web UI", "ok"), ("single sign-on", status)]

@@ -112,7 +112,7 @@ _UI_REMEDY = "set WARRENER_PUBLIC_URL on the gateway to the address that you ope
 
 
 async def check_public_url(settings: Settings) -> list[DoctorFinding]:
-    """Check that the address in login links and emails leads to the login page, unless it is the gateway's own."""
+    """Check that the address in login links and emails leads to the login page, and that single sign-on starts."""
     if not settings.public_url and (settings.gateway or settings.listen_url).startswith("unix:"):
         return []
     try:
@@ -131,7 +131,8 @@ async def check_public_url(settings: Settings) -> list[DoctorFinding]:
             )
         ]
     is_own_address = not settings.public_url and base_url == settings.gateway_url.rstrip("/")
-    return [] if is_own_address else await _check_login(base_url)
+    # At the gateway's own address, the check of the gateway covers everything except single sign-on.
+    return [finding for finding in await _check_login(base_url) if not is_own_address or finding.subject != _UI_SUBJECT]
 
 
 async def _check_login(base_url: str) -> list[DoctorFinding]:
