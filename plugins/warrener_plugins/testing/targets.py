@@ -167,7 +167,8 @@ def _list_exit_codes(ended: JobFinished) -> list[tuple[str, int]]:
 async def _has_daemon_exited(target: Target, job: JobFactory) -> bool:
     """Return whether the background process that the test script `_START_DAEMON` started has exited.
 
-    This runs a second job, which tries to take the lock that the process holds.
+    This runs a second job, which tries to take the lock that the process holds. On an `EphemeralFileTarget`, jobs share
+    no files, so this cannot detect a surviving process.
     """
     started = await start_job(target, job("flock", "--nonblock", "lock", "true"), ref=_NEXT_REF)
     return (await _wait_for_result(target, started)).exit_code == 0

@@ -62,7 +62,7 @@ async def close_channel(channel: Channel) -> None:
     """Close a channel. If the broker is slow, or the caller is cancelled, closing continues in the background.
 
     If closing were interrupted, aiormq would send a second `channel.close`. The broker would then close the whole
-    connection, with the subscriptions of all worker pools.
+    connection, with the subscriptions of all worker pools. aiormq still interrupts it after one heartbeat interval.
     """
     if not channel.is_closed:
         closing = channel.connection.create_task(channel.close())  # The connection cancels its tasks when it closes.
