@@ -431,10 +431,9 @@ def test_submit_leaves_the_state_of_a_stopped_server_alone(offline: Terminal) ->
         ),
         (("workflows", "import", "executed.json", "--time-scale", "1e9"), "a duration must be between 0 and 3650 days"),
         (("workflows", "import", "nope.dag"), "there is no file 'nope.dag' in "),
-        (("workflows", "import", "nope.xml"), "there is no file 'nope.xml' in "),
         (
-            ("workflows", "import", "nope.xml", "--rescue-of", "x"),
-            "--rescue-of does not apply to the format oozie",
+            ("workflows", "import", "executed.json", "--rescue-of", "x"),
+            "--rescue-of does not apply to the format wfformat",
         ),
         (("workflows", "import", "hello.yaml", "--check"), "--check does not apply to the format wfformat"),
         (("workflows", "import", "nope.dag", "--json"), "--json requires --check or --submit"),

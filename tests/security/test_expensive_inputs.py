@@ -15,7 +15,7 @@ from warrener.core.errors import InvalidRequestError, TaskFailedError
 from warrener.transfers.http import RestrictedHttpClient
 from warrener_services.gateway.events import ingestion
 
-DAYS = "'2026-01-01' | back_to('2024-01-01', {'every': 1, 'unit': 'days', 'anchor': '2000-01-01'}) | length > 0"
+DAYS = f"'{'x' * 730}2026-01-01' | replace('x', '2026-01-01,') | split(',') | date | length > 0"
 
 
 def with_source(**rule: Any) -> EventsHarness:

@@ -4,5 +4,4 @@ base.py      the `Importer` interface, the per-line import report, and helpers f
 cli.py       `warrener workflows import`
 wfformat.py  WfFormat execution traces, replayed with the recorded task durations
 dagman/      HTCondor DAGMan workflows
-oozie/       Apache Oozie workflows, coordinators and bundles
 """

@@ -125,8 +125,6 @@ class ImportResult:
     report: ImportReport
     counts: dict[str, int]
     """The number of imported elements of each type, for display."""
-    bundle: tuple[dict[str, Json], ...] = ()
-    """All definitions, if the file contains several workflows. `definition` is then the first of them."""
     note: str = ""
     """What the user needs in order to run the workflow. It is shown after the workflow is written to a file."""
 
@@ -151,8 +149,6 @@ class ImportRequest:
         file: The path of the file, as the user wrote it.
         name: The name for the workflow (`--name`). By default, the importer derives it from the file.
         directory: The root of all files that may be read (`--dir`). Use `open_directory` to read them.
-        properties: Values for the variables in the file, or options of the importer (`--property NAME=VALUE`).
-        config: A file with more properties (`--config`).
         rescue: A file that lists the completed work, which the workflow should skip (`--rescue`).
         time_scale: The factor for recorded durations (`--time-scale`).
         real: Whether recorded tasks are replayed as jobs instead of function calls (`--real`).
@@ -161,8 +157,6 @@ class ImportRequest:
     file: str
     name: str | None = None
     directory: Path | None = None
-    properties: Mapping[str, str] = field(default_factory=dict)
-    config: Path | None = None
     rescue: Path | None = None
     time_scale: float = 1.0
     real: bool = False

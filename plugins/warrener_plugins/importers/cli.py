@@ -31,14 +31,6 @@ _EPILOG = """
 Files that the DAG refers to must be inside its directory, or inside --dir. The jobs also run there, so workers need \
 access to it. With --check, the exit code is 1 if a line is unsupported.
 
-[bold]Oozie[/bold] (job.properties is read from the same directory)
-  warrener workflows import workflow.xml --check
-  warrener workflows import apps/daily/workflow.xml --dir apps -o daily.yaml
-  warrener workflows import coordinator.xml -D start=2027-01-01T00:00Z
-  warrener workflows import apps/all/bundle.xml --dir apps -o all
-
-A bundle is written to a directory, with one file per coordinator.
-
 [bold]Recorded executions in WfFormat 1.5[/bold] (wfcommons.org)
   warrener workflows import montage.json --time-scale 0.01 --submit --watch
   warrener workflows import montage.json --real | warrener run -
@@ -50,30 +42,20 @@ cheap function call, which needs a worker for the replay app:
 """
 _DEFAULT_FORMAT = "wfformat"
 _MAX_HEADER_COMMENTS = 1000
-_PropertiesOption = Annotated[
-    list[str] | None,
-    typer.Option("--property", "-D", metavar="NAME=VALUE", help="Set an Oozie property, overriding property files."),
-]
 
 
 @command(_EPILOG)
 def import_(
-    file: Annotated[str, typer.Argument(metavar="FILE", help="A DAGMan, Oozie or WfFormat file, or - for stdin.")],
+    file: Annotated[str, typer.Argument(metavar="FILE", help="A DAGMan or WfFormat file, or - for stdin.")],
     *,
     source: Annotated[
         str | None,
-        typer.Option(
-            "--from", metavar="FORMAT", help="The importer. Default: dagman for .dag, oozie for .xml, else wfformat."
-        ),
+        typer.Option("--from", metavar="FORMAT", help="The importer. Default: dagman for .dag, else wfformat."),
     ] = None,
     check: Annotated[bool, typer.Option("--check", help="Only report how each line would be converted.")] = False,
     directory: Annotated[
         Path | None,
         typer.Option("--dir", metavar="DIR", help="The root of all referenced files. Default: the directory of FILE."),
-    ] = None,
-    properties: _PropertiesOption = None,
-    config: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="Read the Oozie properties from this file, not job.properties.")
     ] = None,
     rescue: Annotated[
         Path | None, typer.Option(metavar="FILE", help="A DAGMan rescue file; its completed nodes are skipped.")
@@ -95,7 +77,7 @@ def import_(
     watch: Annotated[bool, typer.Option("--watch", "-w", help="With --submit: watch the run until it ends.")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Convert a DAGMan, Oozie or WfFormat file into a workflow."""
+    """Convert a DAGMan or WfFormat file into a workflow."""
     from warrener_plugins.importers.base import IMPORTERS, ImportRequest
 
     if not submit and (watch or key is not None):
@@ -111,8 +93,6 @@ def import_(
     format_options = {
         "--check": check,
         "--dir": directory,
-        "--property": properties,
-        "--config": config,
         "--rescue": rescue,
         "--rescue-of": rescue_of,
         "--time-scale": time_scale != 1,
@@ -122,9 +102,7 @@ def import_(
         raise InvalidRequestError(
             f"{unsupported[0]} does not apply to the format {source}; remove it, or set the format with --from"
         )
-    request = ImportRequest(
-        file, name, directory, _parse_properties(properties or []), config, rescue, time_scale, real
-    )
+    request = ImportRequest(file, name, directory, rescue, time_scale, real)
     if rescue_of is not None and not check:
         _write_output(importer.build_rescue_file(request, rescue_of), output)
         return
@@ -153,12 +131,6 @@ def _detect_format(file: str) -> str:
         except PluginError as error:
             print_stderr(f"warning: {error}")
     return _DEFAULT_FORMAT
-
-
-def _parse_properties(pairs: list[str]) -> dict[str, str]:
-    if any("=" not in pair for pair in pairs):
-        raise InvalidRequestError("--property: write NAME=VALUE")
-    return dict(pair.split("=", 1) for pair in pairs)
 
 
 def _validate(result: ImportResult, file: str) -> WorkflowDefinition:
@@ -200,12 +172,6 @@ def _require_submittable(result: ImportResult, file: str) -> None:
     """Raise `InvalidRequestError` if submitting the workflow would behave differently from the original."""
     from warrener_plugins.importers.base import LineImportStatus
 
-    if "schedule" in result.definition:
-        raise InvalidRequestError(
-            f"{file} has a schedule: write the workflow with --output, then use `warrener deploy`"
-        )
-    if result.bundle:
-        raise InvalidRequestError(f"{file} has several workflows: write them with --output, then submit or deploy each")
     if unsupported := [item for item in result.report if item.status is LineImportStatus.UNSUPPORTED]:
         raise InvalidRequestError(
             f"{file}: {len(unsupported)} of its lines cannot be converted; the first is {unsupported[0]}. "
@@ -214,24 +180,14 @@ def _require_submittable(result: ImportResult, file: str) -> None:
 
 
 def _write_result(result: ImportResult, file: str, output: Path | None) -> None:
-    """Write the workflow to stdout or a file, or a bundle to stdout or a directory, and print a summary."""
+    """Write the workflow to stdout or a file, and print a summary."""
     from warrener.client.workflow_builder import dump_yaml
     from warrener_plugins.importers.base import LineImportStatus
 
     lossy = [item for item in result.report if item.status in (LineImportStatus.PARTIAL, LineImportStatus.UNSUPPORTED)]
     header = _format_header_comments(file, lossy)
-    if not result.bundle:
-        _validate(result, file)
-        _write_output(header + dump_yaml(result.definition), output)
-    elif output is None:
-        _write_output(header + "---\n".join(map(dump_yaml, result.bundle)), None)
-    else:
-        try:
-            output.mkdir(exist_ok=True)
-        except OSError as error:
-            raise InvalidRequestError(f"--output {output}: a bundle needs a directory: {error.strerror}") from error
-        for definition in result.bundle:
-            _write_output(header + dump_yaml(definition), output / f"{definition['workflow']}.yaml")
+    _validate(result, file)
+    _write_output(header + dump_yaml(result.definition), output)
     if output is not None:
         print_line(f"{output} has {result.format_counts()}.")
         if result.note:

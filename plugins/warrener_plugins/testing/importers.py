@@ -31,8 +31,7 @@ class ImporterTestSuite:
 
     def test_sample_becomes_valid_workflow(self, importer: Importer, sample: Path) -> None:
         result = importer.convert(ImportRequest(str(sample)))
-        for definition in result.bundle or [result.definition]:
-            assert load_workflow(dump_yaml(definition)).task_names
+        assert load_workflow(dump_yaml(result.definition)).task_names
         assert [str(line) for line in result.report if line.status is LineImportStatus.UNSUPPORTED] == []
         assert result.format_counts()
 

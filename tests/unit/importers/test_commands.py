@@ -44,29 +44,3 @@ def test_check_rejects_same_arguments_as_import(dag: str) -> None:
     )
     assert "--name" in str(written.exception)
     assert str(checked.exception) == str(written.exception)
-
-
-def test_config_replaces_job_properties_and_a_property_option_wins(tmp_path: Path) -> None:
-    (tmp_path / "app").mkdir()
-    (tmp_path / "app/workflow.xml").write_text(
-        '<workflow-app name="w"><start to="a"/><action name="a"><shell><exec>${a}${b}${c}</exec></shell>'
-        '<ok to="e"/><error to="e"/></action><end name="e"/></workflow-app>'
-    )
-    (tmp_path / "app/job.properties").write_text("a=job\nc=job")
-    config, output = tmp_path / "other.properties", tmp_path / "w.yaml"
-    command = [
-        "workflows",
-        "import",
-        str(tmp_path / "app/workflow.xml"),
-        "--config",
-        str(config),
-        "-D",
-        "b=option",
-        "-o",
-        str(output),
-    ]
-    assert "other.properties" in str(CliRunner().invoke(app, command).exception)
-    config.write_text("a=config\nb=config")
-    assert CliRunner().invoke(app, command).exit_code == 0
-    params = load_workflow(output).definition["params"]
-    assert [params[name].get("default") for name in "abc"] == ["config", "option", None]

@@ -17,13 +17,6 @@ from warrener_services.cli.__main__ import app
 EXECUTION = {"specification": {"tasks": [{"id": "a"}]}, "execution": {"tasks": [{"id": "a", "runtimeInSeconds": 2}]}}
 SAMPLES = {
     "dagman": ("x.dag", "JOB A {\nexecutable = /bin/true\n}\n"),
-    "oozie": (
-        "workflow.xml",
-        (
-            '<workflow-app name="w"><start to="a"/><action name="a"><shell><exec>true</exec></shell>'
-            '<ok to="e"/><error to="e"/></action><end name="e"/></workflow-app>'
-        ),
-    ),
     "wfformat": ("x.json", json.dumps({"schemaVersion": "1.5", "workflow": EXECUTION})),
     "procfile": ("Procfile", "fetch: ./fetch.sh\nplot: python plot.py\n"),
 }
@@ -54,7 +47,6 @@ class TestImporters(ImporterTestSuite):
     ("name", "counts"),
     [
         ("dagman", "1 node, 0 edges, 0 retries"),
-        ("oozie", "1 action, 3 transitions, 0 edges"),
         ("wfformat", "1 task, lasting 2 s in total"),
         ("procfile", "2 commands"),
     ],

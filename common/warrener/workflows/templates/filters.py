@@ -258,17 +258,14 @@ def _filter_date(budget: TemplateOutputBudget, value: Json, *format_spec: Json) 
     return [_format_date(budget, item, *format_spec) for item in value]
 
 
-def _wrap_time_filter(compute: Callable[..., Json]) -> Callable[..., Json]:
-    def wrapper(budget: TemplateOutputBudget, *arguments: Json) -> Json:
-        try:
-            found = compute(*arguments)
-        except ValueError as problem:
-            raise TemplateError(f"the filter '{compute.__name__}': {problem}") from problem
-        budget.eval_budget.consume(_TIME_COST * (1 + len(found) if isinstance(found, list) else 1))
-        charge_value_size(found, budget)
-        return found
-
-    return wrapper
+def _filter_shift(budget: TemplateOutputBudget, *arguments: Json) -> Json:
+    try:
+        found = time_filters.shift(*arguments)
+    except ValueError as problem:
+        raise TemplateError(f"the filter 'shift': {problem}") from problem
+    budget.eval_budget.consume(_TIME_COST)
+    charge_value_size(found, budget)
+    return found
 
 
 def validate_date_format(format_spec: Json) -> str:
@@ -431,10 +428,6 @@ FILTERS: dict[str, TemplateFilter] = {
     "part": TemplateFilter("part(key)", range(1, 2), _wrap_result_filter(select_part)),
     "elements": TemplateFilter("elements", range(1), _wrap_result_filter(_filter_elements)),
     "date": TemplateFilter("date, date('%Y-%m-%d') or date('%Y-%m-%d', zone)", range(3), _filter_date),
-    "shift": TemplateFilter(
-        "shift(-1, 'days') or shift(-1, 'days', zone)", range(2, 4), _wrap_time_filter(time_filters.shift)
-    ),
-    "step": TemplateFilter("step(number, grid)", range(2, 3), _wrap_time_filter(time_filters.step)),
-    "back_to": TemplateFilter("back_to(time, grid)", range(2, 3), _wrap_time_filter(time_filters.back_to)),
+    "shift": TemplateFilter("shift(-1, 'days') or shift(-1, 'days', zone)", range(2, 4), _filter_shift),
 }
 """All template filters, by name."""

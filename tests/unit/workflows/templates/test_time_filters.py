@@ -12,16 +12,12 @@ from warrener.workflows.spec.schedule import parse_schedule, render_schedule_par
 from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget
 
-DAYS = "{'every': 1, 'unit': 'days', 'anchor': '2020-01-01'}"
-
 
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/Santiago", "Australia/Lord_Howe", "Pacific/Kiritimati"])
 def test_previous_day_is_correct_all_year_in_each_zone(zone: str) -> None:
     params = {
         "shift": "{{ logical | shift(-1, 'days') | date }}",
-        "step": f"{{{{ logical | step(-1, {DAYS}) | date }}}}",
-        "back_to": f"{{{{ logical | back_to(previous, {DAYS}) | date | last }}}}",
-        "instant": f"{{{{ logical | step(-1, {DAYS}) | shift(0, 'hours') }}}}",
+        "instant": "{{ logical | shift(-1, 'days') }}",
     }
     schedule = parse_schedule({"schedule": {"cron": "0 0 * * *", "zone": zone, "params": params}}, [])
     assert schedule is not None
@@ -43,7 +39,6 @@ def test_previous_day_is_correct_all_year_in_each_zone(zone: str) -> None:
         ("'2026-03-10' | shift(-1, 'days')", "2026-03-09T00:00:00+00:00"),
         ("'2026-03-30' | shift(0, 'days', 'Europe/Berlin') | shift(-1, 'days')", "2026-03-29T00:00:00+01:00"),
         ("'2026-03-30' | shift(-24, 'hours', 'Europe/Berlin') | date('%d %H %Z')", "28 23 CET"),
-        (f"'2026-03-10T00:30+01:00' | step(0, {DAYS})", "2026-03-10T00:00:00+01:00"),
         ("['2026-03-10T00:00+01:00'] | date('%d %H', 'UTC')", ["09 23"]),
     ],
 )
