@@ -15,7 +15,7 @@ from warrener.core.errors import InvalidRequestError, TaskFailedError
 from warrener.transfers.http import RestrictedHttpClient
 from warrener_services.gateway.events import ingestion
 
-DAYS = f"'{'x' * 730}2026-01-01' | replace('x', '2026-01-01,') | split(',') | date | length > 0"
+DAYS = f"{['2026-01-01'] * 100} | {'date | ' * 7}length > 0"
 
 
 def with_source(**rule: Any) -> EventsHarness:

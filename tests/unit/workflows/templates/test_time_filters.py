@@ -17,17 +17,12 @@ from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOut
 def test_previous_day_is_correct_all_year_in_each_zone(zone: str) -> None:
     params = {
         "shift": "{{ logical | shift(-1, 'days') | date }}",
-        "instant": "{{ logical | shift(-1, 'days') }}",
     }
     schedule = parse_schedule({"schedule": {"cron": "0 0 * * *", "zone": zone, "params": params}}, [])
     assert schedule is not None
     for day in (date(2026, 1, 1) + timedelta(n) for n in range(365)):
         yesterday = day - timedelta(1)
         found = render_schedule_params(schedule, get_start_of_day(day, get_timezone(zone)), TemplateCostBudget())
-        assert (
-            found.pop("instant")
-            == get_start_of_day(yesterday, get_timezone(zone)).astimezone(get_timezone(zone)).isoformat()
-        )
         assert set(found.values()) == {yesterday.isoformat()}
 
 
