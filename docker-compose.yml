@@ -38,7 +38,7 @@ x-settings: &settings
   WARRENER_TRUST_NETWORK: "true" # The container networks never leave this machine, so they have no TLS.
   WARRENER_HEALTH: http://0.0.0.0:9464 # It also serves /metrics. The port is not published.
 
-# The name `warrener-metrics` resolves to all Warrener services, which is how monitoring/prometheus.yml finds them.
+# The name `warrener-metrics` resolves to all Warrener services, which is how deploy/monitoring/prometheus.yml finds them.
 x-scraped: &scraped {aliases: [warrener-metrics]}
 
 # These services start their own Serf agent, which gossips on the `services` network.

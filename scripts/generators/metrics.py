@@ -19,7 +19,7 @@ _MODULES = {
     "Each gossip service": "warrener_services.gossip.metrics",
     "Each autoscaler": "warrener_plugins.autoscaler.metrics",
 }
-_RULES = DOCS.parent / "monitoring/alerts.yml"
+_RULES = DOCS.parent / "deploy/monitoring/alerts.yml"
 
 
 def list_metrics() -> dict[str, list[Metric]]:

@@ -109,7 +109,7 @@ print(json.dumps([opener.open(f"http://{address}:9464/metrics", timeout=30).read
 
 
 def _scrape_services(stack: DockerCompose) -> list[Scrape]:
-    """Find and scrape the services from inside the container network, as monitoring/prometheus.yml does."""
+    """Find and scrape the services from inside their network, as deploy/monitoring/prometheus.yml does."""
     output = stack.docker("exec", stack.list_containers()["mail"].id, "python", "-c", _SCRAPE_SCRIPT)
     return [Scrape(text) for text in json.loads(output)]
 

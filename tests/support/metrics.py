@@ -10,7 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from warrener.runtime.metrics import Sample, format_samples
 
-MONITORING = Path(__file__).parents[2] / "monitoring"
+MONITORING = Path(__file__).parents[2] / "deploy/monitoring"
 
 
 class Scrape:

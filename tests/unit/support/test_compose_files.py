@@ -97,7 +97,7 @@ def test_workers_have_no_database_access_or_signing_key(name: str) -> None:
 
 
 def test_scrape_configuration_finds_every_warrener_service() -> None:
-    (job,) = yaml.safe_load((ROOT / "monitoring/prometheus.yml").read_text())["scrape_configs"]
+    (job,) = yaml.safe_load((ROOT / "deploy/monitoring/prometheus.yml").read_text())["scrape_configs"]
     (discovery,) = job["dns_sd_configs"]
     (alias,) = discovery["names"]
     for name, service in SERVICES.items():
