@@ -15,7 +15,7 @@ from typing import Any
 
 from benchmarks.app import worker
 from benchmarks.metrics import get_cpu_s, get_rss_mib, list_server_cpu_s
-from tests.support.load.amqp_client import AmqpClient
+from scripts.orchestrator.amqp_client import AmqpClient
 from tests.support.servers.embedded import start_embedded
 from tests.support.servers.installation import LocalInstallation
 from tests.support.waiting import wait_until

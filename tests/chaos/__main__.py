@@ -9,6 +9,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from scripts.orchestrator.history.checker import check_history
 from tests.chaos.campaign import CampaignOptions, run_campaign
 from tests.chaos.campaigns import (
     containers,
@@ -22,7 +23,6 @@ from tests.chaos.campaigns import (
     wan,
 )
 from tests.chaos.plans import PLANS
-from tests.support.history.checker import check_history
 from tests.support.servers.process import ServerError, install_cleanup_signal_handlers
 from tests.support.servers.virtual_hosts import reexec_in_namespaces
 from warrener.runtime.logs import configure_logs

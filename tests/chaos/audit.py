@@ -11,9 +11,9 @@ from typing import Any
 
 import asyncpg
 
+from scripts.orchestrator.history.log import HistoryLog, build_stored_runs_query
+from scripts.orchestrator.history.recorder import TrialRecorder
 from tests.chaos.installation import ChaosInstallation
-from tests.support.history.log import HistoryLog, build_stored_runs_query
-from tests.support.history.recorder import TrialRecorder
 from tests.support.servers.installation import LocalInstallation
 from tests.support.waiting import wait_until
 from warrener.client.async_client import AsyncClient

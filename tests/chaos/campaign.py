@@ -11,15 +11,15 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from random import Random
 
+from scripts.orchestrator.clients import open_load_clients
+from scripts.orchestrator.generator import LoadGenerator, LoadRequest
+from scripts.orchestrator.history.checker import check_history
+from scripts.orchestrator.history.log import HistoryEntry, HistoryLog, now_s
+from scripts.orchestrator.history.recorder import TrialRecorder
+from scripts.orchestrator.history.report import CampaignReport
+from scripts.orchestrator.traffic import TrafficDriver
 from tests.chaos.audit import DatabaseInspector, audit_installation
 from tests.chaos.installation import FAST_SETTINGS, ChaosInstallation, ReplicatedServer
-from tests.support.history.checker import check_history
-from tests.support.history.log import HistoryEntry, HistoryLog, now_s
-from tests.support.history.recorder import TrialRecorder
-from tests.support.history.report import CampaignReport
-from tests.support.load.clients import open_load_clients
-from tests.support.load.generator import LoadGenerator, LoadRequest
-from tests.support.load.traffic import TrafficDriver
 from tests.support.waiting import wait_until
 
 _POLL_INTERVAL_S = 0.05

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from scripts.orchestrator.generator import LoadGenerator, LoadRequest
 from tests.chaos.campaign import CampaignOptions, CampaignPlan
 from tests.chaos.campaigns.clock_skew import LEASE_S, get_faketime_env, inject_clock_skew
 from tests.chaos.campaigns.gossip import inject_gossip_faults
@@ -17,7 +18,6 @@ from tests.chaos.campaigns.replication import inject_broker_node_failures, injec
 from tests.chaos.campaigns.server_failures import inject_broker_data_loss, inject_broker_faults, inject_database_faults
 from tests.chaos.campaigns.service_kills import inject_kills
 from tests.chaos.installation import FAST_SETTINGS
-from tests.support.load.generator import LoadGenerator, LoadRequest
 
 
 def _make_long_load(load: LoadGenerator, options: CampaignOptions) -> Iterator[LoadRequest]:

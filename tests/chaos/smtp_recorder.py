@@ -9,7 +9,7 @@ import asyncio
 import sys
 from pathlib import Path
 
-from tests.support.history.log import append_entry
+from scripts.orchestrator.history.log import append_entry
 
 PORT = 2525
 

@@ -16,12 +16,12 @@ import pytest
 import warrener.worker  # noqa: F401 - Registers its crash points.
 import warrener_services.gateway.run_commands  # Registers its crash point.
 import warrener_services.scheduler.loop.crash_points  # noqa: F401 - Registers its crash points.
+from scripts.orchestrator import workflows
+from scripts.orchestrator.generator import LoadGenerator
+from scripts.orchestrator.history.log import SHELL_PREAMBLE, HistoryLog, now_s
 from tests.chaos.kill_loop.campaign import observe_traffic
 from tests.chaos.kill_loop.installations import FAST_SETTINGS, MultiProcessInstallation
 from tests.simulation.attacker import MALFORMED_BODIES
-from tests.support.history.log import SHELL_PREAMBLE, HistoryLog, now_s
-from tests.support.load import workflows
-from tests.support.load.generator import LoadGenerator
 from tests.support.sampling import SEED, sample
 from tests.support.spool import tear_journal
 from tests.support.waiting import wait_until

@@ -46,7 +46,7 @@ async def test_killed_worker_loses_no_run_and_causes_alert_email(
                     client.list_workers, lambda workers: len(workers) == 3, ignore=UnavailableError, timeout_s=90
                 )
                 orchestrator = await asyncio.create_subprocess_exec(
-                    *[sys.executable, "-m", "tests.chaos.mock_orchestrator", "--on", "settings", "--runs", str(RUNS)],
+                    *[sys.executable, "-m", "scripts.orchestrator", "--runs", str(RUNS)],
                     *["--slow", "0.3", "--timeout", "200", "--history", str(tmp_path / "history.jsonl")],
                     cwd=ROOT,
                     env=os.environ | fleet.settings,

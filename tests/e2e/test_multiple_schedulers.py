@@ -14,11 +14,11 @@ from random import Random
 
 import pytest
 
+from scripts.orchestrator.generator import LoadGenerator
+from scripts.orchestrator.history.log import HistoryLog, now_s
 from tests.chaos.kill_loop.campaign import observe_traffic
 from tests.chaos.kill_loop.installations import FAST_SETTINGS, MultiProcessInstallation
-from tests.support.history.log import HistoryLog, now_s
 from tests.support.load.bulk_deploy import deploy_workflows
-from tests.support.load.generator import LoadGenerator
 from tests.support.sampling import SEED
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings

@@ -16,10 +16,10 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from scripts.orchestrator.generator import LoadGenerator
 from tests.chaos.kill_loop.campaign import LONG_JOBS, observe_traffic
 from tests.chaos.kill_loop.installations import MultiProcessInstallation
 from tests.support import waiting
-from tests.support.load.generator import LoadGenerator
 from tests.support.sampling import SEED
 from tests.support.waiting import wait_until_sync
 from warrener import AsyncClient

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from scripts.orchestrator.history.checker import check_history
+from scripts.orchestrator.history.log import HistoryLog, append_entry
 from tests.chaos.compose.campaign import collect_history
 from tests.chaos.compose.docker import Container
 from tests.support.databases import make_run_row, make_task_row
-from tests.support.history.checker import check_history
-from tests.support.history.log import HistoryLog, append_entry
 from tests.support.servers.postgresql import PostgreSQLServer
 from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunChanges, TaskChanges

@@ -10,8 +10,8 @@ import asyncio
 from pathlib import Path
 from random import Random
 
+from scripts.orchestrator.history.log import now_s
 from tests.chaos.campaign import Campaign
-from tests.support.history.log import now_s
 from tests.support.servers.virtual_hosts import VirtualHost
 
 FAKETIME = next(iter(Path("/usr/lib").glob("*/faketime/libfaketime.so.1")), None)

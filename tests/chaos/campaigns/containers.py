@@ -18,11 +18,11 @@ from itertools import cycle, islice
 from pathlib import Path
 from random import Random
 
+from scripts.orchestrator.history.checker import check_history
+from scripts.orchestrator.history.log import HistoryLog
+from scripts.orchestrator.history.recorder import TrialRecorder
+from scripts.orchestrator.history.report import CampaignReport
 from tests.chaos.campaign import CampaignOptions
-from tests.support.history.checker import check_history
-from tests.support.history.log import HistoryLog
-from tests.support.history.recorder import TrialRecorder
-from tests.support.history.report import CampaignReport
 from tests.support.servers.containers import DockerDaemon, Registry, build_layer, find_processes
 from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.sshd import SshServer

@@ -21,13 +21,13 @@ from pathlib import Path
 from random import Random
 from typing import Any, TypeVar
 
+from scripts.orchestrator.history.checker import check_history
+from scripts.orchestrator.history.log import HistoryLog, now_s
+from scripts.orchestrator.history.recorder import TrialRecorder
+from scripts.orchestrator.history.report import CampaignReport
 from tests.chaos.campaign import CampaignOptions
 from tests.chaos.campaigns.failover import LEASE_S, FailoverCampaign, FailoverGroup, find_repeated_tasks
 from tests.chaos.campaigns.slurm import BatchSite, start_attempt, wait_and_record_end
-from tests.support.history.checker import check_history
-from tests.support.history.log import HistoryLog, now_s
-from tests.support.history.recorder import TrialRecorder
-from tests.support.history.report import CampaignReport
 from tests.support.servers.process import run_server
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.virtual_hosts import VirtualNetwork

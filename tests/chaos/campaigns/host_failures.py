@@ -7,8 +7,8 @@ import signal
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
+from scripts.orchestrator.history.log import now_s
 from tests.chaos.campaign import Campaign
-from tests.support.history.log import now_s
 from tests.support.servers.virtual_hosts import VirtualHost
 
 MAX_DETECTION_S, MAX_MAIL_DELAY_S, MAX_REQUEUE_S = 15.0, 20.0, 40.0

@@ -15,9 +15,9 @@ from urllib.parse import urlsplit
 import aio_pika
 from aio_pika.abc import AbstractExchange
 
+from scripts.orchestrator.clients import open_load_clients
+from scripts.orchestrator.history.log import now_s
 from tests.chaos.campaign import Campaign
-from tests.support.history.log import now_s
-from tests.support.load.clients import open_load_clients
 from warrener.broker.topology import (
     CONTROL_EXCHANGE,
     INBOX_EXCHANGE,

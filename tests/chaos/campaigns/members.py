@@ -14,10 +14,10 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
+from scripts.orchestrator.history.log import now_s
 from tests.chaos.campaign import Campaign
 from tests.chaos.campaigns.host_failures import MAX_DETECTION_S
 from tests.chaos.installation import MAIL_SETTINGS, SERF_RPC_PORT
-from tests.support.history.log import now_s
 from tests.support.servers.serf import RPC_AUTH, SerfAgent
 from warrener.membership.serf.rpc.client import SerfClient
 

@@ -9,10 +9,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
 
+from scripts.orchestrator.history.log import now_s
 from tests.chaos.campaign import Campaign
 from tests.chaos.campaigns import server_failures
 from tests.chaos.campaigns.service_kills import kill_and_restart
-from tests.support.history.log import now_s
 from tests.support.servers.virtual_hosts import VirtualHost
 from warrener.core.ids import WorkerName
 from warrener.fs.site_layout import SiteLayout

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable
 from pathlib import Path
 
+from scripts.orchestrator.history.log import HistoryEntry, now_s
 from tests.chaos.campaign import Campaign
-from tests.support.history.log import HistoryEntry, now_s
 from tests.support.servers.virtual_hosts import VirtualHost
 from warrener.core.ids import get_run_shard
 

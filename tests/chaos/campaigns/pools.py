@@ -19,13 +19,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
+from scripts.orchestrator.history.checker import check_history
+from scripts.orchestrator.history.log import HistoryLog
+from scripts.orchestrator.history.recorder import TrialRecorder
+from scripts.orchestrator.history.report import CampaignReport
 from tests.chaos.audit import DatabaseInspector
 from tests.chaos.campaign import END_TIMEOUT_S, CampaignOptions
 from tests.support.gateway import wait_for_gateway
-from tests.support.history.checker import check_history
-from tests.support.history.log import HistoryLog
-from tests.support.history.recorder import TrialRecorder
-from tests.support.history.report import CampaignReport
 from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.process import ServerError
 from tests.support.waiting import wait_until

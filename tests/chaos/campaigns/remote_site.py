@@ -19,12 +19,12 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from scripts.orchestrator.history.checker import check_history
+from scripts.orchestrator.history.log import HistoryLog
+from scripts.orchestrator.history.report import CampaignReport
 from tests.chaos.audit import DatabaseInspector
 from tests.chaos.campaign import CampaignOptions
 from tests.chaos.campaigns.failover import FailoverCampaign, FailoverGroup
-from tests.support.history.checker import check_history
-from tests.support.history.log import HistoryLog
-from tests.support.history.report import CampaignReport
 from tests.support.servers.process import ServerError, run_server
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.virtual_hosts import VirtualNetwork

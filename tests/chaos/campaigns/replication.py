@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import pairwise
 
+from scripts.orchestrator.history.log import now_s
 from tests.chaos.campaign import Campaign
-from tests.support.history.log import now_s
 from tests.support.waiting import wait_until
 
 MAX_PAUSE_S = 30.0

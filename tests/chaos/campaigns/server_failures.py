@@ -7,8 +7,8 @@ import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
+from scripts.orchestrator.history.log import now_s
 from tests.chaos.campaign import Campaign
-from tests.support.history.log import now_s
 
 MAX_RECOVERY_S, MAX_REBUILD_S = 15.0, 60.0
 _TASKS = 500

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
+from scripts.orchestrator.history.log import HistoryEntry, now_s
 from tests.chaos.campaign import Campaign
-from tests.support.history.log import HistoryEntry, now_s
 from tests.support.spool import tear_journal
 from warrener.core.ids import get_run_shard
 

@@ -17,11 +17,11 @@ from pathlib import Path
 from random import Random
 from typing import Any, TypeVar
 
+from scripts.orchestrator.history.checker import check_history
+from scripts.orchestrator.history.log import SHELL_PREAMBLE, HistoryLog, append_entry, read_entries
+from scripts.orchestrator.history.recorder import TrialRecorder
+from scripts.orchestrator.history.report import CampaignReport
 from tests.chaos.campaign import CampaignOptions
-from tests.support.history.checker import check_history
-from tests.support.history.log import SHELL_PREAMBLE, HistoryLog, append_entry, read_entries
-from tests.support.history.recorder import TrialRecorder
-from tests.support.history.report import CampaignReport
 from tests.support.servers.process import run_server
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.virtual_hosts import VirtualNetwork

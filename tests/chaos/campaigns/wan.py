@@ -19,11 +19,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 
+from scripts.orchestrator.history.checker import check_history
+from scripts.orchestrator.history.log import SHELL_PREAMBLE, HistoryLog, now_s, read_entries
+from scripts.orchestrator.history.report import CampaignReport
 from tests.chaos.audit import SubmittingCampaign
 from tests.chaos.campaign import CampaignOptions
-from tests.support.history.checker import check_history
-from tests.support.history.log import SHELL_PREAMBLE, HistoryLog, now_s, read_entries
-from tests.support.history.report import CampaignReport
 from tests.support.servers.installation import LocalInstallation
 from tests.support.servers.nginx import TlsNginxServer
 from tests.support.servers.process import HOST, ManagedProcess, ServerError, find_free_port, run_server

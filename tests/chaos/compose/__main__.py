@@ -10,11 +10,11 @@ import time
 from pathlib import Path
 from random import SystemRandom
 
+from scripts.orchestrator.history.log import HistoryLog
+from scripts.orchestrator.history.report import CampaignReport
 from tests.chaos.compose.campaign import ComposePlan, run_campaign
 from tests.chaos.compose.credentials import make_secrets
 from tests.chaos.compose.docker import ROOT, DockerCompose, StackError
-from tests.support.history.log import HistoryLog
-from tests.support.history.report import CampaignReport
 from warrener.api.login import LoginUrlView
 from warrener.client.sync_client import Client
 from warrener.client.ui_links import format_link

@@ -15,12 +15,12 @@ from dataclasses import dataclass
 from itertools import islice
 from random import Random, SystemRandom
 
+from scripts.orchestrator.history.checker import check_history
+from scripts.orchestrator.history.log import HistoryLog, build_stored_runs_query, read_entries
+from scripts.orchestrator.history.recorder import TrialRecorder
+from scripts.orchestrator.history.report import CampaignReport
 from tests.chaos.compose.docker import ROOT, DockerCompose, StackError
 from tests.chaos.compose.faults import generate_faults, inject_fault, undo_all
-from tests.support.history.checker import check_history
-from tests.support.history.log import HistoryLog, build_stored_runs_query, read_entries
-from tests.support.history.recorder import TrialRecorder
-from tests.support.history.report import CampaignReport
 from tests.support.waiting import wait_until_sync
 
 _HEALTH_TIMEOUT_S = 120.0

@@ -16,14 +16,14 @@ from operator import gt
 from pathlib import Path
 from random import Random
 
+from scripts.orchestrator.clients import LoadClient, open_load_clients
+from scripts.orchestrator.generator import LoadGenerator, LoadMix
+from scripts.orchestrator.history.checker import check_history
+from scripts.orchestrator.history.log import HistoryEntry, HistoryLog, now_s
+from scripts.orchestrator.history.recorder import TrialRecorder
+from scripts.orchestrator.history.report import CampaignReport
+from scripts.orchestrator.traffic import TrafficDriver
 from tests.chaos.kill_loop.installations import INSTALLATIONS, KillableInstallation
-from tests.support.history.checker import check_history
-from tests.support.history.log import HistoryEntry, HistoryLog, now_s
-from tests.support.history.recorder import TrialRecorder
-from tests.support.history.report import CampaignReport
-from tests.support.load.clients import LoadClient, open_load_clients
-from tests.support.load.generator import LoadGenerator, LoadMix
-from tests.support.load.traffic import TrafficDriver
 from tests.support.waiting import wait_until
 from warrener.core.errors import StoreUnavailableError
 from warrener.core.ids import RunId

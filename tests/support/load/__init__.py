@@ -1,1 +1,1 @@
-"""Load for chaos campaigns and benchmarks: runs of several kinds, and the clients that submit them."""
+"""Load for chaos campaigns and benchmarks: the worker for function calls, and deployments in bulk."""

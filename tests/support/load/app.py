@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from tests.support.history.log import append_entry
+from scripts.orchestrator.history.log import append_entry
 from warrener import Worker
 
 worker = Worker("load")

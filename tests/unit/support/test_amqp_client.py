@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from tests.support.load import amqp_client
-from tests.support.load.amqp_client import AmqpClient
+from scripts.orchestrator import amqp_client
+from scripts.orchestrator.amqp_client import AmqpClient
 from warrener.broker.base import Message
 from warrener.broker.memory import MemoryBroker
 from warrener.broker.topology import SUBMISSIONS_QUEUE

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.history.checker import check_history
-from tests.support.history.report import CampaignReport
+from scripts.orchestrator.history.checker import check_history
+from scripts.orchestrator.history.report import CampaignReport
 
 RUN = "d1aaaaaaaaaaaaaa"
 OPENING_EVENTS = [

@@ -21,8 +21,8 @@ from collections import Counter, defaultdict
 from pathlib import Path
 from typing import Any
 
-from tests.support.history.log import HistoryEntry, read_entries
-from tests.support.history.report import CampaignReport
+from scripts.orchestrator.history.log import HistoryEntry, read_entries
+from scripts.orchestrator.history.report import CampaignReport
 
 _POISON_ATTEMPTS = 3
 """The number of attempts that a task must have had before it may be quarantined as a poison task."""
@@ -210,7 +210,7 @@ class _HistoryChecker:
 
 
 def _get_expected_result(name: str, n: int) -> int:
-    """Return the correct result of a call task in `tests.support.load.workflows`."""
+    """Return the correct result of a call task in `scripts.orchestrator.workflows`."""
     if name in ("double", "long"):
         return 2 * n
     if name == "fourfold":

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from tests.support.history.log import HistoryEntry, HistoryLog
-from tests.support.waiting import wait_until
+from scripts.orchestrator.history.log import HistoryEntry, HistoryLog
+from scripts.orchestrator.waiting import wait_until
 
 
 @dataclass(slots=True, kw_only=True)

@@ -6,11 +6,11 @@ import asyncio
 from contextlib import suppress
 from random import Random
 
-from tests.support.history.log import HistoryLog
-from tests.support.load.amqp_client import AmqpClient
-from tests.support.load.clients import AmqpLoadClient
-from tests.support.load.generator import LoadRequest
-from tests.support.load.traffic import TrafficDriver
+from scripts.orchestrator.amqp_client import AmqpClient
+from scripts.orchestrator.clients import AmqpLoadClient
+from scripts.orchestrator.generator import LoadRequest
+from scripts.orchestrator.history.log import HistoryLog
+from scripts.orchestrator.traffic import TrafficDriver
 from warrener.core.run_states import FINAL_RUN_STATES
 
 POLL_INTERVAL_S = 3.0

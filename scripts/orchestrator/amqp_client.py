@@ -10,7 +10,7 @@ from random import Random
 from types import TracebackType
 from typing import Any, Self
 
-from tests.support.waiting import wait_until
+from scripts.orchestrator.waiting import wait_until
 from warrener.broker.base import Broker, BrokerDelivery, Message, QueueDeclaration, QueueSubscription
 from warrener.broker.topology import REPORTS_EXCHANGE, SUBMISSIONS_QUEUE, get_event_queue
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, QueueFullError

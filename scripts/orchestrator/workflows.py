@@ -11,7 +11,7 @@ from functools import cache
 from pathlib import PurePath
 from typing import Any
 
-from tests.support.history.log import SHELL_PREAMBLE
+from scripts.orchestrator.history.log import SHELL_PREAMBLE
 
 WorkflowDict = dict[str, Any]
 
@@ -204,7 +204,7 @@ def timed(history: str) -> WorkflowDict:
 
 
 @cache
-def long(history: str, lease_s: float | None, call: bool) -> WorkflowDict:
+def long(history: str, lease_s: float | None, *, call: bool) -> WorkflowDict:
     """Return a workflow with a slow job or call that has the given lease, followed by a short call."""
     first: dict[str, Any] = _make_job(history, _FIRST_IS_LONG + _RESULT)
     if call:

@@ -8,8 +8,8 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from tests.support.load import workflows
-from tests.support.load.workflows import WorkflowDict
+from scripts.orchestrator import workflows
+from scripts.orchestrator.workflows import WorkflowDict
 from warrener.messages.submissions import RunSubmission
 
 
@@ -95,7 +95,7 @@ class LoadGenerator:
         """Yield long jobs and calls forever, with a lease of `lease_s`, or the default lease if that is `None`."""
         while True:
             seconds, call = round(self._rng.uniform(shortest_s, longest_s), 1), self._rng.random() < 0.5
-            yield self._build_request(workflows.long(self._history, lease_s, call), {"seconds": seconds})
+            yield self._build_request(workflows.long(self._history, lease_s, call=call), {"seconds": seconds})
 
     def make_request(self, workflow_kind: str, seconds: float = 0, *, fails: bool = False) -> LoadRequest:
         """Return a request for the workflow of this name in `workflows`. With `fails`, its job exits with code 3."""

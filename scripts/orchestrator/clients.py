@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager, suppress
 from random import Random
 from typing import Protocol
 
-from tests.support.load.amqp_client import AmqpClient
-from tests.support.load.workflows import WorkflowDict
+from scripts.orchestrator.amqp_client import AmqpClient
+from scripts.orchestrator.workflows import WorkflowDict
 from warrener.api.runs import RunRequest
 from warrener.broker.factory import open_broker
 from warrener.client.async_client import AsyncClient

@@ -19,8 +19,8 @@ from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import Any
 
-from tests.support.load.generator import LoadMix
-from tests.support.waiting import wait_until
+from scripts.orchestrator.generator import LoadMix
+from scripts.orchestrator.waiting import wait_until
 from warrener.broker.base import Broker, Message, QueueSubscription
 from warrener.broker.topology import INGEST_EXCHANGE, get_subscription_queue
 from warrener.client.async_client import AsyncClient

@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from random import Random
 
-from tests.support.history.log import HistoryLog, now_s
-from tests.support.load.clients import LoadClient
-from tests.support.load.generator import LoadRequest
+from scripts.orchestrator.clients import LoadClient
+from scripts.orchestrator.generator import LoadRequest
+from scripts.orchestrator.history.log import HistoryLog, now_s
 from warrener.core.ids import RunId
 
 _DRAIN_TIMEOUT_S = 60.0

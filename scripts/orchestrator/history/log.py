@@ -33,7 +33,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from tests.support.waiting import wait_until
+from scripts.orchestrator.waiting import wait_until
 
 HistoryEntry = dict[str, Any]
 
@@ -127,4 +127,4 @@ SELECT json_build_object('run', r.id, 'key', r.key, 'state', r.state, 'n', (r.pa
                         WHERE a.run = t.run AND a.n = t.n AND a.started_at IS NULL AND a.transition = 'requeue'))
                      ORDER BY t.n)
                      FROM tasks t WHERE t.run = r.id), '[]'::json)) AS line
-FROM runs r WHERE {condition} ORDER BY r.id"""
+FROM runs r WHERE {condition} ORDER BY r.id"""  # noqa: S608
