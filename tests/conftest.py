@@ -19,7 +19,7 @@ import structlog
 from hypothesis import settings
 
 from tests.support import sampling
-from tests.support.isolation import IsolationError, isolate_process
+from tests.support.isolation import IsolationError, forbid_new_files, isolate_process
 from tests.support.recorded_migrations import replay_migrations
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL, temporary_database, temporary_vhost
@@ -98,6 +98,13 @@ def pytest_collection_finish() -> None:
     """Freeze existing objects, so that the garbage collector does not rescan all modules and thousands of tests."""
     gc.freeze()
     gc.set_threshold(20_000, 20, 20)  # With the default, the collector runs after every 700 allocations.
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _clean_checkout() -> Iterator[None]:
+    """Fail the run if any test leaves a file in the checkout."""
+    with forbid_new_files():
+        yield
 
 
 @pytest.fixture(autouse=True)

@@ -10,7 +10,10 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
+import subprocess
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from tests.support.servers.reaper import HOME_VARIABLE, register_home
@@ -24,7 +27,7 @@ _SSH_WRAPPER_DIR = "isolated-ssh"
 
 
 class IsolationError(Exception):
-    """A file of the developer would affect the tests."""
+    """A file of the developer would affect the tests, or the tests have changed the developer's files."""
 
 
 def isolate_process() -> None:
@@ -58,6 +61,25 @@ def isolate_process() -> None:
     os.environ["HOME"] = os.environ[HOME_VARIABLE] = str(home)
     os.environ["WARRENER_STATE"] = str(get_default_state_dir())
     _isolate_ssh(home)
+
+
+@contextmanager
+def forbid_new_files(checkout: Path = _CHECKOUT) -> Iterator[None]:
+    """Raise `IsolationError` on exit if the checkout has gained files that Git neither tracks nor ignores."""
+    before = _list_untracked_files(checkout)
+    yield
+    if new := sorted(_list_untracked_files(checkout) - before):
+        raise IsolationError(
+            f"these files appeared in the checkout while the tests ran: {', '.join(new)}. "
+            "Unless you created them, delete them, and make the test that wrote them use `tmp_path`"
+        )
+
+
+def _list_untracked_files(checkout: Path) -> set[str]:
+    if not shutil.which("git"):
+        return set()
+    command = ["git", "ls-files", "--others", "--exclude-standard"]  # It prints nothing in an unpacked archive.
+    return set(subprocess.run(command, cwd=checkout, capture_output=True, text=True, check=False).stdout.splitlines())
 
 
 def find_system_ssh() -> str | None:

@@ -34,5 +34,7 @@ async def deliver_file(transfer: Transfer, file: Path, url: str) -> TransferredF
 
 def _split_run_path(path: Path) -> tuple[RunDirectoryTransfer, str]:
     root, _, rest = str(path).rpartition("/runs/")
+    if not Path(root).is_absolute():  # The site would be below the working directory, which is the checkout.
+        raise ValueError(f"{path} is not in a run directory; use an absolute path of the form SITE/runs/RUN/FILE")
     run, _, relative = rest.partition("/")
     return RunDirectoryTransfer(SiteLayout("here", Path(root)), Path(root, "runs", run)), relative
