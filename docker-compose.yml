@@ -1,19 +1,19 @@
 # All Warrener services, with RabbitMQ, PostgreSQL and a mail catcher, on one machine.
 #
-#   scripts/stack up        Creates the secrets, builds the image, starts the containers and waits until they are healthy.
+#   docker compose up                       Builds the image, generates the secrets and starts everything.
+#   docker compose exec cli warrener ui     Prints a link that logs a browser in to the web UI.
+#   docker compose logs mail                Shows the captured mail.
+#   docker compose run --rm orchestrator    Runs the mock orchestrator.
 #
-# Or use Compose directly (docker-compose 1.29, or docker compose v2):
+# .env.example lists the settings, such as a real mail server.
 #
-#   scripts/stack keys      Creates the secrets in .warrener/stack. Run it once.
-#   docker compose up
-#   scripts/stack ui        Prints a link that logs a browser in to the web UI, which the gateway serves.
-#
-# Only the gateway's port is published, on 127.0.0.1:8080 (STACK_PORT). tests/chaos/compose/ports.yml also publishes the
+# Only the gateway's port is published, on 127.0.0.1:8080 (STACK_PORT). deploy/compose/ports.yml also publishes the
 # ports of RabbitMQ and PostgreSQL. Instances of the same service are separate Compose services instead of replicas, because
 # each needs a stable name and its own state volume.
 
 x-service: &service
   image: warrener-stack:0.1.0
+  pull_policy: never # `init` builds it.
   restart: unless-stopped
   stop_grace_period: 30s # Must be longer than WARRENER_STOP_TIMEOUT.
   read_only: true
@@ -30,7 +30,7 @@ x-service: &service
     interval: 5s
     timeout: 10s # Starting the check's process can be slow on a busy host.
     retries: 6
-    start_period: 60s
+    start_period: 300s
   tmpfs: ["/tmp:mode=1777,size=64m"]
 
 x-settings: &settings
@@ -50,18 +50,14 @@ x-scheduler: &scheduler
   <<: *service
   command: [serve, scheduler]
   networks: {services: *scraped, storage: {}}
-  secrets: [broker-scheduler, store, submit.key, claims.key, dispatch.key, dispatch.pub]
   depends_on: &servers
-    mail: {condition: service_started}
     broker: {condition: service_healthy}
     database: {condition: service_healthy}
 
 x-worker: &worker
   <<: *service
   networks: {services: *scraped}
-  secrets: [broker-worker, dispatch.pub, gossip.key]
   depends_on:
-    mail: {condition: service_started}
     broker: {condition: service_healthy}
   # Jobs and environment builds need more memory and processes, and execute files in /tmp.
   mem_limit: 1g
@@ -80,6 +76,37 @@ x-site: &site
   PIP_CACHE_DIR: /site/.cache/pip
 
 services:
+  # Generates the secrets and exits. It is the only service with a `build` section, because Compose would otherwise build
+  # the same image many times in parallel.
+  init:
+    <<: *service
+    pull_policy: build
+    build:
+      context: .
+      dockerfile: services/Dockerfile
+      args:
+        BASE: ${STACK_BASE:-python:3.11-slim-bookworm}
+    restart: "no"
+    user: "0:0" # New volumes belong to root.
+    entrypoint: [tini, "--", python, /opt/warrener/tools/init_secrets.py]
+    network_mode: none
+    environment:
+      STACK_MAIL_SERVERS: ${STACK_MAIL_SERVERS:-}
+      STACK_MAIL_PASSWORD: ${STACK_MAIL_PASSWORD:-}
+      STACK_MAIL_CA: ${STACK_MAIL_CA:-}
+    volumes:
+      - secrets-init:/secrets/init
+      - secrets-broker:/secrets/broker
+      - secrets-database:/secrets/database
+      - secrets-mail:/secrets/mail
+      - secrets-scheduler:/secrets/scheduler
+      - secrets-gateway:/secrets/gateway
+      - secrets-gossip:/secrets/gossip
+      - secrets-worker:/secrets/worker
+      - secrets-cli:/secrets/cli
+      - secrets-orchestrator:/secrets/orchestrator
+    healthcheck: {disable: true}
+
   # ── Servers ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
   broker:
@@ -95,18 +122,18 @@ services:
     pids_limit: 512
     logging: *logging
     networks: [services]
-    secrets:
-      - broker-definitions.json
-      - source: broker.conf
-        target: /etc/rabbitmq/conf.d/90-warrener.conf
-    volumes: ["broker:/var/lib/rabbitmq"]
+    depends_on: &init
+      init: {condition: service_completed_successfully}
+    environment:
+      RABBITMQ_CONFIG_FILE: /run/secrets/rabbitmq.conf
+    volumes: ["broker:/var/lib/rabbitmq", "secrets-broker:/run/secrets:ro"]
     healthcheck:
       # RabbitMQ opens this port last. rabbitmq-diagnostics would start an Erlang VM for every check.
       test: [CMD, timeout, "4", bash, -c, "exec 3<>/dev/tcp/127.0.0.1/5672"]
       interval: 5s
       timeout: 5s
       retries: 6
-      start_period: 60s
+      start_period: 300s
 
   database:
     image: postgres:17
@@ -122,36 +149,30 @@ services:
     shm_size: 128m
     logging: *logging
     networks: [storage]
-    secrets: [database-password]
+    depends_on: *init
     environment:
       POSTGRES_USER: warrener
       POSTGRES_DB: warrener
       POSTGRES_PASSWORD_FILE: /run/secrets/database-password
-    volumes: ["database:/var/lib/postgresql/data"]
+    volumes: ["database:/var/lib/postgresql/data", "secrets-database:/run/secrets:ro"]
     healthcheck:
       # Check over TCP, because the Unix socket already answers while the database is being initialized.
       test: [CMD, pg_isready, -q, -h, 127.0.0.1, -U, warrener]
       interval: 5s
       timeout: 5s
       retries: 6
-      start_period: 60s
+      start_period: 300s
 
-  # Stores all emails instead of delivering them; `scripts/stack mail` prints them. The Warrener services depend on it because
-  # it builds their image. If each of them had a `build` section, Compose would build the same image many times in parallel.
+  # Prints emails to its log instead of delivering them. It gets none if .env names a real mail server.
   mail:
     <<: *service
-    build:
-      context: .
-      dockerfile: services/Dockerfile
-      args:
-        BASE: ${STACK_BASE:-python:3.11-slim-bookworm}
     hostname: mail
-    entrypoint: [tini, "--", python, /opt/warrener/tools/mail_catcher.py, /mail]
-    secrets: [mail.crt, mail.pem]
+    entrypoint: [tini, "--", python, /opt/warrener/tools/mail_catcher.py]
+    depends_on: *init
     networks: [services]
     mem_limit: 128m
     pids_limit: 32
-    volumes: ["mail:/mail"]
+    volumes: ["secrets-mail:/run/secrets:ro"]
     healthcheck:
       <<: *healthcheck
       test: [CMD, timeout, "4", bash, -c, "exec 3<>/dev/tcp/127.0.0.1/1025"]
@@ -165,13 +186,13 @@ services:
       <<: *settings
       WARRENER_BROKER_FILE: /run/secrets/broker-scheduler
       WARRENER_STORE_FILE: /run/secrets/store
-    volumes: ["scheduler-1:/var/lib/warrener"]
+    volumes: ["scheduler-1:/var/lib/warrener", "secrets-scheduler:/run/secrets:ro"]
 
   scheduler-2:
     <<: *scheduler
     hostname: scheduler-2
     environment: *scheduler-settings
-    volumes: ["scheduler-2:/var/lib/warrener"]
+    volumes: ["scheduler-2:/var/lib/warrener", "secrets-scheduler:/run/secrets:ro"]
 
   gateway:
     <<: *service
@@ -179,7 +200,6 @@ services:
     command: [serve, gateway]
     networks: {services: *scraped, storage: {}}
     ports: ["127.0.0.1:${STACK_PORT:-8080}:8080"]
-    secrets: [broker-gateway, store, token]
     environment:
       <<: *settings
       WARRENER_STORE_FILE: /run/secrets/store
@@ -187,7 +207,7 @@ services:
       WARRENER_LISTEN: http://0.0.0.0:8080
       WARRENER_TOKEN_FILE: /run/secrets/token
       WARRENER_PUBLIC_URL: &public-url http://127.0.0.1:${STACK_PORT:-8080}
-    volumes: ["gateway:/var/lib/warrener"]
+    volumes: ["gateway:/var/lib/warrener", "secrets-gateway:/run/secrets:ro"]
     depends_on: *servers
 
   gossip:
@@ -195,18 +215,18 @@ services:
     hostname: gossip
     command: [serve, gossip]
     networks: {services: {aliases: [gossip.services, warrener-metrics]}, storage: {}}
-    secrets: [broker-gossip, store, gossip.key, mail.crt, dispatch.key, dispatch.pub]
     environment:
       <<: [*settings, *agent]
       WARRENER_BROKER_FILE: /run/secrets/broker-gossip
       WARRENER_AGENT_ADVERTISE: gossip.services # The other agents can reach only this network.
-      WARRENER_MAIL_SERVERS: smtp://mail:1025
-      WARRENER_MAIL_CA: /run/secrets/mail.crt
+      WARRENER_MAIL_SERVERS: ${STACK_MAIL_SERVERS:-smtp://mail:1025}
+      WARRENER_MAIL_SECRET: ${STACK_MAIL_PASSWORD:+/run/secrets/mail-password}
+      WARRENER_MAIL_CA: /run/secrets/mail-ca.crt
       WARRENER_PUBLIC_URL: *public-url # Emails link to the web UI.
-      WARRENER_MAIL_FROM: warrener@stack.example
+      WARRENER_MAIL_FROM: ${STACK_MAIL_FROM:-warrener@stack.example}
       WARRENER_MAIL_TO: ${STACK_MAIL_TO:-admin@stack.example}
       WARRENER_STORE_FILE: /run/secrets/store
-    volumes: ["gossip:/var/lib/warrener"]
+    volumes: ["gossip:/var/lib/warrener", "secrets-gossip:/run/secrets:ro"]
     depends_on: *servers
 
   # ── Workers. They belong to one site and share its volume. ──────────────────────────────────────────────────────────
@@ -216,58 +236,75 @@ services:
     hostname: env-setup-1
     command: [serve, env_setup]
     environment: {<<: *site, WARRENER_WORKER: env-1}
-    volumes: ["site:/site", "env-setup-1:/var/lib/warrener"]
+    volumes: ["site:/site", "env-setup-1:/var/lib/warrener", "secrets-worker:/run/secrets:ro"]
 
   env-setup-2:
     <<: *worker
     hostname: env-setup-2
     command: [serve, env_setup]
     environment: {<<: *site, WARRENER_WORKER: env-2}
-    volumes: ["site:/site", "env-setup-2:/var/lib/warrener"]
+    volumes: ["site:/site", "env-setup-2:/var/lib/warrener", "secrets-worker:/run/secrets:ro"]
 
   data-staging-1:
     <<: *worker
     hostname: data-staging-1
     command: [serve, data_staging]
     environment: &staging {<<: *site, WARRENER_WORKER: stage-1, WARRENER_STAGE_ROOTS: /data}
-    volumes: ["site:/site", "data:/data", "data-staging-1:/var/lib/warrener"]
+    volumes: ["site:/site", "data:/data", "data-staging-1:/var/lib/warrener", "secrets-worker:/run/secrets:ro"]
 
   data-staging-2:
     <<: *worker
     hostname: data-staging-2
     command: [serve, data_staging]
     environment: {<<: *staging, WARRENER_WORKER: stage-2}
-    volumes: ["site:/site", "data:/data", "data-staging-2:/var/lib/warrener"]
+    volumes: ["site:/site", "data:/data", "data-staging-2:/var/lib/warrener", "secrets-worker:/run/secrets:ro"]
 
   job-submission-1:
     <<: *worker
     hostname: job-submission-1
     command: [serve, job_submission]
     environment: {<<: *site, WARRENER_WORKER: job-1}
-    volumes: ["site:/site", "job-submission-1:/var/lib/warrener"]
+    volumes: ["site:/site", "job-submission-1:/var/lib/warrener", "secrets-worker:/run/secrets:ro"]
 
   job-submission-2:
     <<: *worker
     hostname: job-submission-2
     command: [serve, job_submission]
     environment: {<<: *site, WARRENER_WORKER: job-2}
-    volumes: ["site:/site", "job-submission-2:/var/lib/warrener"]
+    volumes: ["site:/site", "job-submission-2:/var/lib/warrener", "secrets-worker:/run/secrets:ro"]
 
-  # ── Used only by `scripts/stack test` ───────────────────────────────────────────────────────────────────────────────
+  # ── Clients ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+  # Prints how to use the stack, and runs commands as the administrator: `docker compose exec cli warrener runs`.
+  cli:
+    <<: *service
+    hostname: cli
+    entrypoint: [tini, "--", welcome]
+    networks: [services]
+    environment:
+      WARRENER_GATEWAY: http://gateway:8080
+      WARRENER_TRUST_NETWORK: "true"
+      WARRENER_TOKEN_FILE: /run/secrets/token
+      WARRENER_PUBLIC_URL: *public-url
+      WARRENER_STATE: /tmp/state
+    working_dir: /examples
+    volumes: ["./examples:/examples:ro", "secrets-cli:/run/secrets:ro"]
+    healthcheck: {<<: *healthcheck, test: [CMD, "true"]}
+    depends_on:
+      gateway: {condition: service_healthy}
 
   # Submits runs over AMQP and checks their results. It mounts the site volume, where the jobs record each start.
   orchestrator:
     <<: *service
-    profiles: [test]
+    profiles: [orchestrator]
     restart: "no"
-    entrypoint: [tini, "--", python, -m, tests.chaos.mock_orchestrator]
+    entrypoint: [tini, "--", python, -m, scripts.orchestrator, --shared-dir, /site]
     networks: [services]
-    secrets: [broker-orchestrator, submit.key]
     environment:
       <<: *settings
       WARRENER_BROKER_FILE: /run/secrets/broker-orchestrator
-      PYTHONPATH: /checkout
-    volumes: ["./tests:/checkout/tests:ro", "site:/site", "data:/data"]
+      PYTHONPATH: /opt/warrener/tools
+    volumes: ["site:/site", "secrets-orchestrator:/run/secrets:ro"]
     healthcheck: {disable: true}
 
 networks:
@@ -278,7 +315,6 @@ networks:
 volumes:
   broker:
   database:
-  mail:
   data: # Workflows refer to it as `file:///data/...`. Fill it with `docker cp`.
   site: # The site directory: environments, run directories and spools.
   # The state directory of each service.
@@ -292,23 +328,14 @@ volumes:
   data-staging-2:
   job-submission-1:
   job-submission-2:
-
-# Created by `scripts/stack keys`. Only its owner can read the directory.
-secrets:
-  broker-scheduler: {file: ./.warrener/stack/broker-scheduler}
-  broker-gateway: {file: ./.warrener/stack/broker-gateway}
-  broker-gossip: {file: ./.warrener/stack/broker-gossip}
-  broker-worker: {file: ./.warrener/stack/broker-worker}
-  broker-orchestrator: {file: ./.warrener/stack/broker-orchestrator}
-  broker-definitions.json: {file: ./.warrener/stack/broker-definitions.json}
-  broker.conf: {file: ./.warrener/stack/broker.conf}
-  store: {file: ./.warrener/stack/store}
-  database-password: {file: ./.warrener/stack/database-password}
-  token: {file: ./.warrener/stack/token}
-  submit.key: {file: ./.warrener/stack/submit.key}
-  claims.key: {file: ./.warrener/stack/claims.key}
-  dispatch.key: {file: ./.warrener/stack/dispatch.key}
-  dispatch.pub: {file: ./.warrener/stack/dispatch.pub}
-  gossip.key: {file: ./.warrener/stack/gossip.key}
-  mail.crt: {file: ./.warrener/stack/mail.crt}
-  mail.pem: {file: ./.warrener/stack/mail.pem}
+  # The secrets of each kind of service. `secrets-init` has the originals, from which `init` restores the others.
+  secrets-init:
+  secrets-broker:
+  secrets-database:
+  secrets-mail:
+  secrets-scheduler:
+  secrets-gateway:
+  secrets-gossip:
+  secrets-worker:
+  secrets-cli:
+  secrets-orchestrator:

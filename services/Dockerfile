@@ -8,21 +8,23 @@ ARG BASE=python:3.11-slim-bookworm
 
 FROM ${BASE} AS build
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_NO_COMPILE=1 PIP_ROOT_USER_ACTION=ignore
-COPY requirements/run.lock requirements/mail.lock /build/requirements/
+COPY requirements/image.lock /build/requirements/
 RUN python -m venv --without-pip /opt/warrener \
- && python -m pip --python /opt/warrener/bin/python install -q --require-hashes \
-    -r /build/requirements/run.lock -r /build/requirements/mail.lock
+ && python -m pip --python /opt/warrener/bin/python install -q --require-hashes -r /build/requirements/image.lock
 COPY LICENSE README.md pyproject.toml /build/
 COPY docs/warrener.1 /build/docs/
 COPY common/ /build/common/
 COPY services/ /build/services/
 COPY plugins/ /build/plugins/
-COPY tests/chaos/compose/container/ /opt/warrener/tools/
+COPY deploy/compose/ /opt/warrener/tools/
+COPY scripts/orchestrator/ /opt/warrener/tools/scripts/orchestrator/
 # The build tools are removed after use. Bytecode is not checked against its source, because the image never changes.
 RUN python -m pip --python /opt/warrener/bin/python install -q --no-deps --no-build-isolation --no-index /build \
  && python -m pip --python /opt/warrener/bin/python uninstall -q -y \
     hatchling editables pathspec pluggy trove-classifiers \
  && rm -f /opt/warrener/bin/uvx \
+ && find /opt/warrener/lib -type d -name tests -prune -exec rm -r {} + \
+ && chmod -R a+rX /opt/warrener/tools \
  && find /opt/warrener -name direct_url.json -delete \
  && /opt/warrener/bin/python -m compileall -q --invalidation-mode unchecked-hash /opt/warrener/lib \
  && /opt/warrener/bin/python -m warrener_plugins.kubernetes.runtime /opt/warrener/pod-runtime \
@@ -36,8 +38,7 @@ RUN apt-get update -q \
     /var/log/apt /var/log/dpkg.log /var/log/alternatives.log \
  && groupadd --gid 10001 warrener \
  && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /var/lib/warrener --shell /usr/sbin/nologin warrener \
- && install -d -o warrener -g warrener -m 700 \
-    /var/lib/warrener /site /data /mail
+ && install -d -o warrener -g warrener -m 700 /var/lib/warrener /site /data
 COPY --from=build /opt/warrener /opt/warrener
 ENV PATH=/opt/warrener/bin:/opt/warrener/tools:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
     HOME=/tmp LANG=C.UTF-8 PYTHONDONTWRITEBYTECODE=1 \

@@ -46,7 +46,7 @@ def stack(monkeypatch: pytest.MonkeyPatch, docker_host: str | None) -> Iterator[
     try:
         yield engine
     finally:
-        _stack("down", "--volumes")
+        engine.compose("down", "--volumes")
 
 
 @pytest.fixture
@@ -84,7 +84,7 @@ def _has_images() -> bool:
 def _engine() -> DockerCompose:
     """Return the running Docker engine. Skip the test if there is none, or if an image would have to be pulled."""
     if shutil.which("docker") is None:
-        pytest.skip("there is no program docker; on Debian: apt-get install docker.io docker-compose")
+        pytest.skip("Docker is not installed")
     try:
         engine = DockerCompose.detect()
         for image in IMAGES:
@@ -94,10 +94,10 @@ def _engine() -> DockerCompose:
     return engine
 
 
-def _stack(*args: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [ROOT / "scripts/stack", *args], capture_output=True, text=True, check=False, timeout=400, cwd=ROOT
-    )
+def _run(*command: str) -> str:
+    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
 
 
 _SCRAPE_SCRIPT = """
@@ -120,26 +120,21 @@ def _has_one_leader_for_each_shard(scrapes: list[Scrape]) -> bool:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(480)
+@pytest.mark.timeout(900)
 def test_stack_starts_and_neither_loses_nor_duplicates_runs_under_faults(stack: DockerCompose) -> None:
-    up = _stack("up")
-    assert up.returncode == 0, up.stdout + up.stderr
-    assert "The stack is up" in up.stdout
+    def compose(arguments: str) -> str:
+        return _run(*stack.build_command(*arguments.split()))
 
-    token = (ROOT / ".warrener/stack/token").read_text().strip()
+    compose("up --wait")
+    compose("exec -T cli warrener admin alerts test")
+    assert "Subject: [warrener] Test" in compose("logs mail")
+
     gateway = f"http://127.0.0.1:{os.environ['STACK_PORT']}"
-    request = subprocess.run(
-        [sys.executable, "-m", "warrener_services.cli", "admin", "alerts", "test"],
-        env={**os.environ, "WARRENER_GATEWAY": gateway, "WARRENER_TOKEN": token},
-        capture_output=True, text=True, check=False, timeout=60,
-    )  # fmt: skip
-    assert request.returncode == 0, request.stdout + request.stderr
-    assert "Subject: [warrener] Test" in _stack("mail").stdout
-
-    assert (f"Web UI: {gateway} " in up.stdout, "#code=" in up.stdout) == (True, False)  # This is not a terminal.
+    logs, token = compose("logs"), compose("exec -T cli cat /run/secrets/token").strip()
+    assert (gateway in logs, "#code=" in logs, token in logs) == (True, False, False)
     with httpx.Client(base_url=gateway, headers={"Origin": gateway}, trust_env=False, timeout=60) as browser:
         assert browser.get("/").status_code == 401
-        link, _, code = _stack("ui").stdout.strip().partition("#code=")
+        link, _, code = compose("exec -T cli warrener ui").strip().partition("#code=")
         assert link == f"{gateway}/login"
         browser.post("/login", json={"code": code}).raise_for_status()
         assert "<title>" in browser.get("/runs").raise_for_status().text
@@ -151,14 +146,8 @@ def test_stack_starts_and_neither_loses_nor_duplicates_runs_under_faults(stack: 
         ["gateway", "gossip", *["scheduler", "worker of env", "worker of stage", "worker of job"] * 2]
     )
 
-    trial = _stack("test", "--short", "--no-build", "--seed", str(SEED))
-    print(trial.stdout)  # noqa: T201 - Useful in the test report.
-    assert trial.returncode == 0, f"--seed {SEED}\n{trial.stdout}{trial.stderr}"
-    assert "every run is accounted for" in trial.stdout
+    _run(sys.executable, "-m", "tests.chaos.compose", "--short", "--seed", str(SEED))
 
-    output = _stack("ps")
-    assert output.returncode == 0, output.stdout
-    assert {line.split()[0] for line in output.stdout.splitlines()} == set(stack.list_services())
     for name, container in stack.list_containers().items():
         user = stack.docker("exec", container.id, "id", "-u").strip()
         if name not in ("broker", "database"):

@@ -25,6 +25,7 @@ ROOT = Path(__file__).parents[2]
 SCANNED_PATHS = [
     ".ci",
     "benchmarks",
+    "deploy/compose",
     "docker-compose.yml",
     "docs",
     "plugins",

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.compose.credentials import BROKER_CONF, make_secrets
+from deploy.compose.init_secrets import BROKER_CONF, write_secrets
 from tests.support.servers.process import HOST, run_server
 from tests.support.servers.rabbitmq import RABBITMQ_4, RabbitMQNode
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
@@ -17,11 +17,16 @@ from warrener.core.errors import BrokerUnavailableError
 @pytest.mark.rabbitmq4
 @pytest.mark.slow
 async def test_users_are_restricted_and_dead_letter_queue_has_size_limit(tmp_path: Path) -> None:
-    make_secrets(tmp_path / "secrets")
-    node = RabbitMQNode(tmp_path, RABBITMQ_4, extra_config=BROKER_CONF.replace("/run/secrets", "/srv/secrets"))
+    write_secrets(tmp_path / "secrets", {})
+    node = RabbitMQNode(tmp_path, RABBITMQ_4, extra_config=BROKER_CONF.replace("/run/secrets", "/srv/secrets/broker"))
 
     async def declare_as(service: str) -> None:
-        url = (tmp_path / f"secrets/broker-{service}").read_text().strip().replace("broker:5672", f"{HOST}:{node.port}")
+        url = (
+            (tmp_path / f"secrets/{service}/broker-{service}")
+            .read_text()
+            .strip()
+            .replace("broker:5672", f"{HOST}:{node.port}")
+        )
         async with RabbitMQBroker.connect(url, name="test") as broker:
             await broker.declare([DEAD_LETTER_QUEUE])
 

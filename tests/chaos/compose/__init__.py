@@ -1,1 +1,1 @@
-"""Tools for the stack in docker-compose.yml: creating its secrets, managing its containers, and its chaos test."""
+"""The chaos test of the stack in docker-compose.yml."""

@@ -57,7 +57,7 @@ def run_campaign(engine: DockerCompose, plan: ComposePlan, history: HistoryLog) 
         undo_all(engine, containers)
         _remove(engine, _client_name(engine))
         client.wait()
-    engine.wait_until_healthy(_HEALTH_TIMEOUT_S, lambda _: None)
+    engine.wait_until_healthy(_HEALTH_TIMEOUT_S)
     if client.returncode:
         trials.record_violation(f"the client's own check failed (exit code {client.returncode}); see its output above")
     if _query_database(engine, _DEAD_LETTER_COUNT) != [dead_letters]:
@@ -87,8 +87,6 @@ def _build_client_command(engine: DockerCompose, plan: ComposePlan, history_path
         "--name",
         _client_name(engine),
         "orchestrator",
-        "--on",
-        "settings",
         "--shape",
         "whole",
         "--history",
@@ -121,7 +119,7 @@ def _inject_faults(
     engine: DockerCompose, plan: ComposePlan, client: subprocess.Popen[bytes], trials: TrialRecorder
 ) -> None:
     """Inject one fault after another until the client exits."""
-    services = [name for name in engine.list_services() if name != "mail"]
+    services = [name for name in engine.list_services() if name not in ("cli", "mail")]
     for fault in islice(generate_faults(services, Random(plan.seed), short=plan.short), plan.max_faults):
         with suppress(subprocess.TimeoutExpired):
             client.wait(timeout=fault.after_s)

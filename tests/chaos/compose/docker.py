@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import subprocess
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
 ROOT = Path(__file__).parents[3]
-_COMPOSES = (["docker", "compose"], ["docker-compose"])
 _COMMAND_TIMEOUT_S = 60.0
 
 
@@ -44,16 +42,25 @@ class Container:
 class DockerCompose:
     """Runs Docker and Compose commands for one Compose project."""
 
-    def __init__(self, compose: Sequence[str], project: str, files: Sequence[Path]) -> None:
+    def __init__(self, project: str) -> None:
         self.project = project
-        self.compose_name = " ".join(compose)
-        named = [token for file in files for token in ("-f", str(file))]
-        self._compose = [*compose, "-p", project, *named]
+        # Without the developer's .env, the alerts that a test causes never reach a real mail server.
+        self._compose = [
+            "docker",
+            "compose",
+            "-p",
+            project,
+            "-f",
+            str(ROOT / "docker-compose.yml"),
+            "--env-file",
+            os.devnull,
+        ]
 
     @classmethod
-    def detect(cls, *more_files: Path) -> Self:
-        """Find Compose and a running Docker engine, or raise `StackError`. `STACK_COMPOSE` selects the command."""
-        compose = _find_compose()
+    def detect(cls) -> Self:
+        """Find Compose and a running Docker engine, or raise `StackError`."""
+        if _try_run(["docker", "compose", "version"]) is None:
+            raise StackError("`docker compose` was not found: install Docker with its Compose plug-in")
         version = _try_run(["docker", "version", "--format", "{{.Server.Version}}"])
         if version is None:
             where = os.environ.get("DOCKER_HOST", "its usual socket")
@@ -61,8 +68,7 @@ class DockerCompose:
                 f"no Docker engine responds at {where}: start it (on Debian: apt-get install docker.io, then as root"
                 " service docker start), or set DOCKER_HOST"
             )
-        project = os.environ.get("COMPOSE_PROJECT_NAME") or _get_project_name(ROOT)
-        return cls(compose, project, [ROOT / "docker-compose.yml", *more_files])
+        return cls(os.environ.get("COMPOSE_PROJECT_NAME") or "warrener-chaos")
 
     def compose(self, *args: str) -> int:
         """Run a Compose command with its output on the terminal, and return the exit code."""
@@ -85,7 +91,7 @@ class DockerCompose:
         return done.stdout
 
     def list_containers(self) -> dict[str, Container]:
-        """Return the stack's containers by service, excluding one-off containers."""
+        """Return the stack's containers by service, excluding `init` and one-off containers."""
         label = f"label=com.docker.compose.project={self.project}"
         ids = self.docker("ps", "-aq", "--filter", label).split()
         if not ids:
@@ -95,18 +101,18 @@ class DockerCompose:
             for inspection in json.loads(self.docker("inspect", *ids))
             if not _is_one_off(inspection)
         ]
-        return {container.service: container for container in found}
+        return {container.service: container for container in found if container.service != "init"}
 
     def list_services(self) -> list[str]:
-        """Return the names of the stack's services, excluding those in a profile."""
+        """Return the names of the stack's long-running services."""
         done = subprocess.run(
             self.build_command("config", "--services"), cwd=ROOT, capture_output=True, text=True, check=False
         )
         if done.returncode:
-            raise StackError(f"{self.compose_name} does not accept docker-compose.yml: {done.stderr.strip()}")
-        return [name for name in done.stdout.split() if name != "orchestrator"]
+            raise StackError(f"Compose does not accept docker-compose.yml: {done.stderr.strip()}")
+        return [name for name in done.stdout.split() if name != "init"]
 
-    def wait_until_healthy(self, within_s: float, report: Callable[[str], None]) -> None:
+    def wait_until_healthy(self, within_s: float) -> None:
         """Wait until every service has a healthy container. On timeout, raise `StackError` with the unhealthy ones."""
         services, deadline_s = set(self.list_services()), time.monotonic() + within_s
         while unhealthy := self._list_unhealthy(services):
@@ -114,9 +120,8 @@ class DockerCompose:
                 first = min(unhealthy).split(" ")[0]
                 raise StackError(
                     f"not healthy after {within_s:.0f} s: {', '.join(sorted(unhealthy))}; "
-                    f"see `scripts/stack logs {first}`"
+                    f"see `docker compose -p {self.project} logs {first}`"
                 )
-            report(f"waiting for {len(unhealthy)} of {len(services)}: {', '.join(sorted(unhealthy))}")
             time.sleep(1.0)
 
     def _list_unhealthy(self, services: set[str]) -> list[str]:
@@ -129,29 +134,12 @@ class DockerCompose:
         ]
 
 
-def _find_compose() -> Sequence[str]:
-    configured = os.environ.get("STACK_COMPOSE")
-    for command in [configured.split()] if configured else _COMPOSES:
-        if _try_run([*command, "version"]) is not None:
-            return command
-    raise StackError(
-        "Compose was not found: install the Docker Compose v2 plugin or docker-compose 1.29"
-        if not configured
-        else f"STACK_COMPOSE={configured} cannot be run"
-    )
-
-
 def _try_run(command: Sequence[str]) -> str | None:
     try:
         done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=_COMMAND_TIMEOUT_S)
     except (FileNotFoundError, subprocess.TimeoutExpired):
         return None
     return done.stdout.strip() if done.returncode == 0 else None
-
-
-def _get_project_name(directory: Path) -> str:
-    """Return the project name that Compose would use by default."""
-    return re.sub(r"[^-_a-z0-9]", "", directory.name.lower()).lstrip("-_") or "warrener"
 
 
 def _parse_container(inspection: dict[str, Any]) -> Container:

@@ -1,8 +1,10 @@
-"""Tests for the Docker Compose stack: its files (for Compose v1 and v2), its secrets and its fault generator."""
+"""Tests for the Docker Compose stack: its files, its secrets and its fault generator."""
 
 from __future__ import annotations
 
+import os
 import re
+import ssl
 import tomllib
 from itertools import islice
 from pathlib import Path
@@ -13,18 +15,26 @@ from urllib.parse import urlsplit
 import pytest
 import yaml
 
-from tests.chaos.compose.__main__ import PORTS
-from tests.chaos.compose.credentials import make_secrets
+from deploy.compose.init_secrets import FILES_BY_VOLUME, write_secrets
 from tests.chaos.compose.faults import Fault, FaultKind, generate_faults
-from warrener.messages.signing import create_keys
 from warrener_services.cli.settings_reference import ALL_SETTINGS
 
 ROOT = Path(__file__).parents[3]
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "docker-compose.yml").read_text())
 SERVICES: dict[str, dict[str, Any]] = COMPOSE["services"]
-LONG_RUNNING_SERVICES = {name: service for name, service in SERVICES.items() if "profiles" not in service}
+LONG_RUNNING_SERVICES = {name: service for name, service in SERVICES.items() if name not in ("init", "orchestrator")}
 DOCKERFILE = (ROOT / "services/Dockerfile").read_text()
 WORKERS = [name for name in SERVICES if name.startswith(("env-setup", "data-staging", "job-submission"))]
+
+
+def _list_secrets(service: str) -> set[str]:
+    (mount,) = (volume for volume in SERVICES[service]["volumes"] if volume.startswith("secrets-"))
+    return set(FILES_BY_VOLUME[mount.removeprefix("secrets-").removesuffix(":/run/secrets:ro")])
+
+
+def _read_secrets(root: Path) -> dict[str, str]:
+    """Return all complete files but the broker's definitions, whose password hashes have a random salt."""
+    return {str(path.relative_to(root)): path.read_text() for path in root.glob("*/[!.]*") if path.suffix != ".json"}
 
 
 def test_stack_has_every_service_and_two_of_each_scheduler_and_worker() -> None:
@@ -67,24 +77,13 @@ def test_compose_file_contains_no_secrets() -> None:
     for service in SERVICES.values():
         for name, value in service.get("environment", {}).items():
             if re.search(r"PASS|TOKEN|KEY|BROKER|STORE", name):
-                assert value.startswith("/run/secrets"), name
-
-
-def test_declared_secrets_match_generated_secrets(tmp_path: Path) -> None:
-    make_secrets(tmp_path / "stack")
-    required = {Path(secret["file"]) for secret in COMPOSE["secrets"].values()}
-    unmounted = {"broker-admin", "broker-autoscaler"}
-    assert {path.name for path in required} | unmounted == {path.name for path in (tmp_path / "stack").iterdir()}
-    assert {path.parent for path in required} == {Path(".warrener/stack")}
-    for service in SERVICES.values():
-        for secret in service.get("secrets", ()):
-            assert (secret["source"] if isinstance(secret, dict) else secret) in COMPOSE["secrets"]
+                assert value.startswith(("/run/secrets", "${")), name
 
 
 def test_only_gateway_port_is_published_and_only_on_loopback() -> None:
     published = {name: service["ports"] for name, service in SERVICES.items() if "ports" in service}
     assert published == {"gateway": ["127.0.0.1:${STACK_PORT:-8080}:8080"]}
-    more = yaml.safe_load(PORTS.read_text())["services"]
+    more = yaml.safe_load((ROOT / "deploy/compose/ports.yml").read_text())["services"]
     assert all(port.startswith("127.0.0.1:") for service in more.values() for port in service["ports"])
 
 
@@ -92,7 +91,7 @@ def test_only_gateway_port_is_published_and_only_on_loopback() -> None:
 def test_workers_have_no_database_access_or_signing_key(name: str) -> None:
     worker = SERVICES[name]
     assert not set(SERVICES["database"]["networks"]) & set(worker["networks"])
-    assert set(worker["secrets"]) == {"broker-worker", "dispatch.pub", "gossip.key"}
+    assert _list_secrets(name) == {"broker-worker", "dispatch.pub", "gossip.key"}
     assert any(volume.endswith(":/site") for volume in worker["volumes"])
 
 
@@ -101,7 +100,7 @@ def test_scrape_configuration_finds_every_warrener_service() -> None:
     (discovery,) = job["dns_sd_configs"]
     (alias,) = discovery["names"]
     for name, service in SERVICES.items():
-        networks = service["networks"] if isinstance(service["networks"], dict) else {}
+        networks = service["networks"] if isinstance(service.get("networks"), dict) else {}
         found_on = [network for network, options in networks.items() if alias in options.get("aliases", ())]
         if service.get("command", [""])[0] == "serve":
             assert found_on == ["services"], name  # On two networks, it would be scraped twice.
@@ -113,27 +112,6 @@ def test_scrape_configuration_finds_every_warrener_service() -> None:
 def test_workers_have_distinct_names() -> None:
     names = [SERVICES[name]["environment"]["WARRENER_WORKER"] for name in WORKERS]
     assert len(set(names)) == len(WORKERS)
-
-
-def test_file_uses_only_keys_supported_by_compose_v1_and_v2() -> None:
-    # Compose v2 warns about `version`, and v1 rejects the other two.
-    assert not {"version", "name", "include"} & COMPOSE.keys()
-    conditions = {
-        condition["condition"] for service in SERVICES.values() for condition in service.get("depends_on", {}).values()
-    }
-    assert conditions <= {"service_started", "service_healthy", "service_completed_successfully"}
-    for service in SERVICES.values():
-        assert not {"deploy", "develop", "pull_policy"} & service.keys()
-        for required in service.get("depends_on", {}).values():
-            assert required.keys() == {"condition"}
-        assert "start_interval" not in service["healthcheck"]
-
-
-def test_image_is_built_once_before_services_that_use_it() -> None:
-    assert [name for name, service in SERVICES.items() if "build" in service] == ["mail"]
-    for name, service in LONG_RUNNING_SERVICES.items():
-        if service["image"].startswith("warrener") and name != "mail":
-            assert "mail" in service["depends_on"], name
 
 
 def test_dockerfile_is_pinned_and_does_not_need_buildkit() -> None:
@@ -151,37 +129,60 @@ def test_build_context_excludes_secrets() -> None:
     assert not any(".warrener" in line for line in others)
 
 
-def test_generated_secrets_are_consistent_and_not_overwritten(tmp_path: Path) -> None:
-    directory = tmp_path / "stack"
-    assert "broker-worker" in make_secrets(directory)
-    stored = {path.name: path.read_text() for path in directory.iterdir()}
-    assert urlsplit(stored["store"].strip()).password == stored["database-password"].strip()
-    assert make_secrets(directory) == []
-    assert {path.name: path.read_text() for path in directory.iterdir()} == stored
+def test_own_image_is_built_once_and_never_pulled() -> None:
+    policies = {name: service["pull_policy"] for name, service in SERVICES.items() if "warrener" in service["image"]}
+    assert [name for name, service in SERVICES.items() if "build" in service] == ["init"]
+    assert (policies.pop("init"), set(policies.values())) == ("build", {"never"})
 
 
-def test_missing_secret_is_regenerated_with_its_related_secrets(tmp_path: Path) -> None:
-    directory = tmp_path / "stack"
-    make_secrets(directory)
-    stored = {path.name: path.read_text() for path in directory.iterdir()}
-    for name in ("store", "submit.key"):
-        (directory / name).unlink()
-    assert make_secrets(directory) == ["store", "submit.key"]
-    now = {path.name: path.read_text() for path in directory.iterdir()}
-    assert {name for name in now if now[name] != stored[name]} == {"store", "database-password", "submit.key"}
-    assert urlsplit(now["store"].strip()).password == now["database-password"].strip()
+def test_stack_needs_neither_generated_files_nor_tests() -> None:
+    sources = {volume.partition(":")[0] for service in SERVICES.values() for volume in service["volumes"]}
+    assert sources - COMPOSE["volumes"].keys() == {"./examples"}
+    assert not {"secrets", "configs"} & COMPOSE.keys()
+    assert "!tests" not in (ROOT / ".dockerignore").read_text()
+    programs = [*ROOT.glob("deploy/compose/*.py"), *ROOT.glob("scripts/orchestrator/**/*.py")]
+    assert [path for path in programs if re.search(r"(from|import) (tests|benchmarks)\b", path.read_text())] == []
 
 
-def test_secrets_directory_is_accessible_only_to_owner(tmp_path: Path) -> None:
-    directory = tmp_path / "stack"
-    make_secrets(directory)
-    assert directory.stat().st_mode & 0o777 == 0o700
-    assert {path.stat().st_mode & 0o777 for path in directory.iterdir()} == {0o444}
+def test_example_settings_are_those_that_the_stack_reads() -> None:
+    used = re.findall(r"\$\{(\w+)", (ROOT / "docker-compose.yml").read_text())
+    assert set(re.findall(r"#(\w+)=", (ROOT / ".env.example").read_text())) == set(used)
 
 
-def test_every_installation_key_is_compose_secret(tmp_path: Path) -> None:
-    create_keys(tmp_path)
-    assert {path.name for path in tmp_path.iterdir()} <= COMPOSE["secrets"].keys()
+def test_every_service_gets_the_secrets_that_it_names() -> None:
+    assert SERVICES["init"]["volumes"] == [f"secrets-{name}:/secrets/{name}" for name in ("init", *FILES_BY_VOLUME)]
+    for name in SERVICES.keys() - {"init"}:
+        assert set(re.findall(r"/run/secrets/([\w.-]+)", str(SERVICES[name]))) <= _list_secrets(name), name
+
+
+@pytest.mark.parametrize("completed_writes", range(0, 36, 5))
+def test_interrupted_init_is_completed_without_changing_a_secret(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, completed_writes: int
+) -> None:
+    writes = iter(range(completed_writes))
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", lambda _: next(writes))
+        with pytest.raises(StopIteration):
+            write_secrets(tmp_path, {})
+    interrupted = _read_secrets(tmp_path)
+    write_secrets(tmp_path, {})
+    complete = _read_secrets(tmp_path)
+    assert interrupted.items() <= complete.items()
+    assert urlsplit(complete["scheduler/store"]).password == complete["database/database-password"].strip()
+    (tmp_path / "scheduler/store").unlink()
+    write_secrets(tmp_path, {})
+    assert _read_secrets(tmp_path) == complete
+
+
+def test_mail_settings_replace_earlier_ones_and_reach_only_the_sender(tmp_path: Path) -> None:
+    write_secrets(tmp_path, {})
+    before = _read_secrets(tmp_path)
+    write_secrets(tmp_path, {"STACK_MAIL_SERVERS": "smtp://ada@mail.example", "STACK_MAIL_PASSWORD": "a$ b"})
+    changed = dict(_read_secrets(tmp_path).items() - before.items())
+    assert changed.keys() == {"gossip/mail-password", "gossip/mail-ca.crt"}
+    assert changed["gossip/mail-password"] == "a$ b\n"
+    assert "PRIVATE KEY" not in before["gossip/mail-ca.crt"]
+    assert ssl.create_default_context(cafile=tmp_path / "gossip/mail-ca.crt").get_ca_certs()
 
 
 def test_faults_are_reproducible_and_cover_each_kind_and_service() -> None:

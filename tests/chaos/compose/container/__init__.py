@@ -1,1 +1,0 @@
-"""Tools that are copied into the image of the Compose stack."""
