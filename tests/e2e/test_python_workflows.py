@@ -171,7 +171,6 @@ def check_orders(day: date):
 def test_commands_accept_python_files(project: Terminal, client: Client) -> None:
     (file := project.directory / "etl.py").write_text(ETL)
     assert len(json.loads(project.check_output("validate", "etl.py", "--json"))["workflows"]) == 2
-    assert "load" in project.check_output("workflows", "plan", "etl.py:load-orders", "-p", "day=2026-12-01")
     assert project.check_output("deploy", "etl.py").count("is deployed as version 1") == 2
     assert not client.deploy(f"{file}:load_orders", dry_run=True).changes
     run = client.get_run(project.submit("etl.py:load_orders", "-p", "day=2026-12-01"))

@@ -45,8 +45,6 @@ def write(directory: Path, fields: str) -> str:
 def test_jobs_get_separate_gpus_and_waiting_job_shows_latest_start(terminal: Terminal, directory: Path) -> None:
     seen, go = directory / "seen", directory / "go"
     (directory / "train.yaml").write_text(TRAIN.replace("SEEN", str(seen)).replace("GO", str(go)))
-    assert "The run will take at least 10 min" in terminal.check_output("workflows", "plan", "train.yaml")
-    assert "train" not in terminal.check_output("runs")
     run = terminal.submit("train.yaml").split()[0]
     wait_until_sync(lambda: seen.exists() and sorted(seen.read_text().split()) == ["4", "7"])
     wait_until_sync(lambda: "is reserved for it, and it will start by" in terminal.check_output("why", run, "--json"))
@@ -65,7 +63,6 @@ def test_unsatisfiable_requirement_is_reported_at_submission(terminal: Terminal,
     assert (refused.returncode, taken.returncode) == (2, 0)
     assert description in refused.stderr
     assert description in taken.stderr
-    assert " now " not in terminal.check_output("workflows", "plan", "one.yaml")
     assert (
         "rack is defined" in terminal.run("submit", write(directory, "spread: {by: rack, max: 1}"), "--strict").stderr
     )
@@ -88,25 +85,15 @@ def test_class_can_be_restricted_paused_and_resumed(terminal: Terminal, director
     assert "succeeded" in terminal.check_output("status", run, "--watch")
 
 
-def test_operator_can_hold_limit_previously_allocated_to_scheduler(terminal: Terminal, directory: Path) -> None:
-    terminal.check_output("admin", "limits", "set", "tape", "1", "--rate", "5/1s")
-    terminal.check_output("submit", write(directory, "limits: tape"), "--watch")
-    hold = terminal.check_output("admin", "limits", "hold", "tape", "--for", "2h").strip()
-    assert "the limit tape currently has too little capacity" in terminal.check_output("workflows", "plan", "one.yaml")
-    assert "cannot hold" in terminal.run("admin", "limits", "hold", "tape", "--for", "1h").stderr
-    run = terminal.submit("one.yaml").split()[0]
-    wait_until_sync(lambda: "its limit tape has 1 of 1 units in use" in terminal.check_output("why", run, "--json"))
-    terminal.check_output("admin", "limits", "release", "tape", hold)
-    assert "succeeded" in terminal.check_output("status", run, "--watch")
-
-
 def test_why_explains_limit_units_rate_limit_and_cancel_reason(terminal: Terminal, directory: Path) -> None:
     terminal.check_output("admin", "limits", "set", "disk", "2")
-    terminal.check_output("admin", "limits", "hold", "disk", "--for", "2h")
+    (directory / "holder.yaml").write_text("workflow: holder\ntasks: {a: {argv: [sleep, '600'], limits: disk}}\n")
+    holder = terminal.submit("holder.yaml").split()[0]
+    wait_until_sync(lambda: "1 of 2 in use" in terminal.check_output("admin", "limits", "show", "disk"))
     heavy = terminal.submit(write(directory, "limits: {name: disk, units: 2}")).split()[0]
     wait_until_sync(lambda: "units in use, and it needs 2" in terminal.check_output("why", heavy, "--json"))
     assert "Ready tasks that need more than this: 1." in terminal.check_output("admin", "limits", "set", "disk", "1")
-    terminal.check_output("cancel", heavy, "--reason", "no room")
+    terminal.check_output("cancel", heavy, holder, "--reason", "no room")
     wait_until_sync(lambda: "Reason: no room." in terminal.check_output("why", heavy, "--json"))
     terminal.check_output("admin", "limits", "set", "api", "--rate", "1/1h")
     rated = terminal.submit(write(directory, "limits: api, for_each: [1, 2]")).split()[0]
@@ -115,10 +102,10 @@ def test_why_explains_limit_units_rate_limit_and_cancel_reason(terminal: Termina
     )
 
 
-def test_plan_and_why_explain_task_blocked_by_strict_reserve(terminal: Terminal, directory: Path) -> None:
+def test_why_explains_task_blocked_by_strict_reserve(terminal: Terminal, directory: Path) -> None:
     (directory / "strict.yaml").write_text("classes: {urgent: {reserve: {job: 1, strict: true}}}\n")
     terminal.check_output("admin", "policy", "apply", "strict.yaml")
     description = "strict reserves leave only 3 of the 4 slots of task queue job, and the task needs 4"
-    assert description in terminal.check_output("workflows", "plan", write(directory, "slots: 4"))
+    write(directory, "slots: 4")
     run = terminal.submit("one.yaml").split()[0]
     wait_until_sync(lambda: description in terminal.check_output("why", run, "--json"))

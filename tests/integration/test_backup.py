@@ -10,6 +10,7 @@ from random import Random
 
 import pytest
 
+from tests.support.archives import read_archive
 from tests.support.users import create_user
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, StoreUnavailableError
@@ -21,7 +22,7 @@ from warrener.db.rows.retention import ArchiveRow
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.sessions import LoginCodeRow, SessionRow
 from warrener.db.store import open_store
-from warrener.maintenance.archive import ArchiveWriter, RunArchiveReader
+from warrener.maintenance.archive import ArchiveWriter
 from warrener.messages.signing import create_keys
 from warrener_services.cli.backup import create_backup, restore_backup, verify_backup
 
@@ -77,7 +78,7 @@ async def test_restore_returns_installation_to_backed_up_state(settings: Setting
     assert keys == ["before"]
     assert [(item.number, item.last_run) for item in installation.restore_points] == [(numbers[1], last)]
     assert (settings.keys_dir / "claims.key").stat().st_mode & 0o777 == 0o600
-    assert [run for run, _ in RunArchiveReader(settings.archive_dir).iter_runs()] == ["x"]
+    assert [row["id"] for row in read_archive(settings.archive_dir)] == ["x"]
 
 
 async def test_restore_brings_back_no_credentials(settings: Settings, tmp_path: Path) -> None:

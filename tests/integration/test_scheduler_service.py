@@ -17,6 +17,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from structlog.testing import capture_logs
 
+from tests.support.archives import read_archive
 from tests.support.scheduler_harness import FakeWorker, call, job
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.spool import MemorySpool
@@ -38,7 +39,7 @@ from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunFilter
 from warrener.db.store import open_store
 from warrener.fs.site_layout import SiteLayout
-from warrener.maintenance.archive import ArchiveWriter, RunArchiveReader
+from warrener.maintenance.archive import ArchiveWriter
 from warrener.messages.base import AttemptScopedModel, MessageBody, decode, encode
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.events import StateChangeEventBatch
@@ -429,10 +430,10 @@ async def test_finished_runs_are_deleted_by_retention_policy(
         await wait_for_runs(testbed, {open_run})
         await testbed.complete_run("a")  # The idempotency key can be used again.
         await wait_for_runs(testbed, {open_run})
-    archived = {run for run, _ in RunArchiveReader(directory).iter_runs()}
+    archived = {row["id"] for row in read_archive(directory) if row["table"] == "runs"}
     assert len(archived) == (2 if archiving else 0)
     for run in archived:
-        assert [row["table"] for row in RunArchiveReader(directory).read_run(run)] == ["tasks", "runs", "workflows"]
+        assert [row["table"] for row in read_archive(directory) if run in row.values()] == ["tasks", "runs"]
 
 
 async def test_runs_are_kept_if_archiving_fails(

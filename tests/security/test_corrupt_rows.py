@@ -22,7 +22,6 @@ DAMAGES = (
     "policy = 'broken'",
     "policy = '[]'",
     "flags = 'many'",
-    "base_urgency = '[1]'",
     "wait_type = 'unknown'",
     "wait_state = '{'",
     "wait_state = printf('%.20000c', '[')",

@@ -106,7 +106,7 @@ MATRIX = [
 
     *expect("submitter body", "401 401 403 404 404 403 403 202 202 202 202", ("POST ~/runs", {"workflow": GATE})),
     *expect("submitter body", "401 401 403 404 404 403 403 200 200 200 200",
-        ("POST ~/plans", {"workflow": GATE}), ("POST ~/dry-runs", {"workflow": GATE})),
+        ("POST ~/dry-runs", {"workflow": GATE})),
     # These routes report a problem for each run. See `test_bulk_commands_check_each_run`.
     *expect("submitter body", "401 401 403 202 202 403 202 202 202 202 202",
         ("POST ~/runs/cancel", {"runs": ["$waiting_run"], "dry_run": True}),
@@ -163,7 +163,6 @@ MATRIX = [
         ("PUT ~/targets", {"file": TARGETS, "after": "$new_targets_version"}),
         ("PUT ~/scheduling-policy", {"file": POLICY, "after": "$new_policy_version"}),
         ("PUT ~/limits/$new_name", {"maximum": 1}), "DELETE ~/limits/$new_limit",
-        ("PUT ~/limits/shared/holds/$new_name", {"seconds": 60}), "DELETE ~/limits/shared/holds/$new_hold",
         "PUT ~/suspensions/workflow/$new_name", "DELETE ~/suspensions/workflow/$new_pause",
         "POST ~/circuits/target:cluster/open", "POST ~/circuits/target:cluster/close",
         "GET ~/dead-letters", "GET ~/dead-letters/reasons", "GET ~/dead-letters/$dead_letter",
@@ -395,7 +394,7 @@ async def test_last_is_the_callers_own_run(site: TwoProjects) -> None:
     assert (await site.send("outsider", "GET /runs/last")).status_code == 404
 
 
-@pytest.mark.parametrize("path", ["/runs", "/plans", "/dry-runs"])
+@pytest.mark.parametrize("path", ["/runs", "/dry-runs"])
 @pytest.mark.parametrize("fields", [{"project": PROJECT}, {"runs": [{"key": "a"}, {"key": "b", "project": PROJECT}]}])
 async def test_submission_cannot_name_another_project(site: TwoProjects, path: str, fields: dict[str, Any]) -> None:
     body = {"workflow": GATE, **fields}

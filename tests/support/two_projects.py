@@ -134,10 +134,6 @@ class TwoProjects:
         await self.call("admin", f"PUT /limits/{(name := await self.new_name())}", {"maximum": 5})
         return name
 
-    async def new_hold(self) -> str:
-        await self.call("admin", f"PUT /limits/shared/holds/{(name := await self.new_name())}", {"seconds": 600})
-        return name
-
     async def new_pause(self) -> str:
         await self.call("admin", f"PUT /suspensions/workflow/{(name := await self.new_name())}", {})
         return name

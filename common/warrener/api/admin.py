@@ -1,4 +1,4 @@
-"""REST models for administration: workers, hosts, settings, suspensions, limits, scheduling and run plans."""
+"""REST models for administration: workers, hosts, settings, suspensions, limits and scheduling."""
 
 from __future__ import annotations
 
@@ -213,36 +213,10 @@ class LimitTaskView(ResponseModel):
     since: UtcDatetime | None = None
 
 
-class LimitHoldView(ResponseModel):
-    """Units of a concurrency limit that a user or an external program has reserved, so that tasks cannot use them."""
-
-    id: LongString
-    name: LongString
-    units: Int64
-    by: LongString
-    reason: LongString = ""
-    at: UtcDatetime
-    until: UtcDatetime
-    granted: bool = Field(
-        description="Whether running tasks have released enough units. Until then, the hold only blocks new tasks."
-    )
-
-
-class LimitHoldRequest(AttributedRequest):
-    """A request to reserve units of a concurrency limit for a period of time, so that tasks cannot use them."""
-
-    seconds: float = Field(
-        ge=1, le=366 * 86_400, allow_inf_nan=False, description="The duration of the hold in seconds, counted from now."
-    )
-    units: int = Field(default=1, ge=1, le=1_000_000, strict=True)
-    reason: ReasonText = ""
-
-
 class LimitDetailView(LimitView):
-    """A concurrency limit with its manual reservations (`holds`) and the first tasks that use it or wait for it."""
+    """A concurrency limit with the first tasks that use it or wait for it."""
 
     held_by: ResponseList[LimitTaskView] = Field(default=[])
-    holds: ResponseList[LimitHoldView] = Field(default=[])
     next: ResponseList[LimitTaskView] = Field(default=[])
 
 
@@ -322,35 +296,3 @@ class SchedulingPolicyView(ConfigFileVersionView):
     broken_reserves: ResponseList[LongString] = Field(
         default=[], description="The task queues in which other classes are using strictly reserved slots."
     )
-
-
-class PlannedTaskView(ResponseModel):
-    """The prediction for one task of a run that has not been submitted.
-
-    Times are in seconds from now, assume that nothing else is running, and are null if unknown.
-    """
-
-    name: LongString
-    task_class: LongString = ""
-    priority: Int64
-    limits: LongString = ""
-    workers: LongString = Field(
-        default="", description="The workers of the task's queue, counted by the requirement that they do not meet."
-    )
-    best_worker: LongString = Field(default="", description="The matching worker with the lowest placement cost.")
-    cost_s: ResponseDict[_FiniteFloat] = Field(default={})
-    start_s: _FiniteFloat | None = None
-    end_s: _FiniteFloat | None = None
-    attempts: Int64 = Field(
-        description="The maximum number of attempts, including those of the task's child workflows."
-    )
-
-
-class RunPlanView(ResponseModel):
-    """A prediction of how a run would execute. For a large run, only the first tasks are listed."""
-
-    workflow: LongString
-    tasks: ResponseList[PlannedTaskView]
-    omitted: Int64 = 0
-    bound: LongString = Field(description="A lower bound on the run's duration, and the reason for it.")
-    warnings: ResponseList[LongString] = Field(default=[])

@@ -91,7 +91,7 @@ class RemoteFunction:
         if result.state is None:
             raise NotFoundError(
                 f"{self.name}: run {result.run} and its result are no longer in the database; "
-                "`warrener admin archive list` shows archived runs"
+                "raise WARRENER_RUN_RETENTION to keep results for longer"
             )
         cancelled = result.state == RunState.CANCELLED
         cause = FailureCause.CANCELLED if cancelled else FailureCause.ERROR

@@ -38,7 +38,7 @@ DEFAULT_IN_FLIGHT = 1_000
 
 
 _HANDLED_BY_GATEWAY = re.compile(
-    r"/runs/(completions|results)|/plans|/dry-runs|/login-codes|/schedules(?!.*/(trigger|backfills)$).*|/sources"
+    r"/runs/(completions|results)|/dry-runs|/login-codes|/schedules(?!.*/(trigger|backfills)$).*|/sources"
     r"|/(cache|circuits|code-packages|config|limits|scheduling-policy|subscriptions|suspensions|targets).*"
     r"|/(projects|tokens|users).*"
 )

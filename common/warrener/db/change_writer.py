@@ -47,7 +47,6 @@ from warrener.db.tables import (
     dead_letters,
     format_headers,
     get_field_names,
-    holds,
     inbox,
     inbox_items,
     items,
@@ -302,7 +301,6 @@ _TASK_CHANGES = (
     "first_attempt",
     "requeues",
     "flags",
-    "base_urgency",
     "wait_type",
     "wait_state",
     "child_run",
@@ -319,7 +317,7 @@ _WORKER_COLUMNS = ("worker", "instance_id")
 _RESULT_COLUMNS = ("started_at", "finished_at", "output")
 _FAILURE_COLUMNS = ("cause", "message", "exit_code")
 _BRANCH_COLUMNS = ("join_verdicts", "excused", "first_attempt")
-_FLAG_COLUMNS = ("flags", "base_urgency")
+_FLAG_COLUMNS = ("flags",)
 _WAIT_COLUMNS = ("wait_type", "wait_state", "child_run", "cache_attempts", "cache_miss")
 _SPEC_COLUMNS = (
     "spec", "templated", "kind", "policy", "groups", "priority", "slots", "deadline_at", "fanout", "minus_path_s",
@@ -328,7 +326,6 @@ _SPEC_COLUMNS = (
 _TASK_ATTRIBUTES = {
     "policy": "policy.text",
     "groups": "policy.groups_text",
-    "base_urgency": "base_urgency_text",
     "wait_state": "wait_state.text",
 }
 """The attributes of `TaskRow` that hold the stored form of a column, where their names differ."""
@@ -480,7 +477,6 @@ _WORKER_EDITS = (
 _LIMIT_EDITS = (
     _build_insert_edit("limits.retained", retained_limits, tuple, upsert=True),
     _TableWriteSpec("limits.released", "delete", retained_limits, ("run", "n", "name"), tuple),
-    _TableWriteSpec("limits.expired_holds", "delete", holds, ("id", "until"), attrgetter("id", "until")),
     _build_insert_edit("limits.share_usage", share_usage, tuple, upsert=True),
 )
 

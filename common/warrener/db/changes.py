@@ -12,7 +12,7 @@ from datetime import datetime
 from warrener.broker.base import Message
 from warrener.core.ids import InstanceId, RunId, WorkerName
 from warrener.db.rows.events import EventProcessorInboxRow, TaskWakeupRow
-from warrener.db.rows.limits import FairShareUsageRow, LimitHoldRow, RetainedLimitUnitsRow
+from warrener.db.rows.limits import FairShareUsageRow, RetainedLimitUnitsRow
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.run_commands import NewRunCommand, RunAuditEntry
@@ -114,7 +114,6 @@ class LimitUsageChanges:
 
     retained: list[RetainedLimitUnitsRow] = field(default_factory=list)
     released: list[tuple[RunId, int, str]] = field(default_factory=list)  # None of them is also in `retained`.
-    expired_holds: Sequence[LimitHoldRow] = ()  # Deleted unless they were renewed in the meantime.
     share_usage: Sequence[FairShareUsageRow] = ()
 
 

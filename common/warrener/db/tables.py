@@ -51,7 +51,7 @@ from warrener.db.rows import events
 from warrener.db.rows.alerts import EmailAddressRow, NotificationRow
 from warrener.db.rows.audit import AuditEventRow
 from warrener.db.rows.configuration import ConfigFileRow, SettingRow
-from warrener.db.rows.limits import FairShareUsageRow, LimitHoldRow, RetainedLimitUnitsRow, TokenBucketRow
+from warrener.db.rows.limits import FairShareUsageRow, RetainedLimitUnitsRow, TokenBucketRow
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.pools import PoolRow
@@ -343,9 +343,6 @@ runs = _build_table(
     "runs",
     RunRow,
     ["id"],
-    Column(
-        "restored_at", TimestampColumnType
-    ),  # When the run was restored from the archive. Retention counts from then.
     _build_partial_index("runs_inheriting", INHERITS_ORIGIN, "id"),
     _build_partial_index("runs_queued", IS_QUEUED, text(format_creation_key("id"))),
     _build_partial_index("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
@@ -423,7 +420,6 @@ tasks = Table(
     Column("first_attempt", Integer),  # Earlier attempts did different work and are never resumed. NULL means 1.
     Column("parent", Integer),  # The task number of the map, if this task is a map item.
     Column("flags", SmallInteger, nullable=False, server_default=text("0")),  # A combination of `TaskFlag` values.
-    Column("base_urgency", Text),  # The task's own `TaskUrgency` as JSON, while it inherits a higher one.
     Column("wait_type", Text),  # The `DeferredWaitType` of a deferred task.
     Column("wait_state", Text),  # A `TaskWaitState` as JSON, for a task with `awaits`, `cache` or `defer`.
     Column("child_run", Text),  # The child run for which a deferred task is waiting.
@@ -537,7 +533,6 @@ buckets = _build_table("buckets", TokenBucketRow, ["name"])
 
 retained_limits = _build_table("retained_limits", RetainedLimitUnitsRow, ["run", "n", "name"])
 
-holds = _build_table("holds", LimitHoldRow, ["id"])
 
 share_usage = _build_table("share_usage", FairShareUsageRow, ["task_queue", "key", "scheduler"])
 
@@ -758,7 +753,6 @@ deliveries = _build_event_table("deliveries", events.EventDeliveryRow, 2, "consu
 pending_batches = _build_event_table("pending_batches", events.PendingEventBatchRow, 2, "consumer due_at")
 waits = _build_event_table("waits", events.TaskWaitRow, 1, "run", "due_at")
 interests = _build_event_table("interests", events.TaskWaitTopicRow, 3, "wait")
-inherited_urgencies = _build_event_table("inherited_urgencies", events.InheritedUrgencyRow, 1)
 results = _build_event_table(
     "results", events.ResultCacheEntryRow, 1, "root", "due_at", "task_id used_at", "holder_run"
 )

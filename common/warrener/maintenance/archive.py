@@ -4,11 +4,10 @@ Each line is one database row, such as `{"table": "tasks", "run": …, "n": …,
 adds a complete gzip member (RFC 1952), so `zcat` can read a whole file.
 
 Each member has a checksum, so it is either intact or unusable. If a power or disk failure leaves a file with an
-incomplete last member, the writer continues in a new file (`<day>.<writer>.2.jsonl.gz`). Readers report a damaged part,
-skip it, and continue at the next intact member.
+incomplete last member, the writer continues in a new file (`<day>.<writer>.2.jsonl.gz`).
 
-A row can appear twice if the power failed after it was archived but before it was deleted from the database. Readers
-use the later copy.
+A row can appear twice if the power failed after it was archived but before it was deleted from the database. The
+later copy is the valid one.
 """
 
 from __future__ import annotations
@@ -19,102 +18,20 @@ import itertools
 import json
 import os
 import zlib
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from datetime import datetime, timedelta
 from io import FileIO
 from pathlib import Path
-from typing import IO, Any, BinaryIO, NamedTuple
 
 from cachetools import FIFOCache
 
-from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, describe_error
-from warrener.core.ids import RunId, is_project_name, is_run_id, is_valid_name
-from warrener.core.task_kinds import TaskKind
-from warrener.core.timezones import MIN_DATETIME
-from warrener.core.validation_messages import find_non_json
 from warrener.db.rows.retention import ArchiveRow
-from warrener.fs.safe_io import MAX_INPUT_BYTES, get_filesystem_time_s, read_lines_limited
-from warrener.scheduling.task_policy import parse_policy
-from warrener.scheduling.wait_state import parse_wait_state
-from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import build_definition_row
-from warrener.workflows.spec.placement import validate_stored_policy
-
-_GZIP_HEADER = b"\x1f\x8b\x08"
-_GZIP_WBITS = 16 + zlib.MAX_WBITS
-_GZIP_CHUNK_BYTES = 1 << 14
-_MAX_MEMBER_BYTES = 1 << 30
-"""A member that expands beyond this size counts as damaged. Otherwise a small file could exhaust the memory."""
-
-
-class GzipMember(NamedTuple):
-    """An intact gzip member: its byte range in the file and its decompressed content."""
-
-    start: int
-    end: int
-    content: bytes
-
-
-def iter_intact_members(file: BinaryIO, start: int = 0) -> Iterator[GzipMember]:
-    """Yield the undamaged members of a gzip file from the offset `start` onwards, skipping any damaged bytes."""
-    while (header := _find_next_header(file, start)) is not None:
-        member = _read_member(file, header)
-        start = header + 1
-        if member is not None:
-            yield member
-            start = member.end
-
-
-def find_intact_end(file: BinaryIO, start: int = 0) -> int:
-    """Return the offset at which a gzip file's undamaged data ends, reading consecutive members from `start`."""
-    for member in iter_intact_members(file, start):
-        if member.start > start:
-            break
-        start = member.end
-    return start
-
-
-def _find_next_header(file: BinaryIO, offset: int) -> int | None:
-    file.seek(offset)
-    buffer = b""
-    while chunk := file.read(_GZIP_CHUNK_BYTES):
-        buffer += chunk
-        found = buffer.find(_GZIP_HEADER)
-        if found >= 0:
-            return offset + found
-        offset += max(len(buffer) - len(_GZIP_HEADER) + 1, 0)
-        buffer = buffer[-len(_GZIP_HEADER) + 1 :]
-    return None
-
-
-def _read_member(file: BinaryIO, start: int) -> GzipMember | None:
-    """Read the member at an offset, or return `None` if it is damaged or truncated."""
-    file.seek(start)
-    decompressor = zlib.decompressobj(_GZIP_WBITS)
-    content: list[bytes] = []
-    end, size_bytes = start, 0
-    while chunk := file.read(_GZIP_CHUNK_BYTES):
-        end += len(chunk)
-        try:
-            content.append(decompressor.decompress(chunk))
-        except zlib.error:
-            return None
-        if (size_bytes := size_bytes + len(content[-1])) > _MAX_MEMBER_BYTES:
-            return None
-        if decompressor.eof:
-            return GzipMember(start, end - len(decompressor.unused_data), b"".join(content))
-    return None
-
+from warrener.fs.safe_io import get_filesystem_time_s
 
 _SUFFIX = ".jsonl.gz"
 _MAX_FILE_BYTES = 1 << 28
 """When a file reaches this size, the writer starts a new file."""
-MAX_EXPORT_BYTES = 1 << 30
-"""The maximum size of an export that can be imported, because all of its rows are held in memory."""
-_MAX_ROW_BYTES = 3 * MAX_INPUT_BYTES
-"""The maximum size of a row. The largest rows hold a definition, whose JSON text is escaped a second time."""
 _MAX_TRACKED_FILES = 64
 _COPY_CHUNK_BYTES = 1 << 20
 
@@ -198,200 +115,17 @@ class ArchiveWriter:
         if known == size:
             return True
         with path.open("rb") as file:
-            return find_intact_end(file, known if known < size else 0) == size
-
-
-@dataclass(frozen=True, slots=True)
-class ArchiveCorruption:
-    """A part of an archive file that cannot be read."""
-
-    path: Path
-    description: str
-
-    def __str__(self) -> str:
-        return f"{self.path}: {self.description}"
-
-
-class RunArchiveReader:
-    """Reads runs from an archive. `corruptions` collects the unreadable parts encountered so far."""
-
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        self.corruptions: list[ArchiveCorruption] = []
-
-    def read_run(self, run: str) -> list[Mapping[str, Any]]:
-        """Return a run's archived rows, including its definition, or an empty list if the run is not in the archive."""
-        return group_rows_by_run(self._iter_rows(f'"{run}"', '{"table": "workflows"'), {run}).get(run, [])
-
-    def read_runs(self, runs: Collection[str]) -> dict[str, list[Mapping[str, Any]]]:
-        """Return the archived rows of several runs, like `read_run`, in a single pass over the files."""
-        return group_rows_by_run(self._iter_rows('"'), runs)
-
-    def iter_runs(self) -> Iterator[tuple[RunId, Mapping[str, Any]]]:
-        """Yield the ID and row of each archived run, oldest day first. A run may appear twice."""
-        for row in self._iter_rows('{"table": "runs"'):
-            yield RunId(str(row.get("id"))), row
-
-    def _iter_rows(self, *parts: str) -> Iterator[Mapping[str, Any]]:
-        """Yield the rows whose lines contain at least one of the given substrings."""
-        for path in sorted(self._directory.glob(f"*{_SUFFIX}"), key=_parse_file_name):
-            for lines in self._iter_members(path):
-                yield from self._parse_rows(path, lines, parts)
-
-    def _parse_rows(self, path: Path, lines: str, parts: tuple[str, ...]) -> Iterator[Mapping[str, Any]]:
-        invalid_count = 0
-        for line in lines.split("\n"):  # Not splitlines(), because a row's text may contain other line separators.
-            if line.startswith('{"table": "'):
-                if any(part in line for part in parts):
-                    try:
-                        yield json.loads(line)
-                    except ValueError:
-                        invalid_count += 1
-            elif line:
-                invalid_count += 1
-        if invalid_count:
-            self.corruptions.append(ArchiveCorruption(path, f"{invalid_count:,} lines are not valid database rows"))
-
-    def _iter_members(self, path: Path) -> Iterator[str]:
-        end = 0
-        try:
-            with path.open("rb") as file:
-                for should_wait in (False, True):
-                    if should_wait:
-                        _wait_for_writer(file.fileno())
-                    for member in iter_intact_members(file, end):
-                        self._record_corruption(path, end, member.start)
-                        end = member.end
-                        yield member.content.decode(errors="replace")
-                self._record_corruption(path, end, file.seek(0, os.SEEK_END))
-        except OSError as error:
-            self.corruptions.append(ArchiveCorruption(path, f"it cannot be read: {error.strerror}"))
-
-    def _record_corruption(self, path: Path, start: int, end: int) -> None:
-        if start < end:
-            self.corruptions.append(
-                ArchiveCorruption(path, f"{end - start:,} bytes starting at byte {start:,} are damaged")
-            )
-
-
-def group_rows_by_run(
-    rows: Iterable[Mapping[str, Any]], runs: Collection[str] | None = None
-) -> dict[str, list[Mapping[str, Any]]]:
-    """Group archived rows by run, and add each run's definition. Of two copies of a row, the later one is used.
-
-    If `runs` is given, only those runs are returned.
-    """
-    found: dict[str, dict[tuple[object, ...], Mapping[str, Any]]] = {}
-    definitions: dict[object, Mapping[str, Any]] = {}
-    for row in rows:
-        if row["table"] == "workflows":
-            definitions[row.get("digest")] = row
-            continue
-        run = str(row.get("id" if row["table"] == "runs" else "run"))
-        if runs is None or run in runs:
-            key = ("id", "n", "upstream", "attempt", "stream", "start")
-            found.setdefault(run, {})[(row["table"], *(row.get(name) for name in key))] = row
-    return {
-        run: [*run_rows.values(), *_select_definitions(run_rows.values(), definitions)]
-        for run, run_rows in found.items()
-    }
-
-
-def _select_definitions(
-    rows: Iterable[Mapping[str, Any]], definitions: Mapping[object, Mapping[str, Any]]
-) -> list[Mapping[str, Any]]:
-    digests = {row.get("digest") for row in rows if row["table"] == "runs"}
-    return [definitions[digest] for digest in digests if digest in definitions]
-
-
-def read_export(stream: IO[bytes], name: str) -> list[Mapping[str, Any]]:
-    """Read the rows that `warrener admin archive export` has written.
-
-    Raises:
-        InvalidRequestError: If a line is not a row, or the input is too large to import in one step.
-        OSError: If the stream cannot be read, or a line is too long.
-    """
-    rows, size_bytes = list[Mapping[str, Any]](), 0
-    for line in read_lines_limited(stream, _MAX_ROW_BYTES):
-        if (size_bytes := size_bytes + len(line)) > MAX_EXPORT_BYTES:
-            message = "export fewer runs at a time, with --since and --until"
-            raise InvalidRequestError(f"{name} is longer than the limit of {MAX_EXPORT_BYTES:,} bytes; {message}")
-        if line.strip():
+            file.seek(known if known < size else 0)
             try:
-                row = json.loads(line)
-            except (ValueError, RecursionError) as error:
-                raise InvalidRequestError(f"{name} is not valid JSON Lines: {error}") from error
-            is_row = isinstance(row, dict) and isinstance(row.get("table"), str)
-            if not is_row or any(isinstance(value, list | dict) for value in row.values()):
-                raise InvalidRequestError(f"{name} has lines that `warrener admin archive export` did not write")
-            rows.append(row)
-    return rows
-
-
-def validate_archived_rows(run: str, rows: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    """Validate the rows of an archived run as untrusted input.
-
-    All runs share definitions by digest, so each definition must pass the same checks as a submission, and its row is
-    rebuilt from its text. The database layer checks the column types, and how the rows relate to existing data.
-
-    Returns:
-        The rows to insert into the database.
-
-    Raises:
-        InvalidRequestError: If Warrener could not have written one of the rows.
-    """
-    found: list[Mapping[str, Any]] = []
-    for row in rows:
-        try:
-            found.append(_ROW_VALIDATORS.get(row["table"], dict)(row))
-        except (InvalidWorkflowError, ValueError, TypeError, KeyError, RecursionError) as error:
-            raise InvalidRequestError(
-                f"run {run[:40]} has an invalid row in {row['table']}: {describe_error(error)}"
-            ) from error
-    return found
-
-
-def _validate_definition_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
-    definition = WorkflowDefinition.parse(json.loads(row["definition"]), add_converters=False)
-    if definition.digest != row["digest"]:
-        raise ValueError("the definition does not match its digest")
-    rebuilt = build_definition_row(definition, MIN_DATETIME)
-    return {
-        **row,
-        "name": rebuilt.name,
-        "version": rebuilt.version,
-        "definition": rebuilt.definition,
-        "package": rebuilt.package,
-        "plan": rebuilt.plan,
-    }
-
-
-def _validate_run_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
-    if not is_run_id(row["id"]) or not is_valid_name(row["owner"]) or not is_project_name(row["project"]):
-        raise ValueError("its id, owner or project is not valid")
-    params = json.loads(row["params"])
-    if not isinstance(params, dict) or any(find_non_json(params)):
-        raise ValueError("its parameters are not a JSON object")
-    return row
-
-
-def _validate_task_row(row: Mapping[str, Any]) -> Mapping[str, Any]:
-    validate_stored_policy(parse_policy(row["policy"]))
-    TaskKind(row["kind"])
-    if row.get("wait_state") is not None:
-        parse_wait_state(row["wait_state"])
-    if not isinstance(json.loads(row["spec"]), dict):  # The worker validates the spec's fields, as it always does.
-        raise TypeError("its task spec is not a JSON object")
-    if row.get("output") is not None:
-        json.loads(row["output"])
-    return row
-
-
-_ROW_VALIDATORS: Mapping[str, Callable[[Mapping[str, Any]], Mapping[str, Any]]] = {
-    "workflows": _validate_definition_row,
-    "runs": _validate_run_row,
-    "tasks": _validate_task_row,
-}
+                with gzip.open(file) as members:
+                    while members.read(_COPY_CHUNK_BYTES):
+                        pass
+            except (gzip.BadGzipFile, EOFError, zlib.error):
+                return False
+            # Python accepts the zeros that a power failure can leave after the last member, but zcat stops there. A
+            # member ends with the length of its content, which is never zero.
+            file.seek(max(0, size - 4))
+            return not size or any(file.read(4))
 
 
 def copy_archive(source: Path, target: Path) -> None:
@@ -419,7 +153,7 @@ def copy_archive(source: Path, target: Path) -> None:
 
 
 def _parse_file_name(path: Path) -> tuple[str, str, int]:
-    """Return the day, writer and number from a file name. Files are read in the order of this tuple."""
+    """Return the day, writer and number from a file name."""
     day, _, rest = path.name.removesuffix(_SUFFIX).partition(".")
     writer, _, number = rest.partition(".")
     return day, writer, int(number) if number.isascii() and number.isdigit() else 1

@@ -16,15 +16,13 @@ that low priorities, and tasks without a deadline, still get some starts.
 *share key* is an owner or a project, and its *tag* is its usage divided by its weight. Within a level, the lowest tag
 goes first. A task is charged its expected slot-seconds when it starts, and the charge is corrected when it finishes. A
 key that was idle restarts at the tag of the waiting keys, so it cannot save up credit.
-
-**Priority inheritance.** Work that other tasks are waiting for is as urgent as the most urgent of those tasks.
 """
 
 from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
@@ -156,22 +154,3 @@ def compute_decay(elapsed_s: float, half_life_s: float) -> float:
 def get_share_weight(key: str, weights: Mapping[str, float]) -> float:
     """Return the fair-share weight of an owner or a project, which defaults to 1."""
     return weights.get(key) or weights.get(DEFAULT_SHARE_KEY, 1.0)
-
-
-class TaskUrgency(NamedTuple):
-    """The three values that determine how urgent a task is. `path_s` is its critical path in seconds."""
-
-    priority: int
-    deadline_at: datetime
-    path_s: float
-
-
-def combine_urgencies(urgencies: Iterable[TaskUrgency]) -> TaskUrgency:
-    """Return the highest priority, the earliest deadline and the longest critical path among the urgencies."""
-    priorities, deadlines, paths_s = zip(*urgencies, strict=True)
-    return TaskUrgency(max(priorities), min(deadlines), max(paths_s))
-
-
-def inherit_urgency(own: TaskUrgency, inherited: TaskUrgency) -> TaskUrgency:
-    """Combine a task's own urgency with that of a task waiting for it, whose critical path is added to its own."""
-    return combine_urgencies([own, inherited._replace(path_s=own.path_s + inherited.path_s)])

@@ -3,7 +3,6 @@
 CORE_COMMANDS = {
     "admin": "admin:admin",
     "admin.alerts": "alerts:alerts",
-    "admin.archive": "archive:archive",
     "admin.audit": "audit:audit",
     "admin.backup": "backup:backup",
     "admin.circuits": "circuits:circuits",
@@ -50,7 +49,6 @@ CORE_COMMANDS = {
     "workflows": "workflows:workflows",
     "workflows.backfills": "backfills:backfills",
     "workflows.init": "init:init",
-    "workflows.plan": "submit:plan",
     "workflows.schedules": "workflows:schedules",
     "workflows.undeploy": "deploy:undeploy",
 }

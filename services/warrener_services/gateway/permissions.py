@@ -61,7 +61,6 @@ VIEW_SHARED = Permission(Role.VIEWER, RoleScope.SHARED)
 ROUTE_PERMISSIONS: dict[str, Permission] = {
     # Runs
     "POST /api/v1/runs": SUBMIT,
-    "POST /api/v1/plans": SUBMIT,
     "POST /api/v1/dry-runs": SUBMIT,
     "POST /api/v1/runs/cancel": SUBMIT,
     "POST /api/v1/runs/rerun": SUBMIT,
@@ -178,10 +177,8 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "PUT /api/v1/targets": ADMIN,
     "PUT /api/v1/scheduling-policy": ADMIN,
     "PUT /api/v1/limits/{name}": ADMIN,
-    "PUT /api/v1/limits/{name}/holds/{hold}": ADMIN,
     "PUT /api/v1/suspensions/{scope}/{name}": ADMIN,
     "DELETE /api/v1/limits/{name}": ADMIN,
-    "DELETE /api/v1/limits/{name}/holds/{hold}": ADMIN,
     "DELETE /api/v1/suspensions/{scope}/{name}": ADMIN,
     "POST /api/v1/circuits/{name}/open": ADMIN,
     "POST /api/v1/circuits/{name}/close": ADMIN,

@@ -15,9 +15,7 @@ from warrener.db.changes import ChangeSet, EventProcessorQueueChanges, RunChange
 from warrener.db.queries import retention
 from warrener.db.rows.events import (
     ANY_KEY,
-    INHERITANCE_TOPIC,
     EventProcessorInboxRow,
-    InheritedUrgencyRow,
     RunWithLogicalTime,
     TaskWaitRow,
     TaskWaitTopicRow,
@@ -27,7 +25,6 @@ from warrener.db.rows.run_commands import NewRunCommand
 from warrener.db.rows.runs import RunExclusionFilter
 from warrener.events.datasets import DatasetAnnouncement, announce
 from warrener.events.journal import EventJournal, open_journal
-from warrener.scheduling.ordering import NEVER
 
 
 def with_journal(work: Callable[[EventJournal], Any], tx: Transaction) -> Any:
@@ -54,33 +51,16 @@ async def test_reader_misses_no_offset_with_concurrent_writers(store: Store, sto
     assert (seen, [item.version for item in newest.values()]) == ([*range(31)], [30])
 
 
-async def test_only_interested_waits_are_woken_and_inherited_urgencies_combine(store: Store) -> None:
-    waits = [
-        TaskWaitRow(key, RUN, n, RUN, "p", "t", "[]", n, NEVER, 1.5, NOW, None)
-        for n, key in enumerate([ANY_KEY, "a", "b"])
-    ]
+async def test_only_interested_waits_are_woken(store: Store) -> None:
+    waits = [TaskWaitRow(key, RUN, n, RUN, "p", "t", "[]", NOW, None) for n, key in enumerate([ANY_KEY, "a", "b"])]
 
     def work(journal: EventJournal) -> None:
         rows = journal.rows
         rows.waits.put(*waits)
-        rows.interests.put(
-            *(
-                TaskWaitTopicRow(*place, wait.name)
-                for wait in waits
-                for place in (("t", wait.name), (INHERITANCE_TOPIC, "r"))
-            )
-        )
-        assert (rows.waits.get_one("a"), rows.get_next_due_times(), rows.compute_inherited_urgencies(["r", "s"])) == (
-            waits[1],
-            {},
-            {"r": (2, NEVER, 1.5)},
-        )
-        rows.inherited_urgencies.put(InheritedUrgencyRow(RUN, 0, NOW, 9))
+        rows.interests.put(*(TaskWaitTopicRow("t", wait.name, wait.name) for wait in waits))
+        assert (rows.waits.get_one("a"), rows.get_next_due_times()) == (waits[1], {})
         rows.wake_waits([("t", "a"), ("u", ANY_KEY)], NOW)
-        assert ({item.name for item in rows.waits.list_due(NOW, 9)}, rows.compute_inherited_urgencies(["r"])) == (
-            {ANY_KEY, "a"},
-            {"r": (2, NOW, 9)},
-        )
+        assert {item.name for item in rows.waits.list_due(NOW, 9)} == {ANY_KEY, "a"}
         rows.interests.delete([("t", "a", "a")])
         rows.interests.delete_where(wait="b")
         assert (rows.interests.count(9, topic="t"), rows.waits.count(2, is_open=True)) == (1, 2)

@@ -12,7 +12,6 @@ from warrener.db.changes import ChangeSet, LimitUsageChanges, RunChanges
 from warrener.db.rows.limits import (
     FairShareUsageRow,
     LimitedTaskCount,
-    LimitHoldRow,
     LimitRow,
     RetainedLimitUnitsRow,
     TaskUsingLimit,
@@ -99,22 +98,12 @@ async def test_limit_lock_prevents_lost_allocation_updates(store: Store, store_f
     }
 
 
-async def test_retained_limits_and_holds_are_added_and_removed(store: Store) -> None:
-    stored, hold = (
-        RetainedLimitUnitsRow(RUN, 0, "tape", 2, 1, NOW),
-        LimitHoldRow("h", "tape", 1, "anna", "", NOW, NOW + DAY),
-    )
+async def test_retained_limits_are_added_and_removed(store: Store) -> None:
+    stored = RetainedLimitUnitsRow(RUN, 0, "tape", 2, 1, NOW)
     await store.transact(lambda tx: tx.write(ChangeSet(limits=LimitUsageChanges(retained=[stored]))))
-    await store.transact(lambda tx: tx.limits.add_hold(hold))
     assert await store.read(lambda tx: (tx.limits.list_retained([1]), tx.limits.list_retained([2]))) == ([stored], [])
-    await store.transact(
-        lambda tx: tx.write(ChangeSet(limits=LimitUsageChanges(expired_holds=[hold._replace(until=NOW)])))
-    )
-    assert await store.read(lambda tx: tx.limits.list_holds()) == [hold], "it was renewed meanwhile"
-    await store.transact(
-        lambda tx: tx.write(ChangeSet(limits=LimitUsageChanges(released=[stored[:3]], expired_holds=[hold])))
-    )
-    assert await store.read(lambda tx: (tx.limits.list_retained(), tx.limits.list_holds())) == ([], [])
+    await store.transact(lambda tx: tx.write(ChangeSet(limits=LimitUsageChanges(released=[stored[:3]]))))
+    assert await store.read(lambda tx: tx.limits.list_retained()) == []
 
 
 async def test_token_buckets_and_share_usage_are_replaced_and_purged(store: Store) -> None:

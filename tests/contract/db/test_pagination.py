@@ -102,7 +102,7 @@ async def test_task_inserted_without_change_number_can_be_read_and_updated(store
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_backup_restore_and_archive_restore_each_start_new_era(store: Store) -> None:
+async def test_backup_restore_starts_new_era(store: Store) -> None:
     run = make_run_row(state="failed", tasks=1, finished_at=NOW - DAY)
     definition, task = (
         WorkflowDefinitionRow("d", "w", "1", "{}", NOW),
@@ -113,14 +113,8 @@ async def test_backup_restore_and_archive_restore_each_start_new_era(store: Stor
     restored = insert(restore_points).values(number=1, last_run=run.id, at=NOW)
     await store._run(lambda connection: connection.execute(restored), "transact")
     seen.append(await store.read(lambda tx: tx.tasks.get_change_cursor(run.id)))
-    rows = await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 10))
-    await store.transact(lambda tx: tx.retention.delete_rows(rows, NOW))
-    await store.transact(
-        lambda tx: tx.retention.restore_run(run.id, [{"table": r.table, **r.fields} for r in rows], NOW)
-    )
-    seen.append(await store.read(lambda tx: tx.tasks.get_change_cursor(run.id)))
-    assert len({item.era for item in seen}) == 3
-    assert [item.number for item in seen] == [1, 1, 0]
+    assert len({item.era for item in seen}) == 2
+    assert [item.number for item in seen] == [1, 1]
 
 
 async def test_sorted_pages_list_each_matching_task_once(store: Store) -> None:

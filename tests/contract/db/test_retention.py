@@ -1,4 +1,4 @@
-"""Contract tests for deleting finished runs and restoring them from the archive."""
+"""Contract tests for deleting finished runs."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from tests.support.databases import DAY, NOW, POSTGRESQL, RUN, make_run_row, make_task_row
-from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import RunIdempotencyKey, TaskRef
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store, Transaction
@@ -141,70 +140,6 @@ async def test_key_of_deleted_run_can_be_reused(store: Store) -> None:
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row("k")]))))
 
 
-async def test_restored_run_is_unchanged_and_not_immediately_expired(store: Store) -> None:
-    run = await add_finished_run(store, "k", 3)
-    before = await store.read(
-        lambda tx: (tx.runs.load([run.id]), tx.tasks.list_by_run(run.id), tx.tasks.list_run_needs(run.id))
-    )
-    deleted = await delete_expired_runs(store, NOW, 500)
-    rows = json.loads(json.dumps([{"table": row.table, **row.fields} for row in deleted]))
-    for new in (True, False):
-        assert await store.transact(lambda tx: tx.retention.restore_run(run.id, rows, NOW)) is new
-    after = await store.read(
-        lambda tx: (tx.runs.load([run.id]), tx.tasks.list_by_run(run.id), tx.tasks.list_run_needs(run.id))
-    )
-    assert str(after) == str(before)
-    assert len(await store.read(lambda tx: tx.diagnostics.list_stale_reports(TaskRef(run.id, 0)))) == 1
-    assert await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500)) == []
-    assert len(await delete_expired_runs(store, NOW + DAY, 500)) == len(deleted)
-
-
-async def test_stale_reports_are_restored_even_if_their_ids_are_taken(store: Store) -> None:
-    await store.transact(
-        lambda tx: tx.write(
-            ChangeSet(attempts=AttemptChanges(stale_reports=[StaleReportRow(RUN, 0, 1, "w", "late", "{}", NOW)]))
-        )
-    )
-    run = await add_finished_run(store, "k", 3)
-    archived = [{"table": row.table, **row.fields} for row in await delete_expired_runs(store, NOW, 500)]
-    rows = [row | {"id": 1} if row["table"] == "stale_reports" else row for row in archived]
-    assert await store.transact(lambda tx: tx.retention.restore_run(run.id, rows, NOW))
-    for ref in (TaskRef(RUN, 0), *(TaskRef(run.id, n) for n in range(3))):
-        assert len(await store.read(lambda tx, ref=ref: tx.diagnostics.list_stale_reports(ref))) == 1  # type: ignore[misc]
-
-
-async def test_partly_deleted_run_is_fully_restored_and_retained(store: Store) -> None:
-    run = await add_finished_run(store, "k", 3)
-    rows = await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500))
-    await store.transact(lambda tx: tx.retention.delete_rows(rows[:2], NOW))
-    archived = [{"table": row.table, **row.fields} for row in rows]
-    assert await store.transact(lambda tx: tx.retention.restore_run(run.id, archived, NOW))
-    assert len(await store.read(lambda tx: tx.tasks.list_by_run(run.id))) == 3
-    assert await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500)) == []
-
-
-async def test_incomplete_or_invalid_run_is_not_restored(store: Store) -> None:
-    run = await add_finished_run(store, "k", 3)
-    deleted = await delete_expired_runs(store, NOW, 500)
-    rows = [{"table": row.table, **row.fields} for row in deleted]
-    tasks = [row for row in rows if row["table"] == "tasks"]
-    for damaged, reason in (
-        ([row for row in rows if row is not tasks[0]], "3 tasks, but the archive contains 2"),
-        ([row for row in rows if row["table"] != "runs"], "only part"),
-        ([row | {"state": "running"} for row in rows], "had not finished"),
-        ([row | {"finished_at": "soon"} for row in rows], "corrupt row"),
-        ([row | {"finished_at": "2026-03-01T12:00:00"} for row in rows], "no UTC offset"),
-        ([row | {"state": ["failed"]} for row in rows], "state is not of type str"),
-        ([row | {"shard": 77} for row in rows], "shard 77, which this installation does not have"),
-    ):
-        with pytest.raises(InvalidRequestError, match=reason):
-            await store.transact(lambda tx, damaged=damaged: tx.retention.restore_run(run.id, damaged, NOW))  # type: ignore[misc]
-    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[make_run_row("k")]))))
-    with pytest.raises(InvalidRequestError, match="is now used by run"):
-        await store.transact(lambda tx: tx.retention.restore_run(run.id, rows, NOW))
-    assert await store.read(lambda tx: tx.tasks.list_by_run(run.id)) == []
-
-
 async def test_run_retried_during_deletion_is_not_deleted(store: Store) -> None:
     run = await add_finished_run(store, "k", 3)
     rows = await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500))
@@ -212,18 +147,6 @@ async def test_run_retried_during_deletion_is_not_deleted(store: Store) -> None:
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(updated=[run]))))
     await store.transact(lambda tx: tx.retention.delete_rows(rows, NOW))
     assert len(await store.read(lambda tx: tx.tasks.list_by_run(run.id))) == 3
-
-
-async def test_active_run_is_not_overwritten_from_archive(store: Store) -> None:
-    run = await add_finished_run(store, "k", 3)
-    archived = [
-        {"table": row.table, **row.fields}
-        for row in await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW, 500))
-    ]
-    run.state, run.finished_at = "running", None
-    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(updated=[run]))))
-    assert not await store.transact(lambda tx: tx.retention.restore_run(run.id, archived, NOW))
-    assert await store.read(lambda tx: tx.runs.load([run.id])) == {run.id: run}
 
 
 async def test_old_stale_reports_and_dead_letters_are_purged(store: Store) -> None:

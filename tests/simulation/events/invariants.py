@@ -21,10 +21,7 @@ _MET = {
         AND conditions ->> '$[0].key' NOT IN (SELECT key FROM results WHERE output IS NULL)""",
 }
 _FORBIDDEN_ROWS = {
-    **{
-        f"{table} are left": table
-        for table in ("inbox_items", "wakeups", "interests", "inherited_urgencies", "pending_batches")
-    },
+    **{f"{table} are left": table for table in ("inbox_items", "wakeups", "interests", "pending_batches")},
     "a wait is open": "waits WHERE is_open",
     "a key has a leader": "results WHERE output IS NULL",
     "a run goes on": "runs WHERE finished_at IS NULL",

@@ -75,12 +75,15 @@ async def create_hostile_data(client: AsyncClient, broker: Broker) -> dict[str, 
     await finished.wait()
     await client.skip(finished.id, "exit", reason=TEXT)
 
-    await client.set_limit("hostile", 1, reason=TEXT)
-    await client.hold_limit("hostile", 86_400, reason=TEXT)
+    await client.set_limit("hostile", 0, reason=TEXT)
     call = {"function": "hostile.echo", "args": {"text": TEXT, "block": True}}
     tasks = {
         "block": {"for_each": {"over": [SHORT_TEXT], "key": "item"}, "call": call},
-        "limited": {"for_each": {"over": [SHORT_TEXT], "key": "item"}, "limits": ["hostile"], "call": call},
+        "limited": {
+            "for_each": {"over": [SHORT_TEXT], "key": "item"},
+            "limits": ["hostile"],
+            "call": call,
+        },
         "ask": {"approve": {"fields": {"answer": {"choices": [TEXT], "description": TEXT}}}},
         "sense": {"awaits": [{"http": f"https://example.invalid/{SHORT_TEXT}", "every": "1d"}], "call": call},
     }

@@ -35,8 +35,6 @@ WITHOUT_JSON = {
             *("agent", "autoscaler", "external", "worker"),
         )
     },
-    "admin archive show": "prints lines of JSON anyway",
-    "admin archive export": "prints lines of JSON anyway",
 }
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.support.events_harness import EventsHarness
-from tests.support.scheduler_harness import call, job, make_job_worker
+from tests.support.scheduler_harness import call, make_job_worker
 
 TODAY = {"workflow": "up", "runs": "TODAY"}
 TASK_OR_ITEM = pytest.mark.parametrize(("more", "key"), [({}, "k"), ({"for_each": ["k"]}, "{{ item }}")])
@@ -205,34 +205,6 @@ def test_self_in_child_run_refers_to_parent_workflow(events_harness: EventsHarne
         ).state
         == "failed"
     )
-
-
-def test_priority_inheritance_passes_through_child_run(events_harness: EventsHarness) -> None:
-    producer = events_harness.start_run({"a": job(produces="d")}, "maker")
-    start_in_child_run(events_harness, call(awaits={"dataset": "d"}), "up")
-    events_harness.start_run({"a": call(priority=9, awaits=TODAY)})
-    assert events_harness.get_task(producer).priority == 9
-
-
-@pytest.mark.parametrize("has_tried", [False, True])
-def test_inherited_priority_and_priority_change_do_not_overwrite_each_other(
-    events_harness: EventsHarness, has_tried: bool
-) -> None:
-    up = events_harness.start_run({"a": call(retry={"count": 1, "delay": "1h"}) if has_tried else job()}, "up")
-    events_harness.finish_attempts(cause="error")
-    run = events_harness.start_run({"a": call(priority=9, awaits=TODAY)})
-    events_harness.send_command(up, "change", priority=2)
-    assert events_harness.get_task(up).priority == 9
-    events_harness.send_command(run, "cancel")
-    assert events_harness.get_task(up).priority == 2
-
-
-def test_rerun_drops_previously_inherited_priority(events_harness: EventsHarness) -> None:
-    up = events_harness.start_run({"a": call(priority=1)}, "up")
-    events_harness.start_run({"a": call(priority=9, awaits=TODAY)})
-    events_harness.finish_attempts()
-    events_harness.send_command(up, "rerun", tasks=["a"])
-    assert events_harness.get_task(up).priority == 1
 
 
 def deploy_and_announce(events_harness: EventsHarness, *paths: str, **on: Any) -> None:

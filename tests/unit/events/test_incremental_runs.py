@@ -336,13 +336,6 @@ def test_corrected_data_runs_a_triggered_job_again(harness: CacheHarness) -> Non
         assert harness.finish() == {"a": reason}
 
 
-def test_plan_counts_no_time_for_cached_tasks(harness: CacheHarness) -> None:
-    tasks = {"a": ONE_JOB["a"] | {"expected_duration": "1h"}}
-    harness.run(tasks)
-    plan = harness.client.plan({"workflow": "w", "tasks": tasks, "directory": str(harness.project)}, owner="me")
-    assert "a is cached" in plan.warnings
-
-
 _EXTRAS = {
     "note": step("note", needs=["index"]),
     "always": step("always", inputs=["data/A"], cache=False),

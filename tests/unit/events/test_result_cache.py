@@ -24,13 +24,13 @@ def counts(events_harness: EventsHarness) -> tuple[int, int, int]:
     return stats.hits, stats.waited, stats.executed
 
 
-def test_only_leader_runs_and_inherits_priority_of_followers(events_harness: EventsHarness) -> None:
+def test_only_leader_runs(events_harness: EventsHarness) -> None:
     leader, follower, _ = (
         submit_cached(events_harness),
         submit_cached(events_harness, priority=9, timeout=5, slots=2),
         submit_cached(events_harness, 1),
     )
-    assert (len(events_harness.dispatches), events_harness.get_task(leader).priority) == (2, 9)
+    assert len(events_harness.dispatches) == 2
     assert f"the result of {leader}/a, which has the same cache key" in events_harness.explain(follower)
     events_harness.finish_attempts(output=7)
     assert (

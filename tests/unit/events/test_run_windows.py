@@ -1,4 +1,4 @@
-"""Tests for tasks that wait for a window of another workflow's runs, and for the priority that those runs inherit."""
+"""Tests for tasks that wait for a window of another workflow's runs."""
 
 from __future__ import annotations
 
@@ -8,14 +8,13 @@ from typing import Any
 import pytest
 
 from tests.support.events_harness import EventsHarness
-from tests.support.scheduler_harness import call, job, make_job_worker, run_sync
+from tests.support.scheduler_harness import call, job, run_sync
 from warrener.core.errors import InvalidRequestError
 from warrener.core.timezones import get_timezone
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.queries import retention
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
-from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.timetables.relative_windows import parse_window
 
 
@@ -173,21 +172,6 @@ def test_wait_cycles_are_detected_among_workflows_and_among_runs(events_harness:
     )
     assert [events_harness.get_run(run).state for run in runs] == ["failed"] * 2
     assert sum("in a cycle" in events_harness.get_task(run).message for run in runs) == 1
-
-
-def test_priority_is_inherited_transitively_until_waiting_task_is_cancelled(events_harness: EventsHarness) -> None:
-    bulk = events_harness.start_run({"a": job(priority=5)}, "bulk")
-    first = events_harness.start_run({"a": job(priority=1, expected_duration=10, produces="d/1")}, "first")
-    other = events_harness.start_run({"a": job(priority=1, produces="d/2")}, "first")
-    events_harness.start_run({"a": call(priority=0, awaits={"dataset": "d/1"})}, "up")
-    urgent = {"a": call(priority=8, deadline="1h", expected_duration=60, awaits={"workflow": "up", "runs": "TODAY"})}
-    run, row = events_harness.start_run(urgent), events_harness.get_task(first)
-    assert (row.priority, row.deadline_at, row.minus_path_s) == (8, events_harness.get_task(run).deadline_at, -70)
-    events_harness.send_command(run, "cancel")
-    assert (events_harness.get_task(first).priority, events_harness.get_task(first).deadline_at) == (1, NEVER)
-    events_harness.start_run(urgent)
-    events_harness.add_workers(make_job_worker("j", slots=3))
-    assert [dispatch.run for dispatch in events_harness.dispatches] == [first, bulk, other]
 
 
 def test_at_least_applies_even_if_members_are_ignored(events_harness: EventsHarness) -> None:

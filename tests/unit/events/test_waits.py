@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import pytest
@@ -261,7 +260,7 @@ def test_job_that_cannot_reach_its_host_opens_circuit_and_acts_as_probe(
     assert (events_harness.get_task(run).state, events_harness.client.list_circuits()) == ("dispatched", [])
 
 
-def test_wait_is_archived_and_restored_with_its_run(events_harness: EventsHarness) -> None:
+def test_wait_is_deleted_with_its_run(events_harness: EventsHarness) -> None:
     events_harness.client.announce("a")
     events_harness.finish_attempts(run := events_harness.start_run({"a": call(awaits={"dataset": "a"})}))
     events_harness.advance_and_settle()
@@ -269,6 +268,3 @@ def test_wait_is_archived_and_restored_with_its_run(events_harness: EventsHarnes
     rows = events_harness.transact(lambda tx: tx.retention.find_expired_rows(shard, events_harness.now, 99))
     events_harness.transact(lambda tx: tx.retention.delete_rows(rows, events_harness.now))
     assert events_harness.transact(lambda tx: tx.events.waits.count(9)) == 0
-    lines = json.loads(json.dumps([{"table": row.table, **row.fields} for row in rows]))
-    events_harness.transact(lambda tx: tx.retention.restore_run(run, lines, events_harness.now))
-    assert "It waited for a." in events_harness.explain(run)

@@ -14,7 +14,6 @@ from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.fs.safe_io import MAX_INPUT_BYTES, read_text_limited
 from warrener.workflows.loader import load_workflow
 from warrener_services.cli.commands import events
-from warrener_services.cli.commands.archive import import_
 from warrener_services.cli.input_parsing import read_definition, read_mapping
 
 
@@ -38,7 +37,6 @@ class EndlessStream(io.RawIOBase):
     [
         lambda: read_definition("-"),
         lambda: read_mapping("-"),
-        lambda: import_(Path("-")),
         lambda: [*events._read_stdin_lines()],
         lambda: load_workflow(Path("/dev/zero")),
         lambda: read_mapping("/dev/zero"),

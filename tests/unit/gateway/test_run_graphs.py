@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from datetime import timedelta
 
 import pytest
 
@@ -210,22 +209,6 @@ async def test_graph_shows_a_task_that_was_added_and_removed_between_two_request
         _command(harness, run, "change", digest=digest)
     graph, _ = await _read(harness, gateway, run)
     assert [(group.name, group.state) for group in graph.groups][1:] == [("b", "skipped")]
-
-
-async def test_graph_recovers_when_a_partly_archived_run_is_restored(
-    harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
-) -> None:
-    run = submit_run(harness, {"a": call(), "b": call(needs=["a"])})
-    for name in ("a", "b"):
-        finish_call(harness, worker, name)
-    shard, before = harness.get_run(run).shard, harness.now + timedelta(days=1)
-    rows = harness.transact(lambda tx: tx.retention.find_expired_rows(shard, before, 1_000))
-    harness.transact(lambda tx: tx.retention.delete_rows(rows[:1], before))
-    assert (await get_graph(run, gateway)).counts["succeeded"] == 1
-    assert harness.transact(
-        lambda tx: tx.retention.restore_run(run, [{"table": row.table, **row.fields} for row in rows], harness.now)
-    )
-    assert (await _read(harness, gateway, run))[0].counts == {"succeeded": 2}
 
 
 async def test_declared_groups_are_counted_and_listed(harness: SchedulerHarness, gateway: GatewayContext) -> None:

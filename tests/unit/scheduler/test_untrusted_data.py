@@ -10,10 +10,8 @@ import pytest
 
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, make_job_worker
-from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
-from warrener.core.ids import RunId, get_run_shard
+from warrener.core.errors import InvalidWorkflowError
 from warrener.core.run_states import RunState
-from warrener.maintenance.archive import validate_archived_rows
 from warrener.messages.dispatches import Dispatch
 from warrener.workflows.planning.definition import WorkflowDefinition
 
@@ -167,67 +165,3 @@ def test_value_cannot_inject_option_into_requirements_file(events_harness: Event
     run = events_harness.start_run({"a": call(), "b": {"env": {"pip": ["numpy=={{ tasks.a.output }}", "six"]}}})
     events_harness.finish_attempts(run, output=version)
     assert "options do not belong here" in (events_harness.get_task(run, 1).message or "")
-
-
-# ── Archives ──────────────────────────────────────────────────────────────────────────────────────────────────────
-
-Rows = list[dict[str, Any]]
-HONEST = {"workflow": "w", "tasks": {"a": call()}}
-
-
-def _archived(events_harness: EventsHarness) -> dict[RunId, Rows]:
-    """Run and archive a workflow with a map, a cached task and a sub-workflow, and return the rows of each run."""
-    tasks = {"m": call(for_each=[1, 2]), "c": call(cache={"key": "k"}), "s": {"workflow": "inner"}}
-    run = events_harness.start_run(tasks, top={"workflows": {"inner": {"tasks": {"a": call()}}}})
-    events_harness.finish_attempts()
-    events_harness.advance_and_settle()
-    assert events_harness.get_run(run).state == RunState.SUCCEEDED
-    rows = events_harness.transact(
-        lambda tx: tx.retention.find_expired_rows(get_run_shard(run), events_harness.now, 100)
-    )
-    events_harness.archive(run)
-    return {row.run: [{"table": item.table, **item.fields} for item in rows if item.run == row.run] for row in rows}
-
-
-def _import(events_harness: EventsHarness, run: RunId, rows: Rows) -> bool:
-    return events_harness.transact(
-        lambda tx: tx.retention.restore_run(run, validate_archived_rows(run, rows), events_harness.now)
-    )
-
-
-def _changed(rows: Rows, table: str, **fields: Any) -> Rows:
-    return [row | fields if row["table"] == table else row for row in rows]
-
-
-def test_archive_import_rejects_forged_rows(events_harness: EventsHarness) -> None:
-    archived = _archived(events_harness)
-    outer, inner = sorted(archived, key=lambda run: -len(archived[run]))
-    rows, digest = archived[outer], WorkflowDefinition.parse(HONEST).digest
-    definition = next(row for row in rows if row["table"] == "workflows")
-    for forged, description in (
-        ([row | {"digest": digest} if "digest" in row else row for row in rows], "does not match its digest"),
-        ([*rows, definition | {"table": "other", "digest": digest}], "unknown table"),
-        (_changed(rows, "workflows", definition='{"workflow": "w"}'), "invalid row in workflows"),
-        (_changed(rows, "runs", owner="a\nb"), "invalid row in runs"),
-        (_changed(rows, "tasks", policy='{"nonsense"'), "invalid row in tasks"),
-        (_changed(rows, "tasks", project="other"), "belongs to another run"),
-        (_changed(rows, "tasks", priority=2**70), "out of range"),
-        (_changed(rows, "waits", name=f"{inner}/0/cache"), "belongs to another run"),
-    ):
-        with pytest.raises(InvalidRequestError, match=description):
-            _import(events_harness, outer, forged)
-    with pytest.raises(InvalidRequestError, match="after that run has finished"):
-        _import(
-            events_harness, inner, _changed(archived[inner], "runs", parent=events_harness.start_run({"a": call()}))
-        )
-    assert events_harness.transact(lambda tx: tx.runs.get_definition(digest)) == json.dumps(
-        HONEST, separators=(",", ":")
-    )
-
-    assert _import(events_harness, outer, _changed(rows, "maps", is_open=True))
-    assert _import(events_harness, inner, archived[inner])
-    assert not events_harness.transact(lambda tx: tx.maps.list_open(events_harness.epochs))
-    assert not _import(
-        events_harness, outer, [row | {"n": row["n"] + 100} if row["table"] == "tasks" else row for row in rows]
-    )
-    events_harness.check_invariants()

@@ -5,11 +5,8 @@ They cover settings, targets, workers, limits, the scheduling policy, dead lette
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
 
 from warrener.api.admin import (
     ConfigFileVersionView,
@@ -17,9 +14,7 @@ from warrener.api.admin import (
     GatewayHealthView,
     GossipMemberView,
     LimitDetailView,
-    LimitHoldView,
     LimitView,
-    RunPlanView,
     ScalingGroupView,
     SchedulingPolicyView,
     SuspensionView,
@@ -38,11 +33,8 @@ from warrener.api.audit import AuditEventView
 from warrener.api.login import LoginOptionsView, LoginTokenView, LoginUrlView
 from warrener.api.overview import HostFailureList, OverviewView, QueueView
 from warrener.client.endpoints.code_packages import CodePackageApi
-from warrener.client.requests import as_list, build_path, build_run_request, build_submission
+from warrener.client.requests import as_list, build_path
 from warrener.core.json_utils import Json
-
-if TYPE_CHECKING:
-    from warrener.client.requests import WorkflowSource
 
 
 class AdminApi(CodePackageApi):
@@ -245,37 +237,6 @@ class AdminApi(CodePackageApi):
         """
         return await self._delete(LimitView, build_path("limits", name))
 
-    async def hold_limit(
-        self, name: str, seconds: float, *, units: int = 1, reason: str = "", hold: str | None = None
-    ) -> LimitHoldView:
-        """Reserve units of a concurrency limit for a period of time, so that tasks cannot use them.
-
-        Such a reservation is called a hold. Pass the ID of an existing hold to renew it.
-
-        Args:
-            name: The name of the limit.
-            seconds: How long the hold lasts, counted from now.
-            units: The number of units to hold.
-            reason: The reason to record.
-            hold: The ID of the hold to renew. By default, a new hold is created.
-
-        Returns:
-            The hold. The caller may use the units only once its `granted` field is true.
-
-        Raises:
-            ConflictError: If the limit cannot accommodate the hold, or `hold` belongs to another limit.
-        """
-        body = {"seconds": seconds, "units": units, "by": self._owner, "reason": reason}
-        return await self._put(LimitHoldView, build_path("limits", name, "holds", hold or secrets.token_hex(6)), body)
-
-    async def release_limit(self, name: str, hold: str) -> LimitHoldView:
-        """Give back the units of a concurrency limit that `hold_limit` reserved, before the reservation expires.
-
-        Raises:
-            NotFoundError: If there is no such hold.
-        """
-        return await self._delete(LimitHoldView, build_path("limits", name, "holds", hold))
-
     async def get_scheduling_policy(self) -> SchedulingPolicyView:
         """Return the current scheduling file, the fair-share usage, and all pauses and drains."""
         return await self._get(SchedulingPolicyView, "/scheduling-policy")
@@ -314,26 +275,6 @@ class AdminApi(CodePackageApi):
             NotFoundError: If there is no such pause.
         """
         return await self._delete(SuspensionView, build_path("suspensions", scope, name))
-
-    async def plan(
-        self,
-        /,
-        workflow: WorkflowSource,
-        params: Mapping[str, Json] | None = None,
-        *,
-        owner: str | None = None,
-        **extra: Any,
-    ) -> RunPlanView:
-        """Predict how a run would execute, without submitting it. The arguments are the same as for `submit`.
-
-        Raises:
-            InvalidWorkflowError: If the workflow or the parameters are invalid.
-        """
-        workflow, params = await self._prepare_python_run(workflow, params, None, upload=False)
-        submission = build_submission(
-            workflow, owner=owner or self._run_owner, runs=[build_run_request(params, **extra)]
-        )
-        return await self._send(RunPlanView, replace(submission, path="/plans"))
 
     async def list_scaling_groups(self) -> list[ScalingGroupView]:
         """List the scaling groups that autoscalers manage."""

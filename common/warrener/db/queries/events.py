@@ -46,7 +46,6 @@ from warrener.db.queries.base import (
 from warrener.db.queries.run_commands import is_not_excluded
 from warrener.db.rows.events import (
     ANY_KEY,
-    INHERITANCE_TOPIC,
     DatasetReadRow,
     DatasetRow,
     DatasetVersionRow,
@@ -55,7 +54,6 @@ from warrener.db.rows.events import (
     EventJournalEntryRow,
     EventProcessorInboxRow,
     EventSubscriptionRow,
-    InheritedUrgencyRow,
     PendingEventBatchRow,
     ResultCacheEntryRow,
     ResultCacheStatsRow,
@@ -72,7 +70,6 @@ from warrener.db.tables import (
     build_creation_key,
     entries,
     inbox_items,
-    inherited_urgencies,
     interests,
     journal,
     metadata,
@@ -86,7 +83,6 @@ from warrener.db.tables import (
     wakeups,
 )
 from warrener.scheduling.circuits import Circuit
-from warrener.scheduling.ordering import TaskUrgency, combine_urgencies
 
 _ColumnNames = tuple[str, ...]
 
@@ -268,7 +264,6 @@ class EventQueries(BaseQueries):
     pending_batches: KeyedTableAccessor[PendingEventBatchRow]
     waits: KeyedTableAccessor[TaskWaitRow]
     interests: KeyedTableAccessor[TaskWaitTopicRow]
-    inherited_urgencies: KeyedTableAccessor[InheritedUrgencyRow]
     results: KeyedTableAccessor[ResultCacheEntryRow]
     cache_stats: KeyedTableAccessor[ResultCacheStatsRow]
     circuits: KeyedTableAccessor[Circuit]
@@ -383,26 +378,6 @@ class EventQueries(BaseQueries):
                 statement, bound = _build_wake(self._dialect, columns)
                 self._connection.execute(statement, {"now": now, **bound.bind(values)})
 
-    def compute_inherited_urgencies(self, recipients: Collection[str]) -> dict[str, TaskUrgency]:
-        """Return the urgency that each of these runs or tasks inherits from the tasks that are waiting for it.
-
-        This is the highest urgency of those tasks, including any that their own runs have inherited.
-        """
-        condition = self._is_in(interests.c.key, recipients)
-        waiters = interests.join(waits, waits.c.name == interests.c.wait)
-        query = select(interests.c.key, *_aggregate_urgency(waits), *_aggregate_urgency(inherited_urgencies)).group_by(
-            interests.c.key
-        )
-        query = query.select_from(
-            waiters.outerjoin(inherited_urgencies, inherited_urgencies.c.recipient == waits.c.root)
-        )
-        return {
-            row[0]: combine_urgencies(
-                TaskUrgency(*urgency) for urgency in (row[1:4], row[4:]) if urgency[0] is not None
-            )
-            for row in self._connection.execute(query.where(interests.c.topic == INHERITANCE_TOPIC, condition))
-        }
-
     def list_runs_between(
         self, schedule: str, start: datetime, end: datetime, limit: int
     ) -> Sequence[RunWithLogicalTime]:
@@ -456,10 +431,6 @@ class EventQueries(BaseQueries):
         return sorted({run.run: run for run in found}.values(), key=RunWithLogicalTime.get_sort_key, reverse=True)[
             :limit
         ]
-
-
-def _aggregate_urgency(table: Table) -> list[ColumnElement[Any]]:
-    return [func.max(table.c.priority), func.min(table.c.deadline_at), func.max(table.c.path_s)]
 
 
 @lru_cache

@@ -14,7 +14,6 @@ from warrener.db.queries.base import BaseQueries, SqlRowListParameter
 from warrener.db.rows.limits import (
     FairShareUsageRow,
     LimitedTaskCount,
-    LimitHoldRow,
     LimitRow,
     RetainedLimitUnitsRow,
     TaskUsingLimit,
@@ -26,7 +25,6 @@ from warrener.db.tables import (
     IS_READY,
     TASK_SORT_COLUMNS,
     buckets,
-    holds,
     limit_allocations,
     limits,
     retained_limits,
@@ -41,7 +39,6 @@ _SELECT_LIMITS = select(limits).order_by(limits.c.name)
 _DELETE_OTHER_ALLOCATIONS = delete(limit_allocations).where(
     limit_allocations.c.scheduler.not_in(bindparam("remaining", expanding=True))
 )
-_SELECT_HOLDS = select(holds).order_by(holds.c.at, holds.c.id)
 
 
 class LimitQueries(BaseQueries):
@@ -111,16 +108,6 @@ class LimitQueries(BaseQueries):
         conditions = () if shards is None else (retained_limits.c.shard.in_(sorted(shards)),)
         query = select(retained_limits).where(*conditions).order_by(retained_limits.c.at)
         return self._fetch_all(RetainedLimitUnitsRow, query)
-
-    def list_holds(self) -> Sequence[LimitHoldRow]:
-        """Return all manual reservations of limit units (holds), oldest first. Schedulers delete expired ones."""
-        return self._fetch_all(LimitHoldRow, _SELECT_HOLDS)
-
-    def add_hold(self, hold: LimitHoldRow) -> None:
-        self._connection.execute(insert(holds), hold._asdict())
-
-    def release_hold(self, hold_id: str) -> None:
-        self._delete(holds, holds.c.id == hold_id)
 
     def get_buckets(self, names: Collection[str]) -> Mapping[str, TokenBucketRow]:
         """Return the token buckets of these limits, by name. A missing bucket is full."""

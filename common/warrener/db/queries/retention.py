@@ -1,24 +1,19 @@
-"""SQL queries that read the rows of finished runs for archiving, delete them in bounded batches, and restore them."""
+"""SQL queries that read the rows of finished runs for archiving, and delete them in bounded batches."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Column, ColumnElement, Table, and_, bindparam, delete, exists, select, text, update
+from sqlalchemy import ColumnElement, Table, bindparam, delete, exists, select, text, update
 
-from warrener.core.errors import InvalidRequestError
-from warrener.core.field_types import sanitize_for_storage
-from warrener.core.ids import RunId, RunIdempotencyKey, get_run_shard
-from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.core.task_states import FINAL_TASK_STATES
-from warrener.db.queries.base import BaseQueries, build_in_condition, build_upsert
+from warrener.core.ids import RunId
+from warrener.db.queries.base import BaseQueries, build_in_condition
 from warrener.db.queries.run_commands import has_pending_command
 from warrener.db.rows.retention import ArchiveRow, RunOutcomeRow
 from warrener.db.rows.schedules import build_schedule_name
 from warrener.db.tables import (
-    TimestampColumnType,
     alerts,
     attempts,
     audit_entries,
@@ -34,7 +29,6 @@ from warrener.db.tables import (
     run_annotations,
     run_outcomes,
     runs,
-    shards,
     stale_reports,
     task_groupings,
     tasks,
@@ -81,18 +75,10 @@ _UPDATE_RUN_OCCURRENCE = update(occurrences).where(
 )
 
 _TABLES = {table.name: table for table in (*_RUN_CHILD_TABLES, runs)}
-_ARCHIVED_TABLES = {workflows.name: workflows, **_TABLES}
-_RUN_IDENTITY_COLUMNS = ("owner", "project", "key", "digest", "state", "tasks", "finished_at")
-_INACTIVE_VALUES: Mapping[str, Mapping[str, Any]] = {
-    tasks.name: {"due_at": None},
-    maps.name: {"is_open": False},
-    waits.name: {"is_open": False, "due_at": None},
-}
-"""The values that keep a scheduler from acting on the rows of a finished run."""
 
 
 class RunRetentionQueries(BaseQueries):
-    """Queries that archive, delete and restore the rows of finished runs."""
+    """Queries that archive and delete the rows of finished runs."""
 
     def find_expired_rows(self, shard: int, before: datetime, limit: int) -> Sequence[ArchiveRow]:
         """Return about `limit` rows of a shard's runs that finished before the given time, earliest first.
@@ -103,7 +89,7 @@ class RunRetentionQueries(BaseQueries):
         finished = self._connection.execute(
             select(runs.c.id, runs.c.finished_at, runs.c.tasks)
             .where(runs.c.shard == shard, runs.c.finished_at.is_not(None), runs.c.finished_at < before)
-            .where(_is_not_recently_restored(before), ~has_pending_command())
+            .where(~has_pending_command())
             .order_by(runs.c.finished_at, runs.c.id)
             .limit(limit)
         ).all()
@@ -175,7 +161,7 @@ class RunRetentionQueries(BaseQueries):
             }
             for run in self._connection.execute(select(runs).where(condition, runs.c.parent.is_(None)))
         ]  # fmt: skip
-        self._upsert(run_outcomes, rows)  # A restored run can be deleted a second time.
+        self._upsert(run_outcomes, rows)
         for workflow in sorted({row["workflow"] for row in rows}):
             self._trim_outcomes(workflow)
 
@@ -213,81 +199,6 @@ class RunRetentionQueries(BaseQueries):
             self._connection.execute(text(f"LOCK TABLE {workflows.name} IN SHARE ROW EXCLUSIVE MODE"))
         condition = self._is_in(workflows.c.digest, digests)
         return self._delete(workflows, condition, _IS_UNUSED_DEFINITION)
-
-    def restore_run(self, run: RunId, rows: Sequence[Mapping[str, Any]], now: datetime) -> bool:
-        """Insert the archived rows of a finished run, and return whether any of them were missing from the database.
-
-        The run's retention period restarts at `now`.
-
-        Raises:
-            InvalidRequestError: If the run cannot be restored, for example because the rows are incomplete or its
-                idempotency key now belongs to another run.
-        """
-        by_table = _group_by_table(run, rows)
-        (run_row,) = by_table[runs.name]
-        self._validate_archived_run(run, run_row, by_table[tasks.name])
-        stored = self._connection.execute(select(runs).where(runs.c.id == run).with_for_update()).mappings().first()
-        known = stored is not None
-        if stored is not None and any(stored[name] != run_row[name] for name in _RUN_IDENTITY_COLUMNS):
-            return False  # The run has been retried or changed since, or these rows only reuse its ID.
-        run_row["restored_at"] = now
-        if known:  # Without this update, the deletion of the run would continue.
-            self._connection.execute(update(runs).where(runs.c.id == run).values(restored_at=now))
-            if self._count_tasks(run) == run_row["tasks"]:
-                return False  # Tasks are deleted first, so no rows are missing.
-        written = 0
-        for table in _ARCHIVED_TABLES.values():
-            bound = by_table[table.name]
-            if table in (stale_reports, audit_entries):  # The database assigns new IDs to these rows.
-                bound = [] if known else [{name: row[name] for name in row if name != "id"} for row in bound]
-            if bound:
-                written += self._insert(table, bound)
-        if self._count_tasks(run) != run_row["tasks"]:
-            raise InvalidRequestError(f"the tasks of run {run} in the archive do not match those in the database")
-        return written > 0
-
-    def _count_tasks(self, run: RunId) -> int:
-        return self._count(select(tasks.c.n).where(tasks.c.run == run))
-
-    def _validate_archived_run(
-        self, run: RunId, run_row: Mapping[str, Any], task_rows: Sequence[Mapping[str, Any]]
-    ) -> None:
-        if (
-            run_row["state"] not in FINAL_RUN_STATES
-            or run_row["finished_at"] is None
-            or any(row["state"] not in FINAL_TASK_STATES for row in task_rows)
-        ):
-            raise InvalidRequestError(f"run {run} had not finished when it was archived")
-        if len(task_rows) != run_row["tasks"]:
-            raise InvalidRequestError(
-                f"run {run} has {run_row['tasks']} tasks, but the archive contains {len(task_rows)} of them"
-            )
-        if (
-            run_row["shard"] != get_run_shard(run)
-            or self._connection.scalar(select(shards.c.shard).where(shards.c.shard == run_row["shard"])) is None
-        ):
-            raise InvalidRequestError(
-                f"run {run} belongs to shard {run_row['shard']}, which this installation does not have"
-            )
-        parent = self._connection.execute(select(runs).where(runs.c.id == run_row["parent"])).mappings().first()
-        if parent is not None and (parent["owner"], parent["project"]) != (run_row["owner"], run_row["project"]):
-            raise InvalidRequestError(
-                f"run {run} claims to be part of run {run_row['parent']}, which has a different owner or project"
-            )
-        # The parent's task would take its result from this run.
-        if parent is not None and parent["state"] not in FINAL_RUN_STATES:
-            raise InvalidRequestError(
-                f"run {run} is part of run {run_row['parent']}; import it after that run has finished"
-            )
-        same = and_(*(runs.c[name] == run_row[name] for name in RunIdempotencyKey._fields))
-        other = self._connection.scalar(select(runs.c.id).where(same, runs.c.id != run))
-        if other is not None:
-            raise InvalidRequestError(f"the key {run_row['key']!r} of run {run} is now used by run {other}")
-
-    def _insert(self, table: Table, rows: Sequence[Mapping[str, Any]]) -> int:
-        """Insert those of the rows that do not exist yet, and return their number."""
-        statement = build_upsert(table, self._dialect, keep_existing=True)
-        return sum(self._connection.execute(statement, row).rowcount for row in rows)
 
     def purge_diagnostics(self, before: datetime, limit: int) -> int:
         """Delete old stale reports, dead letters, alerts and notifications, and return their number."""
@@ -330,7 +241,7 @@ class RunRetentionQueries(BaseQueries):
         """Return copies of the runs' definitions for the archive. The originals stay in the database."""
         if not finish_times:
             return []
-        columns = [column for column in workflows.c if column is not workflows.c.plan]  # Restoring rebuilds the plan.
+        columns = [column for column in workflows.c if column is not workflows.c.plan]  # The plan is derived data.
         query = select(runs.c.id.label("run"), *columns).join(workflows, workflows.c.digest == runs.c.digest)
         found: dict[str, ArchiveRow] = {}
         condition = self._is_in(runs.c.id, finish_times)
@@ -344,85 +255,11 @@ class RunRetentionQueries(BaseQueries):
     def _lock_finished_runs(self, ids: Collection[RunId], before: datetime) -> set[str]:
         """Return those of the runs that may still be deleted, and lock them until the commit.
 
-        Runs that were retried or restored since `before`, or that have a pending command, are left out.
+        Runs that were retried since `before`, or that have a pending command, are left out.
         """
         condition = self._is_in(runs.c.id, ids)
-        query = select(runs.c.id).where(
-            condition, runs.c.finished_at < before, _is_not_recently_restored(before), ~has_pending_command()
-        )
+        query = select(runs.c.id).where(condition, runs.c.finished_at < before, ~has_pending_command())
         return set(self._connection.scalars(query.order_by(runs.c.id).with_for_update(of=runs)))
-
-
-def _is_not_recently_restored(before: datetime) -> ColumnElement[bool]:
-    """Return the condition that a run has not been restored from the archive recently."""
-    return runs.c.restored_at.is_(None) | (runs.c.restored_at < before)
-
-
-def _group_by_table(run: RunId, rows: Sequence[Mapping[str, Any]]) -> dict[str, list[dict[str, Any]]]:
-    """Convert archived rows to database rows, grouped by table.
-
-    Raises:
-        InvalidRequestError: If the rows are corrupt, incomplete, or belong to another run.
-    """
-    found: dict[str, list[dict[str, Any]]] = {name: [] for name in _ARCHIVED_TABLES}
-    for row in rows:
-        if (table := _ARCHIVED_TABLES.get(str(row.get("table")))) is None:
-            raise InvalidRequestError(
-                f"the archive of run {run} contains a row of an unknown table: {str(row.get('table'))[:40]!r}"
-            )
-        try:
-            found[table.name].append(
-                {column.name: _parse_value(column, row.get(column.name)) for column in table.columns}
-            )
-        except (TypeError, ValueError) as error:
-            raise InvalidRequestError(
-                f"the archive of run {run} contains a corrupt row in table {table.name}: {error}"
-            ) from error
-    if [row["id"] for row in found[runs.name]] != [run] or not found[workflows.name]:
-        raise InvalidRequestError(f"the archive contains only part of run {run}")
-    (run_row,) = found[runs.name]
-    for name, table_rows in found.items():
-        for row in table_rows:
-            row.update(_INACTIVE_VALUES.get(name, {}))
-            if not _belongs_to(run_row, name, row):
-                raise InvalidRequestError(
-                    f"the archive of run {run} contains a row in table {name} that belongs to another run"
-                )
-    return found
-
-
-def _belongs_to(run: Mapping[str, Any], table: str, row: Mapping[str, Any]) -> bool:
-    """Return whether a row agrees with its run in all the columns that they have in common."""
-    if table == workflows.name:
-        return bool(row["digest"] == run["digest"])
-    if table == waits.name and not all(
-        name.startswith(f"{run['id']}/") for name in (row["name"], row.get("leader") or row["name"])
-    ):
-        return False
-    shared = {"run": run["id"], "shard": run["shard"], "project": run["project"], "owner": run["owner"]}
-    return all(row.get(name) in (None, value) for name, value in shared.items())
-
-
-def _parse_value(column: Column[Any], value: Any) -> Any:
-    if column is tasks.c.changed:
-        return None  # The change number may come from another database, and be ahead of this one's counter.
-    if value is None:
-        if not column.nullable and column.autoincrement is not True:
-            raise ValueError(f"{column.name} is missing")
-        return None
-    if not isinstance(column.type, TimestampColumnType):
-        expected_type = column.type.python_type
-        if not isinstance(value, (int, float) if expected_type is float else expected_type):
-            raise TypeError(f"{column.name} is not of type {expected_type.__name__}")
-        if isinstance(value, int | float) and not abs(value) < 2**63:
-            raise ValueError(f"{column.name} is out of range")
-        if isinstance(value, str) and sanitize_for_storage(value) != value:
-            raise ValueError(f"{column.name} has characters that a database cannot store")
-        return value
-    moment = datetime.fromisoformat(value)
-    if moment.tzinfo is None:
-        raise ValueError(f"{column.name} has no UTC offset")
-    return moment
 
 
 def _serialize_row(table: Table, row: Any) -> dict[str, Any]:

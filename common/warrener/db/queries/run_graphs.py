@@ -97,7 +97,6 @@ _SELECT_MAPS = (
 )
 _SELECT_CACHE_VERSION = select(
     select(func.max(restore_points.c.number)).scalar_subquery(),
-    select(runs.c.restored_at).where(runs.c.id == bindparam("run")).scalar_subquery(),
     select(func.count()).where(audit_entries.c.run == bindparam("run")).scalar_subquery(),
     select(runs.c.tasks)
     .join(tasks, tasks.c.run == runs.c.id)
@@ -156,9 +155,8 @@ class RunGraphQueries(BaseQueries):
     def get_cache_version(self, run: RunId) -> Hashable:
         """Return a value that changes whenever a run may have changed in a way that its row does not show.
 
-        After a backup has been restored, change numbers can be reused. Restoring a run from its archive brings back
-        deleted tasks. Commands can revise a run and then return it to its old definition, with additional tasks.
-        A driver adds tasks without changing the definition.
+        After a backup has been restored, change numbers can be reused. Commands can revise a run and then return it to
+        its old definition, with additional tasks. A driver adds tasks without changing the definition.
         """
         return tuple(self._connection.execute(_SELECT_CACHE_VERSION, {"run": run}).one())
 

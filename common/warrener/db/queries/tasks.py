@@ -64,7 +64,6 @@ from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_REPLACED, VISIBLE_STA
 from warrener.db.rows.runs import RunExclusionFilter, RunRow
 from warrener.db.rows.tasks import (
     LARGE_COLUMNS,
-    URGENCY_ADAPTER,
     AttemptUsageRow,
     ConditionalTaskUpdate,
     EndedAttemptRow,
@@ -89,7 +88,6 @@ from warrener.db.tables import (
     resource_suggestions,
     restore_points,
     run_times,
-    runs,
     tasks,
     to_microseconds,
     usage,
@@ -130,7 +128,6 @@ _PARSERS: dict[str, Callable[[Any], object]] = {
     "flags": lru_cache(TaskFlag),
     "wait_type": DeferredWaitType,
     "wait_state": parse_wait_state,
-    "base_urgency": URGENCY_ADAPTER.validate_json,
 }
 _PLACEHOLDERS: dict[str, object] = {"flags": TaskFlag.NONE, "attempt": 1, "name": "?"}
 """The replacements for unreadable values, where an empty value would not do."""
@@ -345,7 +342,6 @@ class TaskQueries(BaseQueries):
             select(func.max(tasks.c.changed)).where(tasks.c.run == run),
             select(func.count()).where(tasks.c.run == run, tasks.c.parent.is_not(None), IS_REPLACED),
             select(func.max(restore_points.c.number)),
-            select(runs.c.restored_at).where(runs.c.id == run),
         )
         number, *era = self._connection.execute(select(*(subquery.scalar_subquery() for subquery in subqueries))).one()
         return TaskChangeCursor(number or 0, " ".join(map(str, (run, *era))))

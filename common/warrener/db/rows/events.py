@@ -23,9 +23,6 @@ EVENT_PROCESSOR_SHARD = 0
 """The leader of this shard runs the event processor."""
 ANY_KEY = "*"
 """The key with which a wait registers its interest in all keys of a topic."""
-INHERITANCE_TOPIC = "inheritance"
-"""The topic for priority inheritance. The key of such an interest is the run or task that inherits the wait's urgency.
-"""
 
 
 class EventProcessorInboxType(StrEnum):
@@ -261,9 +258,6 @@ class TaskWaitRow(NamedTuple):
     project: str
     ticket: str
     conditions: str
-    priority: int
-    deadline_at: datetime
-    path_s: float
     at: datetime
     due_at: datetime | None
     progress: str = "[]"
@@ -282,7 +276,7 @@ class TaskWaitRow(NamedTuple):
 
     def with_state_of(self, leader: TaskWaitRow) -> TaskWaitRow:
         """Return the row that this task would have if it did not share the wait of `leader`."""
-        return leader._replace(name=self.name, n=self.n, path_s=self.path_s, followers="")
+        return leader._replace(name=self.name, n=self.n, followers="")
 
     @property
     def has_progress(self) -> bool:
@@ -296,15 +290,6 @@ class TaskWaitTopicRow(NamedTuple):
     topic: str
     key: str
     wait: str
-
-
-class InheritedUrgencyRow(NamedTuple):
-    """The urgency that a run, or a task written as `RUN/N`, inherits from the tasks that are waiting for it."""
-
-    recipient: str
-    priority: int
-    deadline_at: datetime
-    path_s: float
 
 
 class ResultCacheEntryRow(NamedTuple):

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from warrener.core.ids import RunId
 from warrener.core.task_queues import TaskQueue
-from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, StartRateLimit, get_limit_maximum
+from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, StartRateLimit
 from warrener.scheduling.scheduling_key import SchedulingKey
 
 
@@ -35,18 +35,6 @@ class RetainedLimitUnitsRow(NamedTuple):
     units: int
     shard: int
     at: datetime
-
-
-class LimitHoldRow(NamedTuple):
-    """Units of a concurrency limit that a user or an external program has reserved for a limited time."""
-
-    id: str
-    name: str
-    units: int
-    by: str
-    reason: str
-    at: datetime
-    until: datetime
 
 
 class TokenBucketRow(NamedTuple):
@@ -86,15 +74,6 @@ class TaskUsingLimit(NamedTuple):
     run: RunId
     task: str
     since: datetime | None
-
-
-def subtract_holds(rows: Iterable[LimitRow], holds: Iterable[LimitHoldRow]) -> dict[str, int]:
-    """Return the capacity of each concurrency limit that is left for tasks after manual reservations (holds)."""
-    maximums = {limit.name: limit.maximum for limit in rows}
-    for hold in holds:
-        if (maximum := get_limit_maximum(hold.name, maximums)) is not None:
-            maximums[hold.name] = max(0, maximum - hold.units)
-    return maximums
 
 
 def compute_limit_usage(

@@ -1,4 +1,4 @@
-"""Row types for archiving, deleting and restoring finished runs."""
+"""Row types for archiving and deleting finished runs."""
 
 from __future__ import annotations
 

@@ -11,9 +11,9 @@ from warrener.db.rows.runs import RunRow
 
 CommandAction = Literal[
     "cancel", "rerun", "skip", "pause", "resume", "approve", "reject", "halt", "change", "add", "rescue",
-    "throttle", "drive", "release", "rekey", "inherit_urgency", "admit",
+    "throttle", "drive", "release", "rekey", "admit",
 ]  # fmt: skip
-"""The action of a run command. Only schedulers issue `halt`, `release`, `rekey`, `inherit_urgency` and `admit`."""
+"""The action of a run command. Only schedulers issue `halt`, `release`, `rekey` and `admit`."""
 
 
 @dataclass(frozen=True, slots=True)

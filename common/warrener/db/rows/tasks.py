@@ -7,8 +7,6 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from pydantic import TypeAdapter
-
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName, get_creation_key
 from warrener.core.json_utils import parse_json_object
 from warrener.core.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
@@ -25,7 +23,7 @@ from warrener.core.task_states import (
 )
 from warrener.scheduling.joins import EdgeCondition
 from warrener.scheduling.limits import LimitUse
-from warrener.scheduling.ordering import TaskSortKey, TaskUrgency
+from warrener.scheduling.ordering import TaskSortKey
 from warrener.scheduling.retries import FailureNames, get_failure_names
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import OnLost, TaskPolicy
@@ -33,7 +31,6 @@ from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, TaskWaitState
 
 DependencyEdge = tuple[RunId, int, int, EdgeCondition | None]
 """A dependency, as the run ID, the upstream task's number, the downstream task's number, and the condition."""
-URGENCY_ADAPTER = TypeAdapter(TaskUrgency)
 WORK_STATES = IN_FLIGHT_STATES - {TaskState.CANCELLING}
 """The states in which an attempt is in flight and is meant to finish."""
 
@@ -83,7 +80,6 @@ class TaskRow:
     owner: str = ""
     first_attempt: int | None = None
     flags: TaskFlag = TaskFlag.NONE
-    base_urgency: TaskUrgency | None = None
     wait_type: DeferredWaitType | None = None
     wait_state: TaskWaitState = INITIAL_WAIT_STATE
     child_run: RunId | None = None
@@ -132,16 +128,6 @@ class TaskRow:
     def history_name(self) -> str:
         """The name under which run times and resource use are recorded. All items of a map use the map's name."""
         return self.name if self.parent is None else self.name.partition("[")[0]
-
-    @property
-    def own_urgency(self) -> TaskUrgency:
-        """The task's priority, deadline and critical path, without any urgency that it has inherited."""
-        return self.base_urgency or TaskUrgency(self.priority, self.deadline_at, -self.minus_path_s)
-
-    @property
-    def base_urgency_text(self) -> str | None:
-        """The value of the `base_urgency` column."""
-        return None if self.base_urgency is None else URGENCY_ADAPTER.dump_json(self.base_urgency).decode()
 
     def parse_spec(self) -> dict[str, Any]:
         """Return the task spec, which may be unresolved. It is empty if the column is corrupt."""
@@ -336,7 +322,7 @@ class TaskChangeCursor:
     """A cursor for polling a run's tasks. `number` is the highest change number among them.
 
     `era` changes after events that change numbers cannot express: map items were replaced, or the run was restored from
-    a backup or from the archive.
+    a backup.
     """
 
     number: int

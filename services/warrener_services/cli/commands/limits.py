@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
-import time
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -15,14 +13,12 @@ from warrener_services.cli.formatting.terminal import (
     print_line,
     print_list,
     print_result,
-    print_stderr,
     print_table,
 )
 from warrener_services.cli.options import (
     JsonOption,
     PublicReasonOption,
     open_client,
-    parse_duration_option,
 )
 
 if TYPE_CHECKING:
@@ -36,11 +32,7 @@ _EPILOG = """
   warrener admin limits set "writer:*" 1       # 1 for each matching name
   warrener admin limits set api --rate 100/1m  # at most 100 starts per minute
   warrener admin limits show licence           # running and waiting tasks
-  warrener admin limits hold tape --for 2h     # reserve one unit for yourself
 """
-_PENDING_HOLD_S = 10.0
-"""How long a reservation lasts until it is granted. This is short, so that it expires if the command is killed."""
-_POLL_INTERVAL_S, _QUIET_POLLS = 0.5, 4
 
 limits = create_group("Manage concurrency and rate limits that all runs share.", _EPILOG)
 
@@ -91,57 +83,6 @@ def set_limit(
         print_line(f"Tasks with {name} start at a rate of {done.rate}, in bursts of up to {done.burst}.")
 
 
-@limits.command("hold")
-def hold_limit(
-    name: LimitArgument,
-    *,
-    duration: Annotated[str, typer.Option("--for", metavar="DURATION", help="How long to hold it, e.g. 2h.")],
-    units: Annotated[int, typer.Option(min=1, help="The number of units to hold.")] = 1,
-    reason: PublicReasonOption = "",
-    as_json: JsonOption = False,
-) -> None:
-    """Reserve part of a limit for work outside Warrener.
-
-    The command waits until enough of the limit is free, then prints the hold's ID.
-
-    Example: warrener admin limits hold tape --for 2h
-    """
-    seconds = parse_duration_option("--for", duration).total_seconds()
-    with open_client() as client:
-        held = client.hold_limit(name, _PENDING_HOLD_S, units=units, reason=reason)
-        for poll_count in itertools.count():
-            if (
-                held.granted
-                and (held := client.hold_limit(name, seconds, units=units, reason=reason, hold=held.id)).granted
-            ):
-                break
-            if poll_count == _QUIET_POLLS:
-                print_stderr(f"waiting for tasks to finish; `warrener admin limits show {name}` lists them")
-            time.sleep(_POLL_INTERVAL_S)
-            held = client.hold_limit(name, _PENDING_HOLD_S, units=units, reason=reason, hold=held.id)
-    print_result(held, held.id, as_json=as_json)
-    print_stderr(
-        f"You hold {units} of {name} for {duration}. To release it early: "
-        f"warrener admin limits release {name} {held.id}"
-    )
-
-
-@limits.command("release")
-def release_limit(
-    name: LimitArgument,
-    hold: Annotated[str, typer.Argument(metavar="HOLD", help="A hold ID, from `warrener admin limits show`.")],
-    *,
-    as_json: JsonOption = False,
-) -> None:
-    """Release a reservation made with `hold` before it expires.
-
-    Example: warrener admin limits release tape HOLD
-    """
-    with open_client() as client:
-        done = client.release_limit(name, hold)
-    print_result(done, f"Released {done.units} of {name}.", as_json=as_json)
-
-
 @limits.command("show")
 def show_limit(name: LimitArgument, *, as_json: JsonOption = False) -> None:
     """Show which tasks are using a limit, and which are next.
@@ -154,13 +95,6 @@ def show_limit(name: LimitArgument, *, as_json: JsonOption = False) -> None:
         print_json(found)
         return
     print_line(f"{found.name}: {found.used} of {_format_maximum(found.maximum)} in use, {found.waiting} waiting")
-    for item in found.holds:
-        has = (
-            f"holds {item.units} until {item.until.astimezone():%Y-%m-%d %H:%M %Z}"
-            if item.granted
-            else "is waiting for it"
-        )
-        print_line(f"{item.by} {has} (hold {item.id})" + (f": {item.reason}" if item.reason else ""))
     _print_tasks("USED BY", found.held_by)
     _print_tasks("NEXT", found.next)
 

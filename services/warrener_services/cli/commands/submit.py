@@ -1,4 +1,4 @@
-"""`warrener submit`, `warrener validate` and `warrener workflows plan`."""
+"""`warrener submit` and `warrener validate`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from warrener.core.durations import format_duration
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.commands.rerun import write_rescue_file
@@ -22,7 +21,6 @@ from warrener_services.cli.formatting.terminal import (
     print_json,
     print_line,
     print_stderr,
-    print_table,
 )
 from warrener_services.cli.options import (
     CodeDirOption,
@@ -35,7 +33,6 @@ from warrener_services.cli.options import (
 )
 
 if TYPE_CHECKING:
-    from warrener.api.admin import PlannedTaskView, RunPlanView
     from warrener.client.workflow_files import LoadedWorkflow
     from warrener.core.json_utils import Json
     from warrener.core.validation_messages import ValidationProblem
@@ -212,65 +209,6 @@ def print_submitted_run(run: str, key: str, *, is_new: bool, note: str = "", as_
     print_line(f"{run} ({note})" if note and not is_new else run)
     if sys.stdout.isatty():
         print_stderr(f"To follow it: warrener status {run} --watch")
-
-
-_PLAN_EPILOG = """
-[bold]Examples[/bold]
-  warrener workflows plan train.yaml
-  warrener workflows plan train.yaml -p epochs=40 --class batch
-
-START and END are relative to now, and assume that nothing else is running. They are estimated from the tasks' \
-expected durations or from earlier runs, and are unknown for a task that is paused or has no worker or limit available.
-"""
-
-
-@command(_PLAN_EPILOG)
-def plan(
-    file: WorkflowFileArgument,
-    *,
-    param: ParamOption = None,
-    params: ParamsFileOption = None,
-    owner: OwnerOption = None,
-    project: RunProjectOption = None,
-    task_class: ClassOption = None,
-    priority: PriorityOption = None,
-    env: EnvOption = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Estimate where and when a workflow's tasks would run, without submitting."""
-    from warrener_services.cli.input_parsing import read_workflow
-
-    workflow = read_workflow(file, None, env, param or [], params)
-    definition, values = workflow.definition, workflow.params
-    with open_client() as client:
-        found = client.plan(
-            definition.definition, values, owner=owner, project=project, task_class=task_class, priority=priority
-        )
-    print_json(found) if as_json else _print_plan(found)
-
-
-def _print_plan(found: RunPlanView) -> None:
-    numbers = ("PRIORITY", "TRIES", "START", "END")
-    print_table(("TASK", "CLASS", *numbers, "LIMITS", "BEST WORKER"), map(_format_plan_row, found.tasks), right=numbers)
-    print_line(f"… and {found.omitted:,} more tasks\n" if found.omitted else "")
-    by_workers: dict[str, list[str]] = {}
-    for task in (planned for planned in found.tasks if planned.workers):
-        by_workers.setdefault(task.workers, []).append(task.name)
-    for workers, names in by_workers.items():
-        print_line(f"{', '.join(names[:3])}{', …' * bool(names[3:])}: {workers}")
-    print_line(found.bound)
-    for warning in found.warnings:
-        print_line(f"note: {warning}")
-
-
-def _format_plan_row(task: PlannedTaskView) -> tuple[str, ...]:
-    times = (
-        "unknown" if seconds is None else format_duration(seconds) if seconds else "now"
-        for seconds in (task.start_s, task.end_s)
-    )
-    costs = ", ".join(f"{name} {seconds:+.3g} s" for name, seconds in task.cost_s.items())
-    best = f"{task.best_worker} ({costs})" if costs else task.best_worker
-    return task.name, task.task_class, str(task.priority), str(task.attempts), *times, task.limits, best
 
 
 _VALIDATE_EPILOG = """

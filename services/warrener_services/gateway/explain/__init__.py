@@ -1,1 +1,1 @@
-"""Explain what tasks and runs are waiting for (`warrener why`), and predict how a run would execute."""
+"""Explain what tasks and runs are waiting for (`warrener why`)."""

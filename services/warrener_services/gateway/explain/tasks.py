@@ -498,7 +498,6 @@ def _explain_queue_position(task: TaskRow) -> str:
         factors.append("its deadline")
     if task.minus_path_s:
         factors.append(f"its age, an estimated {_format_rough_duration(-task.minus_path_s)} left on its critical path")
-    factors += ["urgency inherited from the tasks waiting for it"] * (task.base_urgency is not None)
     return f"it will start in queue order ({', '.join(factors)})"
 
 

@@ -32,9 +32,7 @@ from warrener_services.gateway.middleware.request_guard import (
 )
 
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
-_READ_ONLY_POSTS = frozenset(
-    f"{API_PREFIX}/{path}" for path in ("runs/results", "runs/completions", "plans", "dry-runs")
-)
+_READ_ONLY_POSTS = frozenset(f"{API_PREFIX}/{path}" for path in ("runs/results", "runs/completions", "dry-runs"))
 _OIDC_CALLBACK_PATH = f"{LOGIN_PATH}/oidc/callback"
 """The only path at which a GET request changes something: it logs a browser in."""
 _CALLBACK_TOKEN = re.compile(rf"(?:^|(?<={API_PREFIX}))/callbacks/.+", re.DOTALL)

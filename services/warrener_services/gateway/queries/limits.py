@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any
 
-from warrener.api.admin import LimitDetailView, LimitHoldView, LimitTaskView, LimitView
+from warrener.api.admin import LimitDetailView, LimitTaskView, LimitView
 from warrener.core.ids import TaskRef
 from warrener.db.base import Transaction
 from warrener.db.rows.limits import TaskUsingLimit, compute_limit_usage
@@ -24,8 +24,6 @@ def list_limit_views(tx: Transaction) -> list[LimitView]:
     bounds = {name: limit.maximum for name, limit in rows.items()}
     demand = tx.limits.count_limited_tasks()
     used = compute_limit_usage((item for item in demand if item.in_flight), tx.limits.list_retained())
-    for hold in tx.limits.list_holds():
-        used[hold.name] += hold.units
     waiting, oversized = Counter[str](), Counter[str]()
     for item in demand:
         for name, units, _ in () if item.in_flight else item.key.limits:
@@ -60,23 +58,8 @@ def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
     return LimitDetailView(
         **dict(view),
         held_by=[LimitTaskView.from_row(item) for item in holders],
-        holds=list_hold_views(tx, view.name),
         next=[LimitTaskView.from_row(item) for item in tx.limits.list_tasks(uses, _MAX_LISTED_TASKS, in_flight=False)],
     )
-
-
-def list_hold_views(tx: Transaction, name: str) -> list[LimitHoldView]:
-    """Return the reservations that users have made on a named limit with `warrener admin limits hold`.
-
-    A reservation is marked as granted once the schedulers have freed enough units of the limit for it.
-    """
-    free = get_limit_maximum(name, tx.limits.get_maximums()) or 0
-    free -= sum(item.size for item in tx.limits.get_allocations([name]).get(name, {}).values())
-    return [
-        LimitHoldView.from_row(item, granted=(free := free - item.units) >= 0)
-        for item in tx.limits.list_holds()
-        if item.name == name
-    ]
 
 
 def describe_rate_limits(views: Mapping[str, LimitView], task: TaskRow) -> str:

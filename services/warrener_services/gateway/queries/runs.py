@@ -118,9 +118,7 @@ def find_run(tx: Transaction, name: str) -> RunRow:
 
 def format_run_not_found(name: str) -> str:
     """Return the message for a run ID or prefix that matches no run."""
-    return (
-        f"there is no run {name}; `warrener runs` lists the runs, and `warrener admin archive list` the archived ones"
-    )
+    return f"there is no run {name}; `warrener runs` lists the runs"
 
 
 def find_task(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow]:

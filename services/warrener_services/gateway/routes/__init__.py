@@ -32,7 +32,7 @@ ROUTE_MODULES = {
     "suspensions": r"suspensions",
     "limits": r"limits",
     "config": r"config",
-    "admin_files": r"targets|scheduling-policy|plans|dry-runs",
+    "admin_files": r"targets|scheduling-policy|dry-runs",
     "workflows": r"workflows",
     "schedules": r"schedules|schedule-labels|backfills",
     "code_packages": r"code-packages",

@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Mapping
-from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
 from warrener.api.admin import (
     ApplyConfigFileRequest,
     ConfigFileVersionView,
-    RunPlanView,
     SchedulingPolicyView,
     SuspensionView,
     TargetsFileView,
@@ -38,12 +36,11 @@ from warrener.workflows.templates.compiler import estimate_parse_time_s
 from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext
 from warrener_services.gateway.dry_run import predict_tasks
 from warrener_services.gateway.explain.placement import list_fair_share_views
-from warrener_services.gateway.explain.run_prediction import build_plan_view
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.queries.visibility import is_visible_name, list_visible_suspensions
 from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
-from warrener_services.gateway.submission_admission import enforce_policies, find_unplaceable_tasks, validate_submission
+from warrener_services.gateway.submission_admission import enforce_policies, validate_submission
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
 router = create_router()
@@ -152,20 +149,6 @@ async def apply_scheduling_policy(request: ApplyConfigFileRequest, gateway: Gate
     gateway.invalidate_admin_files()
     await asyncio.sleep(PROPAGATION_DELAY_S)
     return ConfigFileVersionView(**_get_file_view_fields(found))
-
-
-@router.post("/plans", tags=["runs"], summary="Predict how a run would execute")
-async def plan(request: SubmitRequest, gateway: GatewayDep) -> RunPlanView:
-    """Validate a submission as `POST /runs` does, and predict how its first run would execute. Nothing is stored."""
-    submission, definition, planned = await _plan_submission(request, current_access.get().project, gateway)
-    run, predicted = submission.rows[0], None
-    with suppress(ConflictError):  # The run is too large for a dry run, so its tasks count as not cached.
-        predicted = await predict_tasks(gateway, definition, planned, run)
-    create_explainer = await gateway.get_explainer_factory()
-    warnings = await find_unplaceable_tasks(gateway, submission)
-    return await gateway.read(
-        lambda tx: build_plan_view(create_explainer(tx), definition, planned, run, warnings, dry_run=predicted or ())
-    )
 
 
 @router.post("/dry-runs", tags=["runs"], summary="Predict which tasks would run")

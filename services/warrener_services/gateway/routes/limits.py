@@ -2,28 +2,25 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
 from typing import Annotated
 
 from fastapi import Path
 
-from warrener.api.admin import LimitDetailView, LimitHoldRequest, LimitHoldView, LimitView, SetLimitRequest
-from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
+from warrener.api.admin import LimitDetailView, LimitView, SetLimitRequest
+from warrener.core.errors import InvalidWorkflowError, NotFoundError
 from warrener.core.validation_messages import format_name, suggest_name
 from warrener.db.base import Transaction
-from warrener.db.rows.limits import LimitHoldRow, LimitRow
+from warrener.db.rows.limits import LimitRow
 from warrener.scheduling.limits import (
     LIMIT_FAMILY_PATTERN,
     LIMIT_NAME_PATTERN,
     MAX_LIMIT_VALUE,
     QUOTA_PREFIX,
     StartRateLimit,
-    get_limit_maximum,
     parse_rate,
 )
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.explanation_formatting import format_list
-from warrener_services.gateway.queries.limits import build_limit_detail, list_hold_views, list_limit_views
+from warrener_services.gateway.queries.limits import build_limit_detail, list_limit_views
 from warrener_services.gateway.queries.visibility import filter_limits
 from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
@@ -36,7 +33,6 @@ LimitNameParam = Annotated[
         description="The limit's name. A pattern such as `writer:*` defines a separate limit for each matching name.",
     ),
 ]
-HoldIdParam = Annotated[str, Path(pattern=r"^[a-z0-9-]{1,40}$", description="The hold's ID, chosen by the client.")]
 
 
 @router.get("", summary="List limits")
@@ -74,62 +70,6 @@ async def remove_limit(name: LimitNameParam, gateway: GatewayDep) -> LimitView:
     view = await _read_limit_view(gateway, name)
     await gateway.write(lambda tx: tx.limits.remove(name))
     return view
-
-
-@router.put("/{name}/holds/{hold}", summary="Reserve part of a limit")
-async def hold_limit(
-    name: LimitNameParam, hold: HoldIdParam, request: LimitHoldRequest, gateway: GatewayDep
-) -> LimitHoldView:
-    """Reserve part of a limit for a period of time, so that tasks cannot use that part.
-
-    Repeat the request until the hold is `granted`. Repeating it also renews the hold.
-    """
-    now = gateway.clock.now()
-
-    def write(tx: Transaction) -> LimitHoldView:
-        tx.limits.lock()
-        bounds = tx.limits.get_maximums()
-        holds = [row for row in tx.limits.list_holds() if row.name == name or row.id == hold]
-        maximum = get_limit_maximum(name, bounds) if LIMIT_NAME_PATTERN.fullmatch(name) else None
-        if maximum is None:
-            raise NotFoundError(
-                f"there is no individual limit {format_name(name)!r}{suggest_name(name, bounds.keys() - {name})}"
-            )
-        others = [row for row in holds if row.id != hold and row.until > now]
-        if (held := sum(row.units for row in others)) + request.units > maximum:
-            by = (
-                f", and {format_list([row.by for row in others])} hold{'s' * (len(others) == 1)} {held}"
-                if others
-                else ""
-            )
-            raise ConflictError(f"cannot hold {request.units} of the limit {name}: its maximum is {maximum}{by}")
-        if any(row.name != name for row in holds):
-            raise ConflictError(f"hold {hold} belongs to another limit; choose a different ID")
-        since = next((row.at for row in holds if row.id == hold), now)
-        tx.limits.release_hold(hold)
-        tx.limits.add_hold(
-            LimitHoldRow(
-                hold, name, request.units, request.by, request.reason, since, now + timedelta(seconds=request.seconds)
-            )
-        )
-        return _get_hold_view(tx, name, hold)
-
-    return await gateway.write(write)
-
-
-@router.delete("/{name}/holds/{hold}", summary="Release a hold")
-async def release_limit(name: LimitNameParam, hold: HoldIdParam, gateway: GatewayDep) -> LimitHoldView:
-    """End a reservation (hold) on a limit. Tasks can use the reserved units again within a second."""
-    view = await gateway.read(lambda tx: _get_hold_view(tx, name, hold))
-    await gateway.write(lambda tx: tx.limits.release_hold(hold))
-    return view
-
-
-def _get_hold_view(tx: Transaction, name: str, hold: str) -> LimitHoldView:
-    for view in list_hold_views(tx, name) if LIMIT_NAME_PATTERN.fullmatch(name) else ():
-        if view.id == hold:
-            return view
-    raise NotFoundError(f"the limit {format_name(name)} has no hold {hold}; it may have expired")
 
 
 def _parse_rate(request: SetLimitRequest) -> StartRateLimit | None:

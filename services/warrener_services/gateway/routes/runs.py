@@ -246,7 +246,7 @@ async def get_archived_run(
 ) -> ArchivedRunView:
     """Return the workflow and the final state of a top-level run that has been archived or purged.
 
-    They are kept for the latest runs of each workflow. `warrener admin archive` reads and restores the rest of a run.
+    They are kept for the latest runs of each workflow.
     """
     return await gateway.read(lambda tx: build_archived_run_view(tx, run))
 

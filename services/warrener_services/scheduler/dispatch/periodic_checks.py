@@ -55,7 +55,7 @@ def run_periodic_checks(tick: Tick) -> None:
     limits.polled_at = tick.now
     state.refresh_policy(tick.tx)
     requeue_revoked_dispatches(tick)
-    tick.changes.limits.expired_holds = [hold for hold in limits.refresh(tick.tx) if hold.until <= tick.now]
+    limits.refresh(tick.tx)
     limits.update_overdue(
         partial(_is_waiting_for_limits, state),
         partial(_has_matching_worker, tick),

@@ -153,10 +153,7 @@ class EventInboxHandler:
         If a rerun repeats an identical wait for other runs, it keeps waiting for the same runs as before.
         """
         fields = json.loads(item.body)
-        fields |= {
-            "at": datetime.fromisoformat(fields["at"]) if "at" in fields else item.at,
-            "deadline_at": datetime.fromisoformat(fields["deadline_at"]),
-        }
+        fields["at"] = datetime.fromisoformat(fields["at"]) if "at" in fields else item.at
         wait = TaskWaitRow(item.subject, due_at=self._journal.now, **fields)
         if wait.name.endswith(DeferredWaitType.AWAITS):
             self._waits.unshare(wait.name)

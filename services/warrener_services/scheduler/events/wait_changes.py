@@ -1,4 +1,4 @@
-"""Saves changes to waits, and updates the topics they subscribe to and the priorities that awaited runs inherit.
+"""Saves changes to waits, and updates the topics they subscribe to.
 
 Tasks of a run that begin the same wait together share it, so that it is checked and ended only once (see
 `TaskWaitRow`). Before the wait of one of these tasks is cancelled or replaced, each of them gets its own copy.
@@ -8,19 +8,16 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from itertools import islice
 
-from warrener.core.ids import RunId, TaskRef, get_run_shard
+from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import DeferredWaitType
 from warrener.db.rows.events import (
-    INHERITANCE_TOPIC,
-    InheritedUrgencyRow,
     TaskWaitRow,
     TaskWaitTopicRow,
     format_task_numbers,
 )
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.events.journal import EventJournal
 from warrener.events.topics import format_wait_name
 from warrener.scheduling.alerts import Alert, AlertKind
@@ -28,8 +25,6 @@ from warrener.scheduling.alerts import Alert, AlertKind
 _MAX_TASKS_PER_WAIT = 100
 _COPY_COST, _CHARACTER_COST = 100_000, 10
 _MAX_DESCENDANT_RUNS = 50
-_MAX_INHERITANCE_DEPTH = 50
-"""The maximum length of a chain of waiting runs through which a priority is inherited."""
 
 
 class WaitChangeSet:
@@ -46,13 +41,12 @@ class WaitChangeSet:
         self.current |= found
 
     def share(self, names: Iterable[str]) -> None:
-        """Let the tasks of these new waits share one wait wherever they differ only in their critical paths."""
+        """Let the tasks of these new waits share one wait wherever they are equal."""
         groups = defaultdict[TaskWaitRow, list[TaskWaitRow]](list)
         for wait in (self.current[name] for name in sorted(names)):
             if wait.is_open:
-                groups[wait._replace(name="", n=0, path_s=0.0)].append(wait)
+                groups[wait._replace(name="", n=0)].append(wait)
         for group in groups.values():
-            group.sort(key=lambda wait: (-wait.path_s, wait.n))  # Awaited runs inherit the urgency of the leader.
             for first in range(0, len(group), _MAX_TASKS_PER_WAIT):
                 leader, *followers = group[first : first + _MAX_TASKS_PER_WAIT]
                 self.current[leader.name] = leader._replace(followers=format_task_numbers(wait.n for wait in followers))
@@ -90,9 +84,6 @@ class WaitChangeSet:
         rows.waits.put(*changed)
         rows.interests.delete(old - new)
         rows.interests.put(*sorted(new - old), keep_existing=True)
-        inheritors: Collection[str] = {row.key for row in old ^ new if row.topic == INHERITANCE_TOPIC}
-        for _ in range(_MAX_INHERITANCE_DEPTH):
-            inheritors = inheritors and _propagate_priority(self._journal, inheritors)
 
 
 def list_open_waits(journal: EventJournal, run: str, limit: int) -> list[TaskWaitRow]:
@@ -106,26 +97,3 @@ def list_open_waits(journal: EventJournal, run: str, limit: int) -> list[TaskWai
 
 def _collect_interests(waits: Iterable[TaskWaitRow]) -> set[TaskWaitTopicRow]:
     return {TaskWaitTopicRow(name, key, wait.name) for wait in waits for name, key in json.loads(wait.interests)}
-
-
-def _propagate_priority(journal: EventJournal, inheritors: Collection[str]) -> set[str]:
-    """Recompute the priority that these runs and tasks inherit from the tasks waiting for them, and notify schedulers.
-
-    Returns:
-        The runs and tasks that the changed runs are waiting for in turn, whose priority must be recomputed next.
-    """
-    rows = journal.rows
-    old = rows.inherited_urgencies.get(inheritors)
-    new = {
-        name: InheritedUrgencyRow(name, *item) for name, item in rows.compute_inherited_urgencies(inheritors).items()
-    }
-    changed = sorted(name for name in inheritors if old.get(name) != new.get(name))
-    rows.inherited_urgencies.delete(name for name in changed if name not in new)
-    rows.inherited_urgencies.put(*(new[name] for name in changed if name in new))
-    for run, _, n in (name.partition("/") for name in changed):
-        journal.changes.commands.new.append(
-            NewRunCommand(RunId(run), "inherit_urgency", journal.now, detail=f'{{"only":{n}}}' if n else None)
-        )
-        journal.shards_to_wake.add(get_run_shard(RunId(run)))
-    waits = (wait for name in changed if "/" not in name for wait in list_open_waits(journal, name, 1_000))
-    return {item.key for item in _collect_interests(waits) if item.topic == INHERITANCE_TOPIC}

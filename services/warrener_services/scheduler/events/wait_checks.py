@@ -8,7 +8,7 @@ from collections.abc import Container, Sequence
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import get_run_shard
 from warrener.core.json_utils import dump_json
-from warrener.db.rows.events import INHERITANCE_TOPIC, DatasetReadRow, TaskWaitRow, TaskWakeReason, TaskWakeupRow
+from warrener.db.rows.events import DatasetReadRow, TaskWaitRow, TaskWakeReason, TaskWakeupRow
 from warrener.events.journal import EventJournal
 from warrener.events.wait_conditions import (
     CacheCondition,
@@ -207,10 +207,7 @@ def _update_pending_wait(
     for condition, checked in zip(conditions, results, strict=True):
         if checked.reason and not checked.read_offsets:
             condition.progress.met = MetConditionResult(checked.message, checked.value)
-    interests = {interest for _, checked in unmet for interest in checked.interests} - {
-        (INHERITANCE_TOPIC, wait.run),
-        (INHERITANCE_TOPIC, wait.root),
-    }
+    interests = {interest for _, checked in unmet for interest in checked.interests}
     due_at = min(filter(None, due_times), default=None)
     return with_progress(wait, conditions)._replace(
         interests=dump_json(sorted(interests)), message=message, is_stuck=is_stuck, due_at=due_at

@@ -49,7 +49,6 @@ from warrener_services.scheduler.lifecycle.pausing import (
     resume_run,
     start_pause,
 )
-from warrener_services.scheduler.lifecycle.priority_inheritance import apply_inherited_urgency
 from warrener_services.scheduler.lifecycle.rerun import (
     InvalidStateError,
     RunGraph,
@@ -216,7 +215,7 @@ def execute_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     remove_outdated_tasks(tick, run)
     if command.action == "rerun":
         tick.runs.set_rerun_pending(run, is_pending=False)
-    if command.action not in ("release", "rekey", "inherit_urgency", "admit", "drive"):
+    if command.action not in ("release", "rekey", "admit", "drive"):
         tick.audit_command(command, problem)
     return True
 
@@ -632,7 +631,6 @@ _COMMAND_HANDLERS: Mapping[str, Callable[[Tick, RunRow, RunCommand], bool]] = {
     "reject": _handle_approval,
     "halt": _handle_halt,
     "rekey": rekey_ready_tasks,
-    "inherit_urgency": apply_inherited_urgency,
     "admit": admission.handle_admit,
     "pause": lambda tick, run, _: pause_run(tick, run),
     "resume": lambda tick, run, _: resume_run(tick, run),

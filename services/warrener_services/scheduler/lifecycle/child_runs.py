@@ -91,8 +91,7 @@ def _defer_to_child(tick: Tick, row: TaskRow, child: RunRow) -> None:
 def _get_child_priority(tick: Tick, row: TaskRow) -> int | None:
     """Return the priority for a task's child run, or None if the child's tasks keep their own priorities."""
     parent = tick.runs.read_many({row.run})[row.run]
-    priority = row.own_urgency.priority
-    return None if parent.priority is None and priority == DEFAULT_PRIORITY else priority
+    return None if parent.priority is None and row.priority == DEFAULT_PRIORITY else row.priority
 
 
 def propagate_urgency_to_child(tick: Tick, row: TaskRow, *, with_priority: bool = True) -> None:
@@ -209,8 +208,6 @@ def _create_child_run(tick: Tick, row: TaskRow, previous: RunRow | None = None) 
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}': {message} (limit: {MAX_TOTAL_TASKS:,})")
     tick.runs.save_definition(definition)
     tick.runs.add(child)
-    if row.base_urgency is not None:
-        tick.add_command(child.id, "inherit_urgency")
     # This comes first, because the child's tasks share the slot that the parent task takes.
     _defer_to_child(tick, row, child)
     if is_large_plan(plan):

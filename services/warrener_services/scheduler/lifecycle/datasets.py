@@ -30,7 +30,7 @@ from warrener_services.scheduler.tick.tick import Tick
 def announce_expected_datasets(tick: Tick, row: TaskRow) -> None:
     """Tell the event processor which partitions a task will produce.
 
-    The task's run can then inherit the priority of the tasks that are waiting for those partitions.
+    `warrener why` can then name its run to the tasks that are waiting for those partitions.
     """
     if not row.policy.uses_events or row.parent is not None or row.state in FINAL_TASK_STATES:
         return

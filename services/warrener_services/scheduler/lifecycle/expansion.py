@@ -269,4 +269,4 @@ def get_parent_deadline(tick: Tick, run: RunRow) -> datetime:
     """Return the deadline of a child run's parent task, or `NEVER` if there is none."""
     ref = run.parent_task
     row = None if ref is None else tick.tasks.get_changed(ref) or tick.tx.tasks.load([ref]).get(ref)
-    return NEVER if row is None else row.own_urgency.deadline_at
+    return NEVER if row is None else row.deadline_at

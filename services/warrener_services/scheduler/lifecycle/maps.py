@@ -498,7 +498,6 @@ def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, name: str)
         unmet_needs=0,
         level=map_task.level,
         minus_path_s=map_task.minus_path_s,
-        base_urgency=map_task.base_urgency,
         project=map_task.project,
         parent=map_task.n,
         owner=map_task.owner,

@@ -41,7 +41,6 @@ from warrener_services.scheduler.lifecycle.maps import (
     reopen_item,
     reopen_map,
 )
-from warrener_services.scheduler.lifecycle.priority_inheritance import refresh_inherited_urgency
 from warrener_services.scheduler.lifecycle.run_completion import recompute_run_outcome, reset_run_outcome
 from warrener_services.scheduler.lifecycle.site_pinning import unpin_if_site_lost
 from warrener_services.scheduler.lifecycle.stale_outputs import mark_reopened_tasks, mark_replaced_items
@@ -426,7 +425,6 @@ def reopen_tasks(
     )
     for n in sorted(rerun):
         _restart_task(tick, rows[n], has_needs=n in unmet)
-    refresh_inherited_urgency(tick, run, rows.values())
     unpin_if_site_lost(tick, run, rows.values())
     tick.changes.workers.cleared_crash_counts.append(run.id)
 

@@ -458,7 +458,7 @@ def _replace_task_spec(tick: Tick, row: TaskRow, revision: RunRevision) -> None:
         # Its position in the ready queue depends on the fields that change.
         tick.transition(row, TaskTransition.HOLD, due_at=None)
     row.kind, row.policy, row.priority, row.slots = source.kind, source.policy, source.priority, source.slots
-    row.scheduling_key, row.base_urgency = source.scheduling_key, None
+    row.scheduling_key = source.scheduling_key
     row.flags &= TaskFlag.APPROVED  # The other flags describe work that was done with the old spec.
     row.minus_path_s, row.level, row.deadline_at = source.minus_path_s, source.level, source.deadline_at
     tick.tasks.replace_spec(row, task.spec_json, templated=task.is_unresolved)

@@ -23,17 +23,15 @@ from warrener.workflows.planning.unresolved_spec import build_item_spec, parse_u
 from warrener_services.scheduler.lifecycle.child_runs import propagate_urgency_to_child
 from warrener_services.scheduler.lifecycle.map_item_readers import is_reader
 from warrener_services.scheduler.lifecycle.maps import EMPTY_SPEC, get_item_policy, get_map_row
-from warrener_services.scheduler.lifecycle.priority_inheritance import set_inherited_urgency
 from warrener_services.scheduler.lifecycle.successors import start_task
 from warrener_services.scheduler.lifecycle.waits import clear_wait_state, is_blocked, reset_wait_state
 from warrener_services.scheduler.tick.tick import Tick
 
-_get_scheduling_fields = attrgetter("scheduling_key.planned", "priority", "slots", "deadline_at", "base_urgency")
+_get_scheduling_fields = attrgetter("scheduling_key.planned", "priority", "slots", "deadline_at")
 
 
 def copy_urgency(tick: Tick, row: TaskRow, source: TaskRow) -> None:
     """Copy the priority and deadline of `source` to a task that is not in flight or finished."""
-    set_inherited_urgency(tick, row, None)  # The run requests its inherited urgency again afterwards.
     old_state, priority = row.state, row.priority
     is_same = (row.priority, row.deadline_at) == (source.priority, source.deadline_at)
     if is_same or old_state not in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
@@ -109,7 +107,7 @@ def update_item_specs(tick: Tick, map_task: TaskRow, items: list[TaskRow]) -> No
         if not is_reader(row) and (
             row.policy != policy or _get_scheduling_fields(row) != _get_scheduling_fields(map_task)
         ):
-            row.scheduling_key, row.base_urgency = map_task.scheduling_key.planned, map_task.base_urgency
+            row.scheduling_key = map_task.scheduling_key.planned
             row.priority, row.slots, row.deadline_at = map_task.priority, map_task.slots, map_task.deadline_at
             tick.tasks.replace_policy(row, policy)
     is_outdated = TaskFlag.OUTDATED in map_task.flags

@@ -95,7 +95,6 @@ def start_wait(
 ) -> None:
     """Defer a task, and send its conditions to the event processor. Pass `ticket` to resume or share a wait."""
     ticket = ticket or new_token(tick.config.rng)
-    priority, deadline_at, path_s = row.own_urgency
     fields = {
         "run": row.run,
         "n": row.n,
@@ -103,9 +102,6 @@ def start_wait(
         "project": row.project,
         "ticket": ticket,
         "conditions": dump_conditions(conditions),
-        "priority": priority,
-        "deadline_at": deadline_at.isoformat(),
-        "path_s": path_s,
         "owner": row.owner,
     }
     if wait_type is DeferredWaitType.AWAITS and row.wait_state.last_await is not None:

@@ -34,7 +34,7 @@ from functools import partial
 from warrener.core.clock import Clock
 from warrener.core.durations import MAX_DURATION
 from warrener.db.base import Store, Transaction
-from warrener.db.rows.limits import TokenBucketRow, compute_limit_usage, subtract_holds
+from warrener.db.rows.limits import TokenBucketRow, compute_limit_usage
 from warrener.scheduling.limits import SchedulerLimitShare, compute_limit_share, find_limit_entry, get_limit_maximum
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.state.limits import TOKEN_TTL, DrawnRateTokens, SchedulerLimitShares, get_shard_leaders
@@ -73,7 +73,7 @@ class LimitAllocator:
             self._requested.clear()
             has_surplus = await self._rebalance()
             if has_surplus and not is_shared:
-                self.request_rebalance()  # A user may be waiting for the surplus to be released.
+                self.request_rebalance()
             await asyncio.sleep(_FAST_INTERVAL_S if has_surplus or not is_shared else _REBALANCE_INTERVAL_S)
 
     async def run_token_refill(self, clock: Clock) -> None:
@@ -162,7 +162,7 @@ def rebalance_allocations(
     orphaned_usage = _compute_shard_usage(tx, [shard for shard, entry in by_shard.items() if entry is None])
     if None not in leaders:
         tx.limits.delete_other_allocations({leader for leader in leaders if leader is not None})
-    maximums = subtract_holds(tx.limits.list_all(), tx.limits.list_holds())
+    maximums = tx.limits.get_maximums()
     stored = tx.limits.get_allocations(requests)
     new: dict[str, SchedulerLimitShare] = {}
     found: dict[str, tuple[int, int]] = {}

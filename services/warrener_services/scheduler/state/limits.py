@@ -12,7 +12,7 @@ from typing import NamedTuple
 from warrener.core.ids import TaskRef
 from warrener.db.base import Transaction
 from warrener.db.changes import LimitUsageChanges
-from warrener.db.rows.limits import LimitHoldRow, RetainedLimitUnitsRow, subtract_holds
+from warrener.db.rows.limits import RetainedLimitUnitsRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.limits import (
     KEEP_FOR_ATTEMPT,
@@ -123,12 +123,11 @@ class SchedulerLimitShares:
         # Unused allocations get an entry too, so that the next rebalance releases them.
         self.caps = {name: self.used[name] for name, size in sizes.items() if size}
 
-    def refresh(self, tx: Transaction) -> Sequence[LimitHoldRow]:
-        """Reload the limits' maximums and rates from the database, and return the holds that reduce those maximums."""
-        rows, holds = tx.limits.list_all(), tx.limits.list_holds()
-        self.set_maximums(subtract_holds(rows, holds))
+    def refresh(self, tx: Transaction) -> None:
+        """Reload the limits' maximums and rates from the database."""
+        rows = tx.limits.list_all()
+        self.set_maximums({row.name: row.maximum for row in rows})
         self.rates = {row.name: row.rate for row in rows} if any(row.rate for row in rows) else {}
-        return holds
 
     def set_maximums(self, maximums: Mapping[str, int]) -> None:
         """Apply the configured maximums. A lower maximum takes effect immediately."""

@@ -73,11 +73,15 @@ async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiS
     _, failed = await create_failed_run(client), await create_failed_run(client)
     gated = await create_gated_run(client)
     await client.set_limit("licence", 1)
-    await client.hold_limit("licence", 3_600, reason=MARKUP)
+    holder = await client.submit(
+        {"workflow": "cam", "tasks": {"cut": {"limits": ["licence"], "argv": ["sleep", "600"]}}}
+    )
+    await wait_for_run(client, holder.id, "running")
+    await wait_until(lambda: client.get_task(holder.id, "cut"), lambda task: task.state == "running")
     limited = await client.submit({"workflow": "cad", "tasks": {"draw": {"limits": ["licence"], "argv": ["true"]}}})
     overview = await wait_until(lambda: fetch("/"), has("#backlog"))
 
-    assert list_texts(overview, ".stat-value")[:3] == ["2", "2", "1"]
+    assert list_texts(overview, ".stat-value")[:3] == ["3", "2", "1"]
     assert get_text(overview, "#failures .badge") == "2 runs"
     assert get_link(overview, "#failures .note-task") == build_task_path(failed, "transform")
     assert [row["id"] for row in overview.select("#waiting li")] == [f"run-{limited.id}", f"run-{gated}"]
@@ -86,11 +90,11 @@ async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiS
     assert get_text(await fetch("/workflows"), "#workflow-cad .state") == "Waiting"
     with monkeypatch.context() as patch:
         patch.setattr(overview_page, "_EXAMINED_RUNS", 1)
-        assert "only the 1 newest of 2 active runs" in get_text(await fetch("/"), "#more-runs")
+        assert "only the 1 newest of 3 active runs" in get_text(await fetch("/"), "#more-runs")
 
     assert [get_link(overview, f"{part} .wait-cause") for part in ("#waiting", "#backlog")] == ["/limits/licence"] * 2
     limit = await click(ui_server, overview, "#waiting .chip")
-    assert get_text(limit, "#holders .row-text") == MARKUP
+    assert get_link(limit, "#holders [data-row-link]") == build_task_path(holder.id, "cut")
     assert get_link(limit, "#waiters [data-row-link]") == build_task_path(limited.id, "draw")
     assert "cad" in get_text(limit, "#waiters .row-text")
     assert "licence" in get_text(await click(ui_server, overview, "#backlog [data-row-link]"), ".notice p")

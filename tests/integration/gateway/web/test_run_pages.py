@@ -388,12 +388,11 @@ async def test_pages_say_that_no_scheduler_is_running(ui_server: UiServer, monke
 
 
 @pytest.mark.slow
-async def test_archived_run_says_how_to_restore_it(sample: UiServer, sample_server):
+async def test_archived_run_shows_its_workflow_and_state(sample: UiServer, sample_server):
     run = sample_server.runs["archived"]
     for path in (f"/runs/{run}", build_task_path(run, "load")):
         page = await sample.fetch(path)
         assert (get_text(page, "h1"), get_text(page, ".page-title .state")) == ("daily-sales", "Failed")
-        assert get_text(page, ".empty code") == f"warrener admin archive restore {run}"
 
 
 async def test_errors_are_pages_and_short_ids_redirect(ui_server: UiServer):

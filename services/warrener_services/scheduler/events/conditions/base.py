@@ -15,10 +15,7 @@ from warrener.messages.sensors import SensorCheck, SensorResult
 
 T = TypeVar("T")
 MAX_INTEREST_KEYS = 50
-"""A condition with more keys than this subscribes to their whole topic.
-
-This is also the maximum number of runs that inherit a waiting task's priority through one condition.
-"""
+"""A condition with more keys than this subscribes to their whole topic."""
 _MAX_LISTED_NAMES = 5
 _QUERY_COST = 500_000
 

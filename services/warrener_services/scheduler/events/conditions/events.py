@@ -13,7 +13,6 @@ from functools import partial
 from warrener.core.timezones import format_timestamp
 from warrener.db.rows.events import (
     ANY_KEY,
-    INHERITANCE_TOPIC,
     DatasetVersionRow,
     EventJournalEntryRow,
     TaskWaitRow,
@@ -149,10 +148,7 @@ _PARTITION_COST = 30_000
 def check_partitions(
     check_context: WaitCheckContext, wait: TaskWaitRow, condition: DatasetCondition
 ) -> WaitConditionResult:
-    """Check whether enough of the data set partitions that a task waits for have a usable version.
-
-    The runs that are expected to produce the missing partitions inherit the waiting task's priority.
-    """
+    """Check whether enough of the data set partitions that a task waits for have a usable version."""
     return check_context.get_or_compute(
         (wait.project, dump_conditions([condition])),
         partial(_evaluate_partitions, check_context, wait.project, condition),
@@ -186,9 +182,7 @@ def _evaluate_partitions(
     interests = [(name, key) for key in (keys if len(keys) <= MAX_INTEREST_KEYS else [ANY_KEY])]
     message = format_names([f"{path} ({blocker})" for path, blocker in blockers.items()]) + count
     message += f"; it is expected from run {format_names(sorted(producers))}" * bool(producers)
-    return WaitConditionResult(
-        None, message, interests=interests + [(INHERITANCE_TOPIC, run) for run in sorted(producers)[:MAX_INTEREST_KEYS]]
-    )
+    return WaitConditionResult(None, message, interests=interests)
 
 
 def _get_unusable_reason(version: DatasetVersionRow | None, condition: DatasetCondition, now: datetime) -> str | None:

@@ -19,10 +19,10 @@ from functools import partial
 from warrener.core.ids import TaskRef, get_run_shard
 from warrener.core.json_utils import dump_json
 from warrener.core.task_states import DeferredWaitType, TaskState
-from warrener.db.rows.events import INHERITANCE_TOPIC, ResultCacheEntryRow, TaskWaitRow, TaskWakeReason, TaskWakeupRow
+from warrener.db.rows.events import ResultCacheEntryRow, TaskWaitRow, TaskWakeReason, TaskWakeupRow
 from warrener.events.journal import EventJournal
 from warrener.events.result_cache import FORCED_REASON, find_miss_reason
-from warrener.events.topics import CACHE_TOPIC, format_task_key, format_wait_name
+from warrener.events.topics import CACHE_TOPIC, format_wait_name
 from warrener.events.wait_conditions import (
     CacheCondition,
     load_only_condition,
@@ -86,12 +86,10 @@ def _follow_leader(
     check_context: WaitCheckContext, wait: TaskWaitRow, condition: CacheCondition, result: ResultCacheEntryRow
 ) -> WaitConditionResult:
     """Keep a task waiting for the task that computes its cached result, and ask to take over if that one stays idle."""
-    ref, now = TaskRef(result.run, result.n), check_context.journal.now
+    now = check_context.journal.now
     _count_lookup(check_context, wait, condition, "waited")
     message = f"the result of {result.run}/{result.task}, which has the same cache key"
-    pending = WaitConditionResult(
-        None, message, interests=[(CACHE_TOPIC, result.key), (INHERITANCE_TOPIC, format_task_key(ref))]
-    )
+    pending = WaitConditionResult(None, message, interests=[(CACHE_TOPIC, result.key)])
     is_idle, queue = check_context.get_or_compute(
         ("leader", result.ticket), partial(_get_leader_status, check_context.journal, result)
     )

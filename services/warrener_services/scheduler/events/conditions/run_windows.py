@@ -22,7 +22,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, get_creation_key
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.timezones import MIN_DATETIME, SECOND, format_timestamp
-from warrener.db.rows.events import ANY_KEY, INHERITANCE_TOPIC, RunWithLogicalTime, TaskWaitRow, TaskWakeReason
+from warrener.db.rows.events import ANY_KEY, RunWithLogicalTime, TaskWaitRow, TaskWakeReason
 from warrener.db.rows.schedules import (
     BackfillRow,
     ScheduleOccurrenceRow,
@@ -418,11 +418,8 @@ def _decide_window(condition: RunWindowCondition, member_states: Mapping[str, _M
             TaskWakeReason.UPSTREAM_FAILED, f"the wait cannot be satisfied: {message}; unavailable: {lacking}{advice}"
         )
     active = [run for state, run in member_states.values() if run and state not in outcomes][:MAX_INTEREST_KEYS]
-    running = {run for state, run in member_states.values() if state == RunState.RUNNING}
-    inheritances = [(INHERITANCE_TOPIC, run) for run in active if run in running]
     return WaitConditionResult(
         None,
         f"{message}; missing: {format_names(by_outcome['wait'])}",
-        interests=inheritances,
         awaited_runs=[] if spare else active,
     )

@@ -1,9 +1,8 @@
-"""Tests for limits held across attempts, rate limits, quotas and holds, and that no limit is exceeded or leaked."""
+"""Tests for limits held across attempts, rate limits and quotas, and that no limit is exceeded or leaked."""
 
 from __future__ import annotations
 
 import os
-from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -11,7 +10,6 @@ import pytest
 from tests.support.cluster_harness import ClusterHarness, sleep_job, sleep_jobs
 from tests.support.sampling import case_count, sample
 from warrener.core.ids import RunId
-from warrener.db.rows.limits import LimitHoldRow
 from warrener.scheduling.limits import StartRateLimit
 
 
@@ -110,16 +108,6 @@ def test_task_waiting_for_rate_token_holds_no_other_limit(cluster: ClusterHarnes
     cluster.submit({"other": sleep_job(1, limits="tape")})
     cluster.run_for(5)
     assert [start.dispatch.task_name for start in cluster.starts] == ["t0", "other"]
-
-
-def test_hold_blocks_tasks_until_it_expires(cluster: ClusterHarness) -> None:
-    now = cluster.first_scheduler.now
-    cluster.first_scheduler.transact(
-        lambda tx: tx.limits.add_hold(LimitHoldRow("h", "writer:x", 1, "anna", "", now, now + timedelta(seconds=5)))
-    )
-    cluster.submit({name: sleep_job(1, limits=f"writer:{name}") for name in "xy"})
-    cluster.run_for(9)
-    assert [(start.dispatch.task_name, start.at_s > 5) for start in cluster.starts] == [("y", False), ("x", True)]
 
 
 def test_quotas_limit_tasks_and_runs_per_owner(cluster: ClusterHarness) -> None:
